@@ -120,8 +120,8 @@ def test_a_site_with_backup_controllers_goes_over_and_loses_nothing(site):
     assert "c2      voter   10.78.0.2:6816" in c1.run(f"{flurm} cluster status")
     assert "n1    MIXED" in c1.run(f"{flurm} nodes list")
 
-    died = "while grep -s 'State:.[RSD]' /proc/$pid/task/*/status; do sleep 0.05; done"  # then its port is closed
-    c1.run(f"pid=$(cat {OWN}/slurmctld.pid); kill -9 $pid; {died}")
+    closed = "while ss -Hltn sport = :6817 | grep -q .; do sleep 0.01; done"  # a dying one takes clients along
+    c1.run(f"kill -9 $(cat {OWN}/slurmctld.pid); {closed}")
     site.run(f"scontrol release {waiting}", "alice")
     site.let_go(running)
     assert site.ended(running) == ("FAILED", "3:0")
