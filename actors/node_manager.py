@@ -245,6 +245,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
                 self._carry((LaunchBatch(job_id),), state)
+            elif job.is_awaited and self.system.env.config.inactive_limit:
+                self._send(agent.Task(agent.Kind.LOOK_FOR_SUBMITTER, "", job_id), state)
 
     def _check_health(self, state: State) -> float:
         """Have the nodes checked whose turn it is, and say when the next turn is: that may be configured otherwise."""

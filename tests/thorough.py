@@ -55,6 +55,11 @@ PARTS = {
         "node node_daemon slurm/test_real_slurmd.py slurm/test_real_slurmd_faults.py slurm/test_node_programs.py"
         " slurm/test_sackd.py slurm/test_dynamic_nodes.py faults/test_dynamic_nodes.py",
     ),
+    "steps": Part(
+        "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
+        15,
+        "steps node_daemon/test_srun.py core/test_steps.py faults/test_steps.py sim/test_steps.py",
+    ),
     "controller": Part(
         "a controller from its start to its end: commands, console, pages, readers, the benchmark",
         4,

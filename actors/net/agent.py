@@ -1,8 +1,8 @@
 """What node agents do: one task, one node, a question or two.
 
-`tasks_of` breaks an effect into tasks, `is_wanted` asks the state whether a task still makes sense. A `Course` is a
-task under way: it asks its questions, and says what came of them as commands. `actors.net.agents` has many of them
-way at a time; `carry_out` does one from its beginning to its end. Node daemons take every task twice without harm.
+A `Course` is a task (`agent_tasks`) under way: it asks its questions, and says what came of them as commands.
+`actors.net.agents` has many of them under way at a time; `carry_out` does one from its beginning to its end. Node
+daemons take every task twice without harm.
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ from typing import Any, NamedTuple
 import msgspec
 import structlog
 
-from actors.net import output_folder
+from actors.net import agent_sruns, output_folder
+from actors.net.agent_tasks import Asking, Kind, Question, Sent, Steps, Task, is_wanted, tasks_of
 from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.context import HostNames
@@ -52,132 +53,14 @@ from protocol.errors import ProtocolError
 from protocol.messages import ReturnCode, ShutdownRequest, SrunNodeFail, StepId
 from protocol.versions import OLDEST, Version
 
+__all__ = ["Course", "Kind", "Question", "Sent", "Task", "carry_out", "is_wanted", "shut_down", "tasks_of", "tell_sackds"]
+
 SHUTDOWN_THREADS = 16
 TERMINATE_AGAIN_S = 30.0
-AT_ONCE_S = 2
-"""An allocation that begins so soon after it was asked for may have been the answer itself."""
 _UNKNOWN = (OLDEST, Version.V23_02, Version.V24_11)
 """A daemon hangs up on versions that it does not know; each release from 22.05 on knows one of these."""
 
 log = structlog.get_logger(__name__)
-
-
-class Kind(enum.Enum):
-    """What a task is about."""
-
-    PROLOG = "prolog"
-    LAUNCH = "launch"
-    TERMINATE = "terminate"
-    SIGNAL = "signal"
-    EXPIRE_STEP = "expire step"
-    NOTIFY = "notify"
-    PING = "ping"
-    REGISTER = "register"
-    RECONFIGURE = "reconfigure"
-    REBOOT = "reboot"
-    HEALTH = "health"
-    CALL_SRUN = "call srun"
-
-
-class Task(msgspec.Struct, frozen=True):
-    """Something to tell one node, or one srun; equal tasks are the same task."""
-
-    kind: Kind
-    node: str
-    """Empty where an srun is told."""
-    job_id: int = 0
-    restarts: int = 0
-    signal: SignalJob | None = None
-    text: str = ""
-    srun: Srun | None = None
-    step_id: int | None = None
-
-
-class Sent(msgspec.Struct, frozen=True):
-    """What came of a task."""
-
-    task: Task
-    attempt: int
-    reached: bool
-    done: bool
-    commands: tuple[c.AnyCommand, ...] = ()
-    error: str = ""
-    retry_after_s: float | None = None
-    duration_us: int = 0
-
-
-def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[Task]:
-    """The tasks of an effect, one for each node that it concerns; `prologs`: a launch begins with one on each node."""
-    match effect:
-        case LaunchBatch(job_id):
-            job = cluster.jobs.get(job_id)
-            if job is None or not job.batch_host:
-                return []
-            before = [Task(Kind.PROLOG, name, job_id, job.restarts) for name in job.node_names] if prologs else []
-            return [*before, Task(Kind.LAUNCH, job.batch_host, job_id, job.restarts)]
-        case TerminateJob(job_id, nodes):
-            job = cluster.jobs.get(job_id)
-            restarts = job.restarts if job else 0
-            return [Task(Kind.TERMINATE, name, job_id, restarts) for name in nodes]
-        case SignalJob(job_id, nodes):
-            return [Task(Kind.SIGNAL, name, job_id, signal=effect) for name in nodes]
-        case ExpireStep(job_id, step_id, nodes):
-            return [Task(Kind.EXPIRE_STEP, name, job_id, step_id=step_id) for name in nodes]
-        case CallSruns(job_id, sruns, lost):
-            return [Task(Kind.CALL_SRUN, "", job_id, srun=srun, step_id=step, text=lost) for srun, step in sruns]
-        case NotifyJob(job_id, text):
-            job = cluster.jobs.get(job_id)
-            return [Task(Kind.NOTIFY, job.batch_host, job_id, text=text)] if job and job.batch_host else []
-        case PingNodes(nodes):
-            return [Task(Kind.PING, name) for name in nodes]
-        case RebootNode(name):
-            return [Task(Kind.REBOOT, name)]
-    return []
-
-
-def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
-    """Whether the state still asks for this, or asks `again` after a first attempt."""
-    if task.kind is Kind.CALL_SRUN:
-        return True
-    node = cluster.nodes.get(task.node)
-    if node is None:
-        return False
-    job = cluster.jobs.get(task.job_id)
-    match task.kind:
-        case Kind.PROLOG:
-            return job is not None and job.state is JobState.RUNNING and job.restarts == task.restarts
-        case Kind.LAUNCH:
-            if job is None or (job.restarts, job.batch_host) != (task.restarts, task.node):
-                return False  # a launch that failed and waits to be tried again, of a run that is no more
-            return job.state is JobState.RUNNING and job.launch == "wanted"
-        case Kind.TERMINATE:
-            if job is None or job.completing >> node.index & 1:
-                return True
-            return job.id not in node.jobs and (not again or node.state is NodeState.DOWN or job.id in node.lost)
-        case Kind.NOTIFY:
-            return job is not None and job.state is JobState.RUNNING
-        case Kind.SIGNAL:
-            return job is not None and job.state in (JobState.RUNNING, JobState.SUSPENDED)
-        case Kind.EXPIRE_STEP:
-            return cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0) is not None
-        case Kind.REBOOT:
-            return must_be_told(node)
-    return True
-
-
-class Question(NamedTuple):
-    """What a node's daemon is asked."""
-
-    address: tuple[str, int]
-    msg_type: int
-    record: Any
-    version: int
-    uid: int
-    """The user who may read it."""
-
-
-Asking = Generator[Question, rpc.Answer, rpc.Answer]
-Steps = Generator[Question, rpc.Answer, Sent]
 
 
 class Course:
@@ -193,8 +76,8 @@ class Course:
         self._steps = self._begin(cluster)
 
     def _begin(self, cluster: Cluster) -> Steps:
-        if self.task.srun is not None:
-            return (yield from _call_srun(self.task, self.task.srun, self._attempt, cluster))
+        if self.task.kind in _FOR_SRUNS:
+            return (yield from _FOR_SRUNS[self.task.kind](self.task, self._attempt, cluster, self.env))
         return (
             yield from _DO[self.task.kind](self.task, self._attempt, cluster, cluster.nodes[self.task.node], self.env)
         )
@@ -284,26 +167,6 @@ def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     return Sent(task, attempt, reached=True, done=not verdict.retry, error=verdict.error or "")
 
 
-def _grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
-    """Tell whoever waits for an allocation that it is there. Who got it at once listens no more; where somebody has had
-    to wait and is gone, nobody would ever end the job."""
-    job = cluster.jobs[task.job_id]
-    spec = job.spec
-    record, address = allocation(job, HostNames()), (spec.response_host or "", spec.response_port)
-    commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=_now_s(env), job_id=job.id, restarts=job.restarts),)
-    try:
-        yield Question(
-            address, MessageType.RESPONSE_RESOURCE_ALLOCATION, record, spec.protocol_version, spec.user_id
-        )  # fmt: skip
-    except (rpc.NoAnswer, ProtocolError):
-        log.debug("allocation told", job=job.id)
-    except rpc.Unreachable as error:
-        if job.start_s > job.submit_s + AT_ONCE_S:
-            log.warning("nobody waits for an allocation any more", job=job.id, reason=str(error))
-            commands = (*commands, c.KillJob(now_s=_now_s(env), user_id=0, target=Target(job.id)))
-    return Sent(task, attempt, reached=False, done=True, commands=commands)
-
-
 def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     job = cluster.jobs[task.job_id]
     why = owner.doubt(job.spec, cluster)
@@ -312,7 +175,7 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         held = owner.held_for_its_group(job, why, _now_s(env))
         return Sent(task, attempt, reached=False, done=True, error=why, commands=held)
     if job.is_awaited:
-        return (yield from _grant(task, attempt, cluster, env))
+        return (yield from agent_sruns.grant(task, attempt, cluster, env))
     if not (node.facts and node.facts.is_flurm) and output_folder.is_to_come(job, _now_s(env)):
         return Sent(task, attempt, reached=True, done=False, error="no folder for the output yet", retry_after_s=0.2)
     record = launch.batch_launch(
@@ -374,21 +237,6 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     except rpc.Unreachable as error:
         return Sent(task, attempt, reached=False, done=True, error=str(error))
     return Sent(task, attempt, reached=True, done=True)
-
-
-def _call_srun(task: Task, srun: Srun, attempt: int, cluster: Cluster) -> Steps:
-    """Have an srun hear that there is news of its step: it looks by itself what, and gives no answer. One that is away
-    needs none."""
-    job = cluster.jobs.get(task.job_id)
-    step_id = NO_VAL if task.step_id is None else task.step_id
-    step = StepId(job_id=task.job_id, step_id=step_id, step_het_comp=NO_VAL)
-    news: tuple[int, Any] = (MessageType.SRUN_JOB_COMPLETE, step)
-    if task.text:
-        news = (MessageType.SRUN_NODE_FAIL, SrunNodeFail(step, task.text))
-    reader = job.spec.user_id if job is not None else ANY
-    with contextlib.suppress(rpc.Unreachable):
-        yield Question((srun.address, srun.port), *news, srun.protocol_version, reader)
-    return Sent(task, attempt, reached=False, done=True)
 
 
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
@@ -478,6 +326,7 @@ def shut_down(cluster: Cluster, env: Surroundings) -> None:
         list(telling.map(tell, (node for node in cluster.nodes.values() if node.is_up)))
 
 
+_FOR_SRUNS = {Kind.CALL_SRUN: agent_sruns.call, Kind.LOOK_FOR_SUBMITTER: agent_sruns.look_for_submitter}
 _DO = {
     Kind.PROLOG: _prolog,
     Kind.LAUNCH: _launch,

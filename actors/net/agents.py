@@ -20,7 +20,7 @@ from protocol.exchange import make_request
 
 AGENTS, ROUTINE_AGENTS = 16, 2
 """Threads. The first ones also look for files of users and read scripts from the disk, which may take its time."""
-ROUTINE = frozenset({Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH})
+ROUTINE = frozenset({Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER})
 """What all nodes are asked at once; a job's beginning and end do not wait for it."""
 
 

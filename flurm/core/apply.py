@@ -48,6 +48,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.BatchEnded: lifecycle.batch_ended,
     c.EpilogDone: lifecycle.epilog_done,
     c.ExpireJobs: lifecycle.expire,
+    c.SubmitterGone: lifecycle.submitter_gone,
     c.PurgeJobs: lifecycle.purge,
     c.Wake: _wake,
     c.RegisterNode: nodes.register,

@@ -220,6 +220,12 @@ class ExpireJobs(Command, frozen=True):
     state: JobState = JobState.TIMEOUT
 
 
+class SubmitterGone(Command, frozen=True):
+    """The salloc or srun of an allocation has not answered for InactiveLimit. Reply: Done."""
+
+    job_id: int
+
+
 class PurgeJobs(Command, frozen=True):
     """Forget ended jobs that are older than MinJobAge. Reply: Done."""
 
@@ -427,7 +433,7 @@ class Configure(Command, frozen=True):
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
+    | ExpireJobs | SubmitterGone | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken
     | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers

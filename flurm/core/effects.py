@@ -5,6 +5,8 @@ Effects are hints to act now: everything they ask for is also in the state (`Job
 a second one as none.
 """
 
+import enum
+
 import msgspec
 
 from flurm.core.records.enums import Refusal
@@ -46,6 +48,15 @@ class ExpireStep(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
+class News(enum.Enum):
+    """What an srun or salloc is called about."""
+
+    OVER = "what it runs or waits for is over"
+    TIME_UP = "the same, for its time limit"
+    NODE_LOST = "the node that the text names has failed"
+    MESSAGE = "somebody has a text for its user"
+
+
 class CallSruns(msgspec.Struct, frozen=True):
     """Tell these sruns that there is news of their steps: one that waits asks again, one whose step was cancelled ends.
     A call that is lost does no harm, as they find out by themselves."""
@@ -53,12 +64,12 @@ class CallSruns(msgspec.Struct, frozen=True):
     job_id: int
     sruns: tuple[tuple[Srun, int | None], ...]
     """Each with the number of its step, None where it has none yet."""
-    lost_node: str = ""
-    """Where given, the news is that this node of their steps has failed."""
+    news: News = News.OVER
+    text: str = ""
 
 
 class NotifyJob(msgspec.Struct, frozen=True):
-    """Have the node that runs the job's script write a line into its output. Nothing of it is in the state."""
+    """Have a line written into a job's output, or said by its salloc or srun. Nothing of it is in the state."""
 
     job_id: int
     text: str

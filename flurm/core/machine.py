@@ -58,7 +58,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
-- jobs have steps (`flurm.core.jobs.steps`);
+- jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
 """
 

@@ -1,8 +1,9 @@
 """Jobs without a script: somebody waits for their allocation, works in it, and hears of its end."""
 
 from flurm.core import commands as c
-from flurm.core.effects import CallSruns
-from flurm.core.records.enums import JobState
+from flurm.core.effects import CallSruns, News
+from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.steps import StepSpec
 from tests.core.world import World
 
 WAITING, WORKING = 4001, 4002
@@ -60,4 +61,25 @@ def test_an_allocation_whose_node_fails_is_over():
     job = allocated(world)
     world.schedule()
     world.do(c.NodesMissing(now_s=world.now_s, names=("n1",), down=True))
-    assert (world.state(job), called(world)) == (JobState.NODE_FAIL, [WORKING])
+    assert (world.state(job), called(world)) == (JobState.NODE_FAIL, [WORKING, WORKING])
+    assert [each.news for each in world.effects if isinstance(each, CallSruns)] == [News.NODE_LOST, News.OVER]
+
+
+def test_an_allocation_that_cannot_be_launched_does_not_wait_again():
+    world = World()
+    job = allocated(world)
+    world.schedule()
+    world.do(c.LaunchDone(now_s=world.now_s, job_id=job, restarts=0, error="no"))
+    assert (world.state(job), called(world)) == (JobState.CANCELLED, [WORKING])
+
+
+def test_an_allocation_whose_submitter_is_gone_ends_once_no_step_runs_in_it():
+    world = World()
+    job = allocated(world)
+    world.schedule()
+    world.do(c.CreateStep(now_s=world.now_s, user_id=world.job(job).spec.user_id, job_id=job, spec=StepSpec()))
+    world.do(c.SubmitterGone(now_s=world.now_s, job_id=job))
+    assert world.state(job) is JobState.RUNNING
+    world.do(c.StepEnded(now_s=world.now_s, job_id=job, step_id=0))
+    world.do(c.SubmitterGone(now_s=world.now_s, job_id=job))
+    assert (world.state(job), world.job(job).reason) == (JobState.TIMEOUT, Reason.INACTIVE_LIMIT)

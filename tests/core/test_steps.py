@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from flurm.core import commands as c
 from flurm.core import snapshot
-from flurm.core.effects import CallSruns, Done, ExpireStep, Rejected, Reply, SignalJob, StepCreated, TerminateJob
+from flurm.core.effects import CallSruns, Done, ExpireStep, News, Rejected, Reply, SignalJob, StepCreated, TerminateJob
 from flurm.core.jobs import step_tasks
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Settings
@@ -482,6 +482,6 @@ def test_an_srun_hears_that_a_node_of_its_step_has_failed():
     job.do(c.UpdateNode(now_s=job.now_s, user_id=ROOT, names="n2", state="down"))
     calls = [effect for effect in job.effects if isinstance(effect, CallSruns)]
     assert calls == [
-        CallSruns(job.id, ((caller(2), 1),), lost_node="n2"),
+        CallSruns(job.id, ((caller(2), 1),), News.NODE_LOST, "n2"),
         CallSruns(job.id, ((caller(1), 0), (caller(2), 1))),
     ]

@@ -1,9 +1,9 @@
 """Stories: what is typed at a cluster, written as it is typed.
 
 A file `scenarios/*.story` holds stories of one area. A line `## name` begins one; options stand behind the name in
-brackets: `fresh` (has a cluster of its own), `22.05` or `24.11` (only there). Lines `conf KEY=VALUE` before the first
-story are added to the slurm.conf of its file's cluster; with a line `nodes slurmd` FLURM's controller has real slurmd
-as nodes there. Inside a story:
+brackets: `fresh` (has a cluster of its own), `22.05` or `24.11` (only there), `thorough` (not every day). Lines
+`conf KEY=VALUE` before the first story are added to the slurm.conf of its file's cluster. A line `nodes slurmd flurmd`
+names the node daemons under FLURM's controller: the first for every day, all for tests/steps. Inside a story:
 
     file alice job.sh               the indented lines that follow become /mnt/alice/job.sh
     A = alice: sbatch job.sh        a shell command of alice; A is the first job id that it printed, $A in later lines
@@ -62,8 +62,13 @@ class Story:
     lines: tuple[str, ...]
     conf: tuple[str, ...] = ()
     """Lines that its cluster's slurm.conf has beside those of all."""
-    slurmd: bool = False
-    """Whether the nodes are real slurmd under FLURM's controller as well."""
+    nodes: tuple[str, ...] = ("flurmd",)
+    """The node daemons with which it is played under FLURM's controller."""
+
+    @property
+    def slurmd(self) -> bool:
+        """Whether the first of them is Slurm's."""
+        return self.nodes[0] == "slurmd"
 
     def belongs_to(self, release: str) -> bool:
         """Whether it is played with clients of `release`."""
@@ -123,13 +128,13 @@ def parse(text: str, area: str) -> list[Story]:
     found: list[Story] = []
     head, *parts = re.split(r"^## ", text, flags=re.MULTILINE)
     conf = tuple(line.removeprefix("conf ") for line in head.splitlines() if line.startswith("conf "))
-    slurmd = "nodes slurmd" in head.splitlines()
+    nodes = next((tuple(line.split()[1:]) for line in head.splitlines() if line.startswith("nodes ")), Story.nodes)
     for part in parts:
         title, *lines = part.split("\n")
         heading = re.fullmatch(r"(\w+)(?: \[(.*)\])?", title.strip())
         assert heading, f"not a heading: {title!r}"
         kept = tuple(line for line in lines if line.strip() and not line.startswith("#"))
-        found.append(Story(f"{area}-{heading[1]}", frozenset((heading[2] or "").split()), kept, conf, slurmd))
+        found.append(Story(f"{area}-{heading[1]}", frozenset((heading[2] or "").split()), kept, conf, nodes))
     return found
 
 

@@ -71,12 +71,19 @@ def clusters() -> Iterator[Clusters]:
 
 
 def played_with(release: str) -> pytest.MarkDecorator:
-    """Every story that clients of a release play."""
+    """Every story that clients of a release play every day."""
     marks = [pytest.mark.trixie] * (release != "22.05")
-    chosen = [story for story in stories() if story.belongs_to(release)]
+    chosen = [story for story in stories() if story.belongs_to(release) and _is_daily(story, release)]
     return pytest.mark.parametrize(
         "story", [pytest.param(story, id=f"{release}-{story.name}", marks=marks) for story in chosen]
     )
+
+
+def _is_daily(story: Story, release: str) -> bool:
+    """Stories of steps take long, and tests/steps plays them in all ways: here one release does for each daemon."""
+    if len(story.nodes) == 1:
+        return True
+    return "thorough" not in story.options and release == ("24.11" if story.slurmd else "22.05")
 
 
 @pytest.mark.slurm

@@ -37,6 +37,8 @@ def allocate(record: wire.JobDescription, context: Context) -> Mapped:
         return request
     if record.array_inx:
         return Rejected(Refusal.INVALID_ARRAY)
+    if record.x11:
+        return Rejected(Refusal.X11_NOT_AVAIL)
     dependencies = dependencies_of(record)
     if isinstance(dependencies, Rejected):
         return dependencies

@@ -27,7 +27,6 @@ _NO_SWITCH = 100
 _SHOWN = 1024
 """Characters that are kept of texts that are only shown."""
 _LISTED = 128 * 1024
-_NOT_BUILT = StepFlag.INTERACTIVE | StepFlag.ASYNC
 
 
 def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
@@ -38,7 +37,18 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     refusal = _beyond_limits(record, job, context) or _not_built(record, context)
     if refusal is not None:
         return Rejected(refusal)
-    return for_jobs(CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=_spec(record, context)))
+    spec = _spec(record, context)
+    if record.flags & StepFlag.INTERACTIVE:
+        spec = _interactive(spec, job)
+    return for_jobs(CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec))
+
+
+def _interactive(asked: StepSpec, job: Job) -> StepSpec:
+    """The shell of salloc: one task on the job's first node, whatever srun has made of the job's variables."""
+    return StepSpec(
+        asked.srun, "interactive", required_nodes=job.batch_host, whole_nodes=True, overlap=True, external=True,
+        interactive=True, container=asked.container, submit_line=asked.submit_line,
+    )  # fmt: skip
 
 
 def _job_of(record: wire.StepCreateRequest, cluster: Cluster) -> Job | None:
@@ -70,7 +80,7 @@ def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | No
     if _other_resources(record):
         return Refusal.INVALID_GRES
     asks_for_more = (
-        record.flags & _NOT_BUILT
+        record.flags & StepFlag.ASYNC
         or record.step_id.step_id != NO_VAL
         or record.container_id
         or record.step_het_grps

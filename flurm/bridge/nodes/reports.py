@@ -15,9 +15,9 @@ from flurm.core.jobs.steps import ends_with_job
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
-from flurm.core.records.steps import NO_STEPS
+from flurm.core.records.steps import INTERACTIVE, NO_STEPS
 from protocol import messages as wire
-from protocol.constants import DynamicNode, RegistrationFlag, SpecialStep
+from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag, SpecialStep
 from protocol.errno import Errno
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
@@ -78,7 +78,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
 
 def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:
     """The steps of srun that the node has."""
-    return tuple(sorted({(step.job_id, step.step_id) for step in record.step_id if step.step_id < min(SpecialStep)}))
+    return tuple(sorted({(step.job_id, step.step_id) for step in record.step_id if step.step_id <= INTERACTIVE}))
 
 
 def _fault_of(name: str, record: wire.NodeRegistration, context: Context) -> str | None:
@@ -184,7 +184,7 @@ def allocation_complete(record: wire.AllocationComplete, context: Context) -> Ma
         return Rejected(Refusal.USER_ID_MISSING)
     if job.script.digest is not None:
         return Rejected(Refusal.NOT_SUPPORTED)
-    if job.batch_host is None:
+    if job.batch_host is None or record.job_rc == NO_VAL:  # given up, and no command's end
         return for_jobs(KillJob(now_s=context.now_s, user_id=context.uid, target=Target(job.id)))
     command = BatchEnded(now_s=context.now_s, job_id=job.id, node=job.batch_host, exit_status=record.job_rc & 0xFFFF)
     return for_jobs(command)

@@ -72,7 +72,7 @@ def steps_response(
     step, to which its nodes count what it runs beside the others."""
     steps: list[StepInfo] = []
     for job in jobs:
-        if has_batch_step(job):
+        if _holds_nodes(job):
             steps += [_extern_step(cluster, job, version, now_s)] if contained else []
             steps += _steps_of(cluster, job, version, now_s)
     if only is not None:
@@ -82,15 +82,15 @@ def steps_response(
 
 def _steps_of(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[StepInfo]:
     steps = cluster.steps.get(job.id, NO_STEPS)
-    yield _batch_step(cluster, job, version, now_s)
+    if not job.is_awaited:
+        yield _batch_step(cluster, job, version, now_s)
     for step in steps.running:
         yield _running_step(cluster, job, step, now_s)
     for waiting in steps.waiting:
         yield _waiting_step(cluster, job, waiting, version)
 
 
-def has_batch_step(job: Job) -> bool:
-    """Whether a batch script of the job runs, or is stopped."""
+def _holds_nodes(job: Job) -> bool:
     return job.state in (JobState.RUNNING, JobState.SUSPENDED) and job.allocation is not None
 
 
@@ -202,7 +202,7 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
     step = cluster.steps.get(job.id, NO_STEPS).find(step_id)
     if step is not None:
         return layout_of(cluster, step, version)
-    if step_id not in (BATCH_STEP, EXTERN_STEP) or not has_batch_step(job):
+    if step_id not in ((EXTERN_STEP,) if job.is_awaited else (BATCH_STEP, EXTERN_STEP)) or not _holds_nodes(job):
         return None
     names = job.node_names if step_id == EXTERN_STEP else job.node_names[:1]
     node_version = 0 if version <= Version.V22_05 else job.spec.protocol_version or version

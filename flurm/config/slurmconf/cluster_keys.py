@@ -57,6 +57,7 @@ ACTED_ON = (
         Key("DisableRootJobs", YES_NO, sets="disable_root_jobs"),
         Key("EnforcePartLimits", PART_LIMITS, "enforce_part_limits", sets="enforce_part_limits"),
         Key("FirstJobId", U32, "first_job_id", sets="first_job_id"),
+        Key("InactiveLimit", U16, "inactive_limit", sets="inactive_limit"),
         Key("JobRequeue", U16, "job_requeue", sets="job_requeue"),
         Key("KillWait", U16, "kill_wait", sets="kill_wait", told=ALWAYS),
         Key("Licenses", TEXT, "licenses", sets="licenses"),

@@ -44,10 +44,6 @@ DIFFERING = (
         Key("ScronParameters", TEXT, "scron_params"),
     ),
     *block(
-        State.DIFFERS, "no allocation ends because its srun or salloc is silent yet",
-        Key("InactiveLimit", U16, "inactive_limit", sets="inactive_limit", same=("0",)),
-    ),
-    *block(
         State.DIFFERS, "generic resources are not counted yet",
         Key("DefCpuPerGPU", U32),
         Key("DefMemPerGPU", U32),

@@ -5,7 +5,7 @@ import msgspec
 from flurm.core.around import mail
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
 from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
-from flurm.core.jobs import arrays, dependencies, lifecycle
+from flurm.core.jobs import arrays, dependencies, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, priority_within_bounds, waiting_reason
@@ -54,6 +54,8 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if job.state.is_finished:
         return rejected(cluster, Refusal.JOB_FINISHED)
+    if shrinking.is_asked_for(cluster, job, command.spec_changes):
+        return _update_with_size(cluster, job, command)
     refusal = _check_changes(cluster, job, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
@@ -72,6 +74,18 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if command.priority not in (None, 0, UNLIMITED) and not is_operator(cluster, command.user_id):
         return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
     return Outcome(cluster)
+
+
+def _update_with_size(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
+    """Make a running job smaller, where all else that is to change may."""
+    names = shrinking.to_give_back(job, command.spec_changes)
+    if isinstance(names, Refusal):
+        return rejected(cluster, names)
+    rest = {name: value for name, value in command.spec_changes.items() if name not in shrinking.SIZES}
+    outcome = _update_one(cluster, job, command.with_(spec_changes=rest))
+    if isinstance(outcome.reply, Rejected) or not names:
+        return outcome
+    return shrinking.give_back(outcome.cluster, outcome.cluster.jobs[job.id], names, command.now_s)
 
 
 def _is_released_in_vain(cluster: Cluster, job: Job, command: UpdateJob) -> bool:

@@ -14,8 +14,8 @@ import os
 import signal
 
 from flurm.core.around import mail, programs
-from flurm.core.commands import ApplyPlan, BatchEnded, EpilogDone, ExpireJobs, LaunchDone, PurgeJobs, Start
-from flurm.core.effects import Effect, JobEnded, LaunchBatch, PingNodes, ScheduleSoon, TerminateJob
+from flurm.core.commands import ApplyPlan, BatchEnded, EpilogDone, ExpireJobs, LaunchDone, PurgeJobs, Start, SubmitterGone
+from flurm.core.effects import Effect, JobEnded, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
 from flurm.core.jobs import allocators, arrays, batch_host, step_ends
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
 from flurm.core.jobs.dependents import ends_unsatisfied, look_again
@@ -237,7 +237,7 @@ def finish(
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects = (TerminateJob(ended.id, tuple(cluster.names_in(mask))), JobEnded(ended.id, ended.state.name))
     if event not in _OWN_ENDS:
-        calls = (*calls, *allocators.has_ended(job))
+        calls = (*calls, *allocators.told(job, News.TIME_UP if reason is Reason.TIME_LIMIT else News.OVER))
     return Outcome(cluster, effects=(*effects, *calls))
 
 
@@ -252,7 +252,9 @@ def requeue(
     is_news: bool = True,
 ) -> Outcome:
     """Put a job that holds resources back in the queue; it may start again when its nodes are clean. Where it is held,
-    users are told why, unless that `is_news` to nobody."""
+    users are told why, unless that `is_news` to nobody. For an allocation nobody would wait again: it is cancelled."""
+    if job.is_awaited:
+        return finish(cluster, job, "cancel", now_s, reason=reason)
     assert job.allocation is not None
     mask = job.allocation.node_mask
     again = _waiting_again(cluster, job, now_s, reason=reason, hold=hold, delay=delay)
@@ -338,7 +340,7 @@ def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "canc
     ended = job.with_(state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0)
     cluster = put(cluster, ended).with_(jobs_changed_s=now_s)
     cluster = mail.ended(cluster, ended, now_s)
-    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.has_ended(job)))
+    return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.told(job)))
 
 
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
@@ -361,6 +363,14 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return Outcome(cluster, effects=tuple(effects))
+
+
+def submitter_gone(cluster: Cluster, command: SubmitterGone) -> Outcome:
+    """End an allocation that nobody will give back, unless a step has begun in it meanwhile."""
+    job = cluster.jobs.get(command.job_id)
+    if job is None or not allocators.is_unused(cluster, job):
+        return Outcome(cluster)
+    return finish(cluster, job, "time out", command.now_s, reason=Reason.INACTIVE_LIMIT)
 
 
 def wake(cluster: Cluster, now_s: int) -> Outcome:

@@ -5,7 +5,7 @@ Steps that wait are called in their order when there may be room: so many of the
 for nothing. One that was called and did not come has gone meanwhile.
 """
 
-from flurm.core.effects import CallSruns, Effect
+from flurm.core.effects import CallSruns, Effect, News
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import NO_STEPS, JobSteps, WaitingStep
 
@@ -42,7 +42,7 @@ def of_lost_node(cluster: Cluster, job_id: int, node: str) -> tuple[Effect, ...]
     steps = cluster.steps.get(job_id, NO_STEPS).running
     there = (step for step in steps if any(share.node == node for share in step.shares))
     sruns = tuple((step.spec.srun, step.id) for step in there if step.spec.srun.port)
-    return (CallSruns(job_id, sruns, lost_node=node),) if sruns else ()
+    return (CallSruns(job_id, sruns, News.NODE_LOST, node),) if sruns else ()
 
 
 def with_job(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]]:

@@ -1,7 +1,7 @@
 """Time limits of steps (srun(1), --time): a step ends with its job at the latest, and before it where srun wants it."""
 
 from flurm.core.commands import ExpireSteps, UpdateStep
-from flurm.core.effects import Effect, ExpireStep
+from flurm.core.effects import CallSruns, Effect, ExpireStep, News
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -31,6 +31,8 @@ def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:
         running = tuple(each.with_(expired=True) if each is step else each for each in steps.running)
         cluster = cluster.with_(steps=cluster.steps.set(job_id, steps.with_(running=running)))
         effects.append(end_in_time(job_id, step))
+        if step.spec.srun.port:
+            effects.append(CallSruns(job_id, ((step.spec.srun, step.id),), News.TIME_UP))
     return Outcome(cluster, effects=tuple(effects))
 
 

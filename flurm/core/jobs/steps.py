@@ -16,7 +16,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.steps import NO_STEPS, JobSteps, Srun, Step, StepSpec, WaitingStep
+from flurm.core.records.steps import INTERACTIVE, NO_STEPS, JobSteps, Srun, Step, StepSpec, WaitingStep
 from flurm.core.records.tables import put
 
 MOST_WAITING = 10_000
@@ -35,6 +35,8 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     if job.state is not JobState.RUNNING:
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
     steps = cluster.steps.get(job.id, NO_STEPS)
+    if command.spec.interactive and steps.find(INTERACTIVE) is not None:
+        return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     configuring = job.launch == "prolog"
     shares = Refusal.PROLOG_RUNNING if configuring else place(cluster, job, steps.running, command.spec)
     asked_before = _waiting_of(steps, command.spec.srun)
@@ -44,8 +46,8 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
         kept = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
         return Outcome(kept, Rejected(shares))
-    step = Step(steps.next_id, _kept(command.spec), shares, command.now_s)
-    steps = steps.with_(next_id=step.id + 1, running=(*steps.running, step))
+    step = Step(INTERACTIVE if command.spec.interactive else steps.next_id, _kept(command.spec), shares, command.now_s)
+    steps = steps.with_(next_id=steps.next_id + (step.id != INTERACTIVE), running=(*steps.running, step))
     return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id))
 
 
@@ -127,7 +129,7 @@ def _with_exit_status(cluster: Cluster, job: Job, exit_status: int) -> Cluster:
 
 
 def kill(cluster: Cluster, command: KillStep) -> Outcome:
-    """Send a signal to a step; the srun of one that is killed does not wait for it for long."""
+    """Send a signal to a step."""
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
@@ -136,8 +138,12 @@ def kill(cluster: Cluster, command: KillStep) -> Outcome:
     step = cluster.steps.get(job.id, NO_STEPS).find(command.step_id)
     if step is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    nodes = tuple(share.node for share in step.shares)
-    effects: tuple[Effect, ...] = (SignalJob(job.id, nodes, command.signal, step_id=step.id),)
-    if command.signal == SIGKILL and step.spec.srun.port:
-        effects = (*effects, CallSruns(job.id, ((step.spec.srun, step.id),)))
-    return Outcome(cluster, effects=effects)
+    return Outcome(cluster, effects=signalled(job.id, step, command.signal))
+
+
+def signalled(job_id: int, step: Step, signal: int) -> tuple[Effect, ...]:
+    """What sends a signal to a step; the srun of one that is killed does not wait for it for long."""
+    to_nodes = SignalJob(job_id, tuple(share.node for share in step.shares), signal, step_id=step.id)
+    if signal == SIGKILL and step.spec.srun.port:
+        return to_nodes, CallSruns(job_id, ((step.spec.srun, step.id),))
+    return (to_nodes,)

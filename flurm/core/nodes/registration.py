@@ -3,7 +3,8 @@
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode, UpdateNode
 from flurm.core.effects import AskAgain, Effect, LaunchBatch, PingNodes, ScheduleSoon, TerminateJob
-from flurm.core.jobs import lifecycle, step_ends, steps
+from flurm.core.effects import News
+from flurm.core.jobs import allocators, shrinking, lifecycle, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import reboots
 from flurm.core.nodes.numbering import with_members
@@ -158,8 +159,8 @@ def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
 def set_down(
     cluster: Cluster, node: Node, reason: str | None, user_id: int, now_s: int, *, may_requeue: bool = True
 ) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Take a node out of service; its jobs are requeued, where that may be, or fail, and hold nothing of it any
-    more."""
+    """Take a node out of service; its jobs go on without it or are requeued, where that may be, or fail, and hold
+    nothing of it any more."""
     node = node.with_(
         state=NodeState.DOWN, reason=reason or node.reason, reason_s=now_s if reason else node.reason_s,
         reason_uid=user_id if reason else node.reason_uid,
@@ -170,6 +171,11 @@ def set_down(
         job = cluster.jobs[job_id]
         if not job.completing:
             effects.extend(step_ends.of_lost_node(cluster, job_id, node.name))
+            effects.extend(allocators.told(job, News.NODE_LOST, node.name))
+            if shrinking.outlives(cluster, job, node.name):
+                cluster, _, left = shrinking.leave(cluster, job, (node.name,), now_s)
+                effects.extend(left)
+                continue
             outcome = _lose(cluster, job, node, now_s, may_requeue=may_requeue)
             cluster = outcome.cluster
             effects.extend(outcome.effects)

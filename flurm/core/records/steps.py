@@ -10,6 +10,9 @@ from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
 
+INTERACTIVE = 0xFFFFFFFA
+"""The id of the step in which salloc has its shell (LaunchParameters=use_interactive_step)."""
+
 
 class Srun(Record, frozen=True):
     """Who asks for a step, and where he hears of it."""
@@ -44,6 +47,8 @@ class StepSpec(Record, frozen=True):
     """It may have what other steps have, and they what it has."""
     external: bool = False
     """It launches what others run (mpirun's daemons), and has nothing of its own: it overlaps with everybody."""
+    interactive: bool = False
+    """It is the shell of salloc: external, and without a number."""
     threads_per_core: int | None = None
     """CPUs of a core that its tasks may use; None: all."""
     tasks_per_core: int | None = None
@@ -119,7 +124,7 @@ class JobSteps(Record, frozen=True):
 
     next_id: int = 0
     running: tuple[Step, ...] = ()
-    """In the order of their ids."""
+    """In the order in which they began."""
     waiting: tuple[WaitingStep, ...] = ()
     """In the order in which they first asked."""
 

@@ -1,4 +1,5 @@
 # Allocations that somebody waits for: salloc, and srun outside of a job.
+nodes flurmd slurmd
 
 ## srun_from_nothing
 alice: srun hostname

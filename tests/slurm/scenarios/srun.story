@@ -1,6 +1,7 @@
 # What srun does inside a batch job, option by option.
+nodes flurmd slurmd
 
-## tasks [22.05]
+## tasks
 file alice job.sh
     #!/bin/bash
     echo one; srun hostname
@@ -15,7 +16,7 @@ file alice job.sh
 A = alice: sbatch -W -N 2 -n 4 -o out job.sh
 alice: grep -vi 'step creat' out
 
-## ends [22.05]
+## ends
 file alice job.sh
     #!/bin/bash
     of() { "$@" > log 2>&1; local status=$?; sort log; echo "is $status"; }
@@ -35,7 +36,7 @@ file alice job.sh
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
 alice: cat out
 
-## streams [22.05]
+## streams
 file alice job.sh
     #!/bin/bash
     echo hello | srun -n 1 cat
@@ -55,7 +56,7 @@ file alice job.sh
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
 alice: cat out
 
-## surroundings [22.05]
+## surroundings
 file alice job.sh
     #!/bin/bash
     export SEEN=yes
@@ -75,7 +76,7 @@ file alice job.sh
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
 alice: cat out
 
-## several_at_once [22.05]
+## several_at_once
 file alice job.sh
     #!/bin/bash
     srun -n 1 --exact --mem=10 sh -c 'touch a; until [ -e b ]; do sleep 0.1; done; echo both' &
@@ -87,7 +88,7 @@ file alice job.sh
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
 alice: cat out
 
-## steps_are_seen_and_cancelled [22.05]
+## steps_are_seen_and_cancelled
 file alice job.sh
     #!/bin/bash
     srun -n 1 -J sleeps sleep 60; echo "is $?"

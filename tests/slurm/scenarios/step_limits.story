@@ -1,7 +1,7 @@
 # How many steps a job may have, and how many tasks a node.
 conf MaxStepCount=3
 conf MaxTasksPerNode=4
-nodes slurmd
+nodes slurmd flurmd
 
 ## of_steps_and_tasks
 file alice job.sh

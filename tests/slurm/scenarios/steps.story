@@ -1,5 +1,5 @@
 # srun in a job: what steps get, wait for, are refused, and how they end.
-nodes slurmd
+nodes slurmd flurmd
 
 ## in_a_batch_job
 file alice job.sh

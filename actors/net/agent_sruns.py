@@ -1,0 +1,84 @@
+"""What agents tell srun and salloc: that their allocation is there, and what becomes of it and of their steps."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Generator
+
+import structlog
+
+from actors.net.agent_tasks import Question, Sent, Steps, Task
+from actors.surroundings import Surroundings
+from flurm.bridge.context import HostNames
+from flurm.bridge.jobs.news import messages_of
+from flurm.bridge.shown.steps import allocation
+from flurm.core import commands as c
+from flurm.core.jobs.allocators import listener
+from flurm.core.jobs.targets import Target
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
+from flurm.net import rpc
+from protocol.auth.munge import ANY
+from protocol.constants import MessageType
+from protocol.errors import ProtocolError
+
+__all__ = ["call", "grant", "look_for_submitter"]
+
+AT_ONCE_S = 2
+"""An allocation that begins so soon after it was asked for may have been the answer itself."""
+FURTHER_LOOKS = 3
+"""So often somebody who does not answer is looked for again within InactiveLimit."""
+
+log = structlog.get_logger(__name__)
+
+
+def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
+    """Tell whoever waits for an allocation that it is there. Who knows it already, by the answer or from an earlier
+    leader, waits no more; where somebody has had to wait and is gone, nobody would ever end the job."""
+    job = cluster.jobs[task.job_id]
+    spec, now_s = job.spec, int(env.clock.time())
+    record, address = allocation(job, HostNames()), (spec.response_host or "", spec.response_port)
+    commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts),)
+    told = Question(address, MessageType.RESPONSE_RESOURCE_ALLOCATION, record, spec.protocol_version, spec.user_id)
+    if not (yield from _is_taken(told)) and job.start_s > job.submit_s + AT_ONCE_S and not (yield from _is_there(job)):
+        log.warning("nobody waits for an allocation any more", job=job.id)
+        commands = (*commands, c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)))
+    return Sent(task, attempt, reached=False, done=True, commands=commands)
+
+
+def look_for_submitter(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
+    """End an allocation whose salloc or srun has not answered for InactiveLimit."""
+    limit_s = env.config.inactive_limit
+    if not limit_s or (yield from _is_there(cluster.jobs[task.job_id])):
+        return Sent(task, attempt, reached=True, done=True)
+    if attempt < FURTHER_LOOKS:
+        return Sent(task, attempt, reached=True, done=False, retry_after_s=limit_s / FURTHER_LOOKS)
+    log.info("allocation ended for InactiveLimit", job=task.job_id)
+    ended = c.SubmitterGone(now_s=int(env.clock.time()), job_id=task.job_id)
+    return Sent(task, attempt, reached=True, done=True, commands=(ended,))
+
+
+def call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
+    """Bring an srun news, to which it gives no answer. One that is away needs none."""
+    assert task.srun is not None
+    srun, job = task.srun, cluster.jobs.get(task.job_id)
+    reader = job.spec.user_id if job is not None else ANY
+    for message in messages_of(task.news, task.job_id, task.step_id, task.text, int(env.clock.time())):
+        yield from _is_taken(Question((srun.address, srun.port), *message, srun.protocol_version, reader))
+    return Sent(task, attempt, reached=False, done=True)
+
+
+def _is_there(job: Job) -> Generator[Question, rpc.Answer, bool]:
+    who = listener(job)
+    ping = Question((who.address, who.port), MessageType.SRUN_PING, None, who.protocol_version, job.spec.user_id)
+    return bool(who.port) and (yield from _is_taken(ping))
+
+
+def _is_taken(question: Question) -> Generator[Question, rpc.Answer, bool]:
+    """Whether somebody takes a message, whatever he makes of it."""
+    try:
+        with contextlib.suppress(rpc.NoAnswer, ProtocolError):
+            yield question
+    except rpc.Unreachable:
+        return False
+    return True

@@ -1,0 +1,25 @@
+"""News for srun and salloc, as the messages that they take."""
+
+from __future__ import annotations
+
+from flurm.core.effects import News
+from protocol import messages as wire
+from protocol.constants import NO_VAL, MessageType
+from protocol.schema import Record
+
+__all__ = ["messages_of"]
+
+
+def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: int) -> list[tuple[int, Record]]:
+    """What is sent, in its order, about a step or (None) about its job."""
+    step = wire.StepId(job_id=job_id, step_id=NO_VAL if step_id is None else step_id, step_het_comp=NO_VAL)
+    match news:
+        case News.OVER:
+            return [(MessageType.SRUN_JOB_COMPLETE, step)]
+        case News.TIME_UP:  # salloc names the limit as the cause where that has passed
+            up = (MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1))
+            return [up, (MessageType.SRUN_JOB_COMPLETE, step)] if step_id is None else [up]
+        case News.NODE_LOST:
+            return [(MessageType.SRUN_NODE_FAIL, wire.SrunNodeFail(step, text))]
+        case News.MESSAGE:
+            return [(MessageType.SRUN_USER_MSG, wire.SrunUserMessage(job_id, step, text))]

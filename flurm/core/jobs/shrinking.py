@@ -1,0 +1,80 @@
+"""A running job goes on with fewer nodes: its owner gives some back (scontrol update NumNodes= or NodeList=), or one
+fails and the job is to outlive that (--no-kill). No job grows, and a script keeps the node that runs it.
+
+A node that a job has left is treated as one that has lost it: it is told to end what is there, and takes no other job
+until it has said that it is clean.
+"""
+
+from collections.abc import Collection, Mapping
+
+from flurm.core.commands import StepEnded
+from flurm.core.effects import Effect, TerminateJob
+from flurm.core.jobs import steps
+from flurm.core.outcome import Outcome
+from flurm.core.places.names import BadNodeList, expand
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.jobs import Job
+from flurm.core.records.occupancy import vacate
+from flurm.core.records.steps import NO_STEPS
+from flurm.core.records.tables import put
+
+__all__ = ["SIZES", "give_back", "is_asked_for", "leave", "outlives", "to_give_back"]
+
+SIZES = frozenset({"min_nodes", "max_nodes", "required_nodes"})
+"""The fields of an update that say how large a running job is to be."""
+
+
+def is_asked_for(cluster: Cluster, job: Job, changes: Mapping[str, object]) -> bool:
+    """Whether an update is about the size of a job that runs."""
+    return job.state is JobState.RUNNING and not SIZES.isdisjoint(changes) and cluster.machine_version >= 2
+
+
+def to_give_back(job: Job, changes: Mapping[str, object]) -> frozenset[str] | Refusal:
+    """The nodes that such an update takes from the job: those that it does not name, and then the last ones."""
+    try:
+        named = set(expand(str(changes["required_nodes"] or "")) if "required_nodes" in changes else job.node_names)
+    except BadNodeList:
+        return Refusal.INVALID_NODE_NAME
+    if not (named and named <= set(job.node_names) and (job.is_awaited or job.batch_host in named)):
+        return Refusal.INVALID_NODE_NAME
+    count = changes.get("min_nodes", len(named))
+    if not isinstance(count, int) or count < 1:
+        return Refusal.INVALID_NODE_COUNT
+    if count > len(named):
+        return Refusal.NOT_SUPPORTED
+    return frozenset(job.node_names).difference([name for name in job.node_names if name in named][:count])
+
+
+def outlives(cluster: Cluster, job: Job, node: str) -> bool:
+    """Whether a job goes on when this node fails."""
+    is_needed = len(job.node_names) == 1 or (node == job.batch_host and not job.is_awaited)
+    return not (job.spec.kill_on_node_fail or is_needed) and cluster.machine_version >= 2
+
+
+def give_back(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
+    """Leave nodes; steps that have tasks there are killed everywhere."""
+    running = cluster.steps.get(job.id, NO_STEPS).running
+    hit = (step for step in running if any(share.node in names for share in step.shares))
+    kills = tuple(effect for step in hit for effect in steps.signalled(job.id, step, steps.SIGKILL))
+    left = leave(cluster, job, names, now_s)
+    return left._replace(effects=(*kills, *left.effects))
+
+
+def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
+    """The job without these nodes, on which its steps count as over."""
+    assert job.allocation is not None
+    nodes = [cluster.nodes[name] for name in sorted(names)]
+    for node in nodes:
+        cluster = vacate(cluster, job, node.with_(lost=(*node.lost, job.id)), now_s)
+    indexes = {node.index for node in nodes}
+    kept = job.allocation.with_(shares=tuple(share for share in job.allocation.shares if share.node not in indexes))
+    smaller = job.with_(allocation=kept, node_names=tuple(name for name in job.node_names if name not in names))
+    cluster = put(cluster, smaller).with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
+    effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]
+    for step in cluster.steps.get(job.id, NO_STEPS).running:
+        for place in (place for place, share in enumerate(step.shares) if share.node in names):
+            over = StepEnded(now_s=now_s, job_id=job.id, step_id=step.id, first=place, last=place)
+            cluster, _, calls = steps.ended(cluster, over)
+            effects += calls
+    return Outcome(cluster, effects=tuple(effects))
