@@ -7,10 +7,8 @@ daemons take every task twice without harm.
 
 from __future__ import annotations
 
-import contextlib
-import enum
-from collections.abc import Callable, Generator
-from typing import Any, NamedTuple
+from collections.abc import Callable
+from typing import Any
 
 import msgspec
 import structlog
@@ -19,41 +17,35 @@ from actors.net import agent_sruns, output_folder
 from actors.net.agent_tasks import Asking, Kind, Question, Sent, Steps, Task, is_wanted, tasks_of
 from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
-from flurm.bridge.context import HostNames
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import launch
-from flurm.bridge.shown.steps import allocation
 from flurm.config.records import Config
 from flurm.core import commands as c
-from flurm.core.effects import (
-    CallSruns,
-    Effect,
-    ExpireStep,
-    LaunchBatch,
-    NotifyJob,
-    PingNodes,
-    RebootNode,
-    SignalJob,
-    TerminateJob,
-)
-from flurm.core.jobs.targets import Target
-from flurm.core.nodes.reboots import must_be_told
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.steps import NO_STEPS, Srun
 from flurm.net import rpc
 from flurm.storage.errors import StorageError
 from flurm.threads import pool
-from protocol.auth.munge import ANY
-from protocol.constants import NO_VAL, MessageType
+from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import ReturnCode, ShutdownRequest, SrunNodeFail, StepId
+from protocol.messages import ReturnCode, ShutdownRequest
 from protocol.versions import OLDEST, Version
 
-__all__ = ["Course", "Kind", "Question", "Sent", "Task", "carry_out", "is_wanted", "shut_down", "tasks_of", "tell_sackds"]
+__all__ = [
+    "Course",
+    "Kind",
+    "Question",
+    "Sent",
+    "Task",
+    "carry_out",
+    "is_wanted",
+    "shut_down",
+    "tasks_of",
+    "tell_sackds",
+]
 
 SHUTDOWN_THREADS = 16
 TERMINATE_AGAIN_S = 30.0

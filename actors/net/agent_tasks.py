@@ -13,7 +13,18 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flurm.core import commands as c
-from flurm.core.effects import CallSruns, Effect, ExpireStep, LaunchBatch, News, NotifyJob, PingNodes, RebootNode, SignalJob, TerminateJob
+from flurm.core.effects import (
+    CallSruns,
+    Effect,
+    ExpireStep,
+    LaunchBatch,
+    News,
+    NotifyJob,
+    PingNodes,
+    RebootNode,
+    SignalJob,
+    TerminateJob,
+)
 from flurm.core.jobs import allocators
 from flurm.core.nodes.reboots import must_be_told
 from flurm.core.records.cluster import Cluster
@@ -86,7 +97,9 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
         case ExpireStep(job_id, step_id, nodes):
             return [Task(Kind.EXPIRE_STEP, name, job_id, step_id=step_id) for name in nodes]
         case CallSruns(job_id, sruns, news, text):
-            return [Task(Kind.CALL_SRUN, "", job_id, srun=srun, step_id=step, news=news, text=text) for srun, step in sruns]
+            return [
+                Task(Kind.CALL_SRUN, "", job_id, srun=srun, step_id=step, news=news, text=text) for srun, step in sruns
+            ]
         case NotifyJob(job_id, text):
             job = cluster.jobs.get(job_id)
             if job is not None and job.is_awaited:
@@ -143,5 +156,3 @@ class Question(NamedTuple):
 
 Asking = Generator[Question, rpc.Answer, rpc.Answer]
 Steps = Generator[Question, rpc.Answer, Sent]
-
-

@@ -7,16 +7,13 @@ request itself names does not count.
 from __future__ import annotations
 
 import errno
-import json
-import os
-import socket
 import time
 
 import structlog
 
-from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
-from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
+from actors.node_daemon.errands import have_done
+from actors.node_daemon.exchange import Exchange, Response, code
 from flurm.node.bcast import file_in
 from flurm.node.filenames import LONGEST_NAME
 from flurm.node.spec import StepKey
@@ -31,8 +28,6 @@ from protocol.messages.launch import FileBcast
 __all__ = ["holder", "take_block"]
 
 LARGEST_BLOCK = 1 << 28
-PATIENCE_S = 60.0
-"""So long a file system has for a block."""
 
 _WITH_LIBRARIES = BroadcastFlag.EXE | BroadcastFlag.SO
 
@@ -59,10 +54,10 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
     settings, identity = system.env.settings, credential.id
     step = StepKey(credential.job_id or credential.step.job_id, 0, credential.step_id or credential.step.step_id)
     order = {
+        "do": "write",
         "uid": identity.uid or credential.uid,
         "gid": identity.gid or credential.gid,
         "gids": list(identity.gids or credential.gids),
-        "umask": 0o022,
         "path": file_in(path, step.job_id, step.step, settings.node_name),
         "offset": record.block_offset,
         "size": size,
@@ -73,23 +68,7 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
         "mode": record.modes & 0o777,
         "times": [record.atime, record.mtime] if record.mtime else [],
     }
-    return code(_have_written(order, record.block, system))
-
-
-def _have_written(order: dict[str, object], block: bytes, system: NodeSystem) -> int:
-    """Give an order to the zygote, and wait for the answer of the child that carries it out."""
-    ours, theirs = socket.socketpair()
-    with open(os.memfd_create("block"), "wb", buffering=0) as file, ours, theirs:
-        file.write(block)
-        handed = system.call(m.STEPS, m.HandOver(json.dumps(order), (file.fileno(), theirs.fileno())), CALL_TIMEOUT_S)
-        theirs.close()
-        if not handed:
-            return errno.EAGAIN
-        ours.settimeout(PATIENCE_S)
-        try:
-            return int(ours.recv(16) or errno.EIO)
-        except TimeoutError:
-            return errno.ETIMEDOUT
+    return code(have_done(order, system, record.block)[0])
 
 
 def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:

@@ -32,6 +32,23 @@ class ForPmi(msgspec.Struct, frozen=True):
     data: bytes
 
 
+class Attach(msgspec.Struct, frozen=True):
+    """Have an sattach join a step. Answered with the process of each task that still runs."""
+
+    key: StepKey
+    address: tuple[str, int]
+    opening: bytes
+
+
+class EndStep(msgspec.Struct, frozen=True):
+    """End one step of a job that goes on. Answered as `Signal`."""
+
+    job_id: int
+    step_id: int
+    grace_s: float
+    reason: str
+
+
 class HandOver(msgspec.Struct, frozen=True):
     """Have the zygote carry an order out, with these open files. Answered with whether it has it."""
 

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from actors.node_daemon import bcast, mpi, registration, reports, srun_launch, usage
+from actors.node_daemon import attaching, bcast, job_output, mpi, registration, reports, srun_launch, usage
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response, code
@@ -29,6 +29,7 @@ from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, KillFlag, Messa
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.hostlist import expand
+from protocol.job_output import OutputPiece
 from protocol.messages.common import StepId
 from protocol.messages.credentials import CredentialBody, LaunchCredential
 from protocol.messages.job_control import JobNotify
@@ -83,6 +84,8 @@ def _owner_of_job(exchange: Exchange, system: NodeSystem) -> int | None:
     record = exchange.record
     step: StepId
     if isinstance(record, ForwardData):
+        if piece := OutputPiece.at(record.address):
+            return job_output.owner(piece, system)
         step = mpi.step_of(record)
     else:
         step = record if isinstance(record, StepId) else record.step_id
@@ -171,6 +174,11 @@ def _proven(
     return body
 
 
+def _forward_data(exchange: Exchange, system: NodeSystem) -> Response | Later:
+    piece = OutputPiece.at(exchange.record.address)
+    return mpi.pass_on(exchange, system) if piece is None else job_output.read(piece, system)
+
+
 def _signal_tasks(exchange: Exchange, system: NodeSystem) -> Response:
     record: SignalTasks = exchange.record
     target = signal_target(record)
@@ -202,6 +210,9 @@ def _terminate(exchange: Exchange, system: NodeSystem) -> Response:
     settings = system.env.settings
     grace_s = 0 if msg_type == MessageType.REQUEST_ABORT_JOB else settings.kill_wait_s
     reason = REASONS.get(msg_type) or STATE_REASONS.get(record.job_state & JOB_STATE_BASE, "")
+    if msg_type in REASONS and record.step_id.step_id < BATCH_STEP:
+        system.call(m.STEPS, m.EndStep(record.step_id.job_id, record.step_id.step_id, grace_s, reason), CALL_TIMEOUT_S)
+        return code(0)
     request = _with_epilog(m.Terminate(record.step_id.job_id, grace_s, reason, record.time), exchange, system)
     fate = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return code(Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE if fate is m.Fate.GONE else 0)
@@ -314,7 +325,8 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_BATCH_JOB_LAUNCH: Served(_launch_batch, Who.CONTROLLER),
     MessageType.REQUEST_LAUNCH_TASKS: Served(srun_launch.launch_tasks, Who.HOLDER),
     MessageType.REQUEST_FILE_BCAST: Served(bcast.take_block, Who.HOLDER, lasts=True),
-    MessageType.REQUEST_FORWARD_DATA: Served(mpi.pass_on, Who.OWNER),
+    MessageType.REQUEST_FORWARD_DATA: Served(_forward_data, Who.OWNER),
+    MessageType.REQUEST_REATTACH_TASKS: Served(attaching.attach, Who.OWNER),
     MessageType.REQUEST_SIGNAL_TASKS: Served(_signal_tasks, Who.OWNER),
     MessageType.REQUEST_TERMINATE_TASKS: Served(_signal_tasks, Who.OWNER),
     MessageType.REQUEST_TERMINATE_JOB: Served(_terminate, Who.CONTROLLER),

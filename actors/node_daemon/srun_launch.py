@@ -15,7 +15,6 @@ from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
 from flurm.node import from_wire, srun_from_wire
 from flurm.node.cpu_bind import CpuBindError
-from flurm.node.environment import read_submitted
 from flurm.node.programs import prolog_environment
 from protocol.auth import CredentialError, MalformedCredential
 from protocol.constants import MessageType
@@ -27,7 +26,7 @@ from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks
 from protocol.messages.replies import ReturnCodeText
 
-__all__ = ["holder", "launch_tasks"]
+__all__ = ["holder", "host_of", "launch_tasks"]
 
 PROLOG_PATIENCE_S = 3600.0
 """So long an answer waits for a prolog; srun gives up long before."""
@@ -68,10 +67,11 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
             record,
             credential,
             exchange.frame.version,
-            _host_of(exchange, system),
+            host_of(exchange, system),
             node_name=settings.node_name,
             core_cpus=system.env.core_cpus,
             kill_wait_s=settings.kill_wait_s,
+            addresses=settings.node_addresses,
         )
     except CpuBindError as error:
         raise _MissingError(Errno.ESLURMD_CPU_BIND_ERROR, str(error)) from error
@@ -126,14 +126,11 @@ class _MissingError(Exception):
 
 def _check_wishes(record: LaunchTasks) -> None:
     """No step runs without what it wants to run with. Raises _MissingError."""
-    if record.container:
-        raise _MissingError(Errno.ESLURMD_CONTAINER_RUNTIME_INVALID, "flurmd runs no containers")
-    mpi = read_submitted(from_wire.present(record.env)).variables.get("SLURM_MPI_TYPE", "none")
-    if mpi not in ("none", "pmi2"):
-        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmi2")
+    if (mpi := srun_from_wire.mpi_of(record)) not in ("none", "pmi2", "pmix"):
+        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmix or pmi2")
 
 
-def _host_of(exchange: Exchange, system: NodeSystem) -> str:
+def host_of(exchange: Exchange, system: NodeSystem) -> str:
     """Where srun runs: whoever has sent the request, or for whom another node has handed it on."""
     nodes = {host for host, _ in system.env.settings.node_addresses.values()}
     return exchange.frame.orig_addr.host if exchange.frame.orig_addr.host and exchange.peer in nodes else exchange.peer

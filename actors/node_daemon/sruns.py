@@ -23,6 +23,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
+from actors.node_daemon.attaching import attached_to
 from actors.node_daemon.environment import NodeEnvironment, NodeSystem
 from flurm.net import rpc
 from flurm.node import spool
@@ -160,7 +161,20 @@ class Sruns(GenServer[NodeEnvironment]):
 
 
 def _tell(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -> Told:
-    """Tell an srun something, once; runs in a thread."""
+    """Tell an srun something, once, and then those who have attached to its step; runs in a thread."""
+    directory = Path(system.env.settings.spool_dir) / told.key.name
+    attached = attached_to(directory)
+    outcome = _send(told, srun, uid, system)
+    if outcome is Outcome.SILENT or (outcome is Outcome.GONE and not attached):
+        return Told(told.key, outcome)
+    for other in attached if told.wait_status is not None else ():
+        _send(told, other, other["uid"], system)
+    with contextlib.suppress(OSError):
+        spool.write_record(directory, HEARD, {"next": told.number + 1})
+    return Told(told.key, Outcome.HEARD)
+
+
+def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -> Outcome:
     settings = system.env.settings
     msg_type, record = _message(told, settings.node_name)
     try:
@@ -179,10 +193,8 @@ def _tell(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -
     except (rpc.Unreachable, ProtocolError, KeyError) as error:
         log.info("srun not told", step=told.key.name, reason=str(error))
         is_gone = isinstance(error.__cause__, ConnectionRefusedError) or isinstance(error, KeyError)
-        return Told(told.key, Outcome.GONE if is_gone else Outcome.SILENT)
-    with contextlib.suppress(OSError):
-        spool.write_record(Path(settings.spool_dir) / told.key.name, HEARD, {"next": told.number + 1})
-    return Told(told.key, Outcome.HEARD)
+        return Outcome.GONE if is_gone else Outcome.SILENT
+    return Outcome.HEARD
 
 
 def _message(told: TasksTold, node_name: str) -> tuple[int, Record]:

@@ -1,7 +1,7 @@
 """Steps of the node: owns the launcher and knows of every job here whether it runs, has ended, or is being ended.
 
-Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi -> bool,
-         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool
+Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
+         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid]
 Casts    Resend, Acknowledged(key), EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
 Infos    the launcher's StepStarted, StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
@@ -109,6 +109,13 @@ class Steps(GenServer[NodeEnvironment]):
                 return Reply(self._prepare(request, state), state)
             case m.ForPmi(job_id, step_id, data):
                 return Reply(state.launcher.for_pmi(job_id, data, of=lambda key: key.step_id == step_id), state)
+            case m.EndStep(job_id, step_id, grace_s, why):
+                return Reply(
+                    state.launcher.terminate(job_id, grace_s, why, of=lambda key: key.step_id == step_id), state
+                )
+            case m.Attach(key, address, opening):
+                living = state.untold.living(key)
+                return Reply(living if living and state.launcher.attach(key, address, opening) else {}, state)
             case m.HandOver(order, handles):
                 return Reply(state.launcher.hand_over(order, handles), state)
             case m.Terminate():
@@ -245,6 +252,7 @@ class Steps(GenServer[NodeEnvironment]):
             unkillable=now.unkillable,
             unkillable_s=now.unkillable_s,
             slurm_conf=now.slurm_conf,
+            conf_dir=now.conf_dir,
             login_required=now.login_required,
             appends=now.appends,
         )

@@ -38,6 +38,12 @@ class Untold:
     def __contains__(self, key: StepKey) -> bool:
         return key in self._told
 
+    def living(self, key: StepKey) -> dict[int, int]:
+        """The process of each task of a step that was launched and has not ended."""
+        told = self._told.get(key, [])
+        ended = {task for each in told if each.wait_status is not None for task in each.ids}
+        return {task: pid for each in told for task, pid in zip(each.ids, each.pids, strict=False) if task not in ended}
+
     def wait(self, key: StepKey, sender: Sender) -> None:
         """This launch is answered once the prolog of its job is over."""
         self._waiting[key] = sender

@@ -1,19 +1,14 @@
 """Files that sbcast and `srun --bcast` send to a job's nodes: each block is written by a child that is its user.
 
-The zygote forks that child, as the daemon has threads. An order says as whom, where and what; with it come the block,
-as an open file, and a socket on which the child answers with an errno, 0 where all is written. Standard library only.
+See `errands`. Standard library only.
 """
 
 from __future__ import annotations
 
-import errno
 import mmap
 import os
-import socket
 from pathlib import Path
 from typing import Any
-
-from flurm.node.identity import become_user, let_go, reset_signals
 
 __all__ = ["file_in", "unpack_lz4", "write_block"]
 
@@ -23,22 +18,10 @@ def file_in(path: str, job_id: int, step: str, node: str) -> str:
     return f"{path}slurm_bcast_{job_id}.{step}_{node}" if path.endswith("/") else path
 
 
-def write_block(order: dict[str, Any], block: int, answer: socket.socket) -> None:
-    """Carries an order out, and answers. This process has nothing else to do."""
-    number = errno.EIO
-    try:
-        let_go(block, answer.fileno())
-        reset_signals()
-        become_user(order)
-        data = mmap.mmap(block, 0, prot=mmap.PROT_READ) if os.fstat(block).st_size else b""
-        _write(order, unpack_lz4(bytes(data), order["size"]) if order["is_packed"] else data)
-        number = 0
-    except OSError as error:
-        number = error.errno or errno.EIO
-    except ValueError:
-        number = errno.EINVAL
-    finally:
-        answer.send(str(number).encode(), socket.MSG_NOSIGNAL)
+def write_block(order: dict[str, Any], block: int) -> None:
+    """Writes what the open file `block` holds where the order wants it. Raises OSError, ValueError."""
+    data = mmap.mmap(block, 0, prot=mmap.PROT_READ) if os.fstat(block).st_size else b""
+    _write(order, unpack_lz4(bytes(data), order["size"]) if order["is_packed"] else data)
 
 
 def _write(order: dict[str, Any], data: bytes | mmap.mmap) -> None:

@@ -25,6 +25,7 @@ class Child:
         self.stderr = -1
         """Its error output, for the manager to say something there; -1 where there is none yet."""
         self.tmpdir = ""
+        self.labeller = 0
         self.begins = False
         self.failure: dict[str, Any] | None = None
         self.wait_status: int | None = None
@@ -78,6 +79,8 @@ class Child:
         match told:
             case {"opened": str(tmpdir)}:
                 self.tmpdir = tmpdir
+            case {"labeller": int(pid)}:
+                self.labeller = pid
             case {"log": str(text)}:
                 return [text]
             case {"begins": True}:

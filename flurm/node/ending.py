@@ -25,6 +25,8 @@ class Ending:
     def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None) -> None:
         self.killed_s: float | None = None
         self.out_of_memory = False
+        self.uncounted: set[int] = set()
+        """Processes of ours among the user's, whose memory is mostly this one's."""
         self._cgroup = cgroup
         self._memory_mib = plan["memory_mib"]
         self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_S))
@@ -91,7 +93,8 @@ class Ending:
             processes.signal_all(processes.descendants(os.getpid()), signal.SIGSTOP)
             self._stop_at_s = None
         if self._memory_check_s is not None and now_s >= self._memory_check_s:
-            if processes.resident_mib(processes.descendants(os.getpid())) > self._memory_mib:
+            counted = [pid for pid in processes.descendants(os.getpid()) if pid not in self.uncounted]
+            if processes.resident_mib(counted) > self._memory_mib:
                 self.out_of_memory = True
                 self.kill_all()
             self._memory_check_s = now_s + MEMORY_CHECK_S

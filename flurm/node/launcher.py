@@ -27,7 +27,7 @@ from typing import Any
 
 import structlog
 
-from flurm.node import cgroups, ends, spool
+from flurm.node import cgroups, ends, outputs, spool
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.spec import (
     Event,
@@ -146,6 +146,8 @@ class Launcher:
                 return False
             if prolog is None:
                 self._request_manager(key)
+            if not key.is_sruns:
+                outputs.note(self.spool_dir, plan)
         return True
 
     def begin(self, key: StepKey) -> None:
@@ -247,6 +249,11 @@ class Launcher:
         """Gives the PMI server of a step what srun has for it; False where no such step runs."""
         return self._command(job_id, {"do": "pmi", "data": base64.b64encode(data).decode()}, of)
 
+    def attach(self, key: StepKey, address: tuple[str, int], opening: bytes) -> bool:
+        """Has a step's streams joined by the sattach there; False where no such step runs."""
+        order = {"do": "attach", "host": address[0], "port": address[1], "opening": base64.b64encode(opening).decode()}
+        return self._command(key.job_id, order, lambda other: other == key)
+
     def hand_over(self, order: str, handles: Sequence[int]) -> bool:
         """Has the zygote carry an order out in a child of its own, with these open files; False where it takes none."""
         with self._lock:
@@ -278,7 +285,7 @@ class Launcher:
         line = json.dumps(command).encode() + b"\n"
         with self._lock:
             steps = [step for step in self._steps.values() if step.key.job_id == job_id and of(step.key)]
-            if command["do"] in ("notify", "pmi"):
+            if command["do"] in ("notify", "pmi", "attach"):
                 steps = [step for step in steps if len(step.unsent) < _MOST_UNSENT]
             for step in steps:
                 step.unsent += line

@@ -11,7 +11,8 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from flurm.node import environment, filenames
+from flurm.config.oci import runtime_in
+from flurm.node import environment, filenames, scratch
 from flurm.node.login import LOGIN_PATIENCE_S
 from flurm.node.spec import ESLURMD_UID_NOT_FOUND, LaunchSpec, OpenMode
 from flurm.node.srun_spec import SrunSpec
@@ -34,6 +35,7 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     login_required: bool = False
     appends: bool = False
     slurm_conf: str = ""
+    conf_dir: str = ""
 
 
 NO_PROGRAMS = StepPrograms()
@@ -85,7 +87,15 @@ def make_plan(
         "memory_mib": spec.memory_mib,
         "cgroup_root": cgroup_root,
         "programs": msgspec.structs.asdict(programs),
+        **container_of(spec.container, programs),
     }
+
+
+def container_of(bundle: str, programs: StepPrograms) -> dict[str, Any]:
+    """What a plan has whose tasks run in a container (see `containers`)."""
+    if not bundle:
+        return {}
+    return {"container": {"bundle": bundle, "runtime": runtime_in(programs.conf_dir)}, "scratch": scratch.new_name()}
 
 
 _S = TypeVar("_S", LaunchSpec, SrunSpec)

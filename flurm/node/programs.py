@@ -43,6 +43,8 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     """
 
     slurm_conf: str = ""
+    conf_dir: str = ""
+    """Where an oci.conf is looked for."""
     prolog: tuple[str, ...] = ()
     epilog: tuple[str, ...] = ()
     task_prolog: str = ""
@@ -93,6 +95,7 @@ def programs_of(config: Config) -> Programs:
     beside = Path(config.slurm_conf or "/").parent
     return Programs(
         slurm_conf=config.slurm_conf or "",
+        conf_dir=str(Path(config.slurm_conf or config.source or "/etc/slurm/slurm.conf").parent),
         prolog=tuple(str(beside / each) for each in config.prolog),
         epilog=tuple(str(beside / each) for each in config.epilog),
         task_prolog=config.task_prolog or "",

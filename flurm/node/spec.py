@@ -127,6 +127,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     qos: str = ""
     reservation: str = ""
     cluster_name: str = ""
+    container: str = ""
     start_s: int = 0
     end_s: int = 0
 

@@ -6,15 +6,17 @@ request counts what its sender may choose: which of the step's tasks run where, 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import hashlib
+import os
+from collections.abc import Mapping, Sequence
 
 from flurm.node.cpu_bind import bind
 from flurm.node.environment import expand_counts, read_submitted
 from flurm.node.filenames import LONGEST_NAME
 from flurm.node.from_wire import allocated_cores, allocated_cpus, owner_of, present
 from flurm.node.spec import OpenMode
-from flurm.node.srun_spec import PmiAddress, SrunAddress, SrunSpec, Terminal
-from protocol.constants import NO_VAL, LaunchFlag
+from flurm.node.srun_spec import MemoryWish, PmiAddress, PmixPlace, SrunAddress, SrunSpec, Terminal
+from protocol.constants import NO_VAL, LaunchFlag, MemBind, SpecialStep
 from protocol.credential import io_key
 from protocol.errors import DecodeError
 from protocol.hostlist import count, expand
@@ -23,9 +25,10 @@ from protocol.messages.launch import LaunchTasks
 from protocol.stdio import IoInit, encode_init
 from protocol.versions import Version
 
-__all__ = ["srun_spec"]
+__all__ = ["mpi_of", "srun_spec"]
 
 _MOST_DIGITS = 6
+_MEMORY_KINDS = {MemBind.RANK: "RANK", MemBind.LOCAL: "LOC", MemBind.MAP: "MAP", MemBind.MASK: "MASK"}
 
 
 def srun_spec(
@@ -37,6 +40,7 @@ def srun_spec(
     node_name: str,
     core_cpus: Sequence[Sequence[int]] = (),
     kill_wait_s: float = 30.0,
+    addresses: Mapping[str, tuple[str, int]] = {},
 ) -> SrunSpec:
     """What this node shall run for the srun on `host`; raises DecodeError where the request contradicts itself,
     CpuBindError where its tasks cannot be bound as it wants."""
@@ -53,11 +57,13 @@ def srun_spec(
     index = own.index(node_name) if node_name in own else 0
     uid, gid = owner_of(credential)
     cpu_ids = allocated_cpus(credential, index, core_cpus, of_step=True)
+    is_launcher = credential.step_id.step_id == SpecialStep.INTERACTIVE or message.flags & LaunchFlag.EXT_LAUNCHER
+    binds = cpu_ids and not is_launcher  # what that starts would take its binding for a wish
     wish = (message.cpu_bind_type, message.cpu_bind or "")
     if message.flags & LaunchFlag.PTY:  # the first task alone, and its errors are output
         message.ifname = message.ofname = message.efname = "0"
     outputs = _files(message.ofname, task_ids, message.ntasks)
-    errors = _files(message.efname or message.ofname, task_ids, message.ntasks)
+    errors = _files(message.efname, task_ids, message.ntasks)
     return SrunSpec(
         job_id=credential.step_id.job_id,
         step_id=credential.step_id.step_id,
@@ -93,6 +99,10 @@ def srun_spec(
         std_err=errors,
         open_mode=OpenMode(message.open_mode) if message.open_mode in tuple(OpenMode) else OpenMode.DEFAULT,
         pmi=_pmi(message),
+        pmix=_pmix(message, nodes, addresses) if mpi_of(message) == "pmix" else None,
+        mem_bind=_mem_bind(message) if binds and message.mem_bind_type else None,
+        container=message.container or "",
+        label_width=len(str(message.ntasks - 1)) if message.flags & LaunchFlag.LABEL_IO else 0,
         terminal=_terminal(message) if message.flags & LaunchFlag.PTY else None,
         first_task=0 if message.het_job_task_offset == NO_VAL else message.het_job_task_offset,
         first_node=0 if message.het_job_node_offset == NO_VAL else message.het_job_node_offset,
@@ -102,13 +112,43 @@ def srun_spec(
         node_id=node_id,
         cpus_on_node=_cpus_on_node(credential, index),
         cpu_ids=cpu_ids,
-        binding=bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task) if cpu_ids else None,
-        memory_mib=_at(credential.step_mem_alloc, credential.step_mem_alloc_rep_count, index)
+        binding=bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task) if binds else None,
+        memory_mib=_at(credential.step_mem_alloc, credential.step_mem_alloc_rep_count, _place(credential, node_name))
         or _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index),
         kill_wait_s=kill_wait_s,
         start_s=credential.job_start_time,
         end_s=credential.job_end_time,
         oom_kill_step=message.oom_kill_step if version >= Version.V24_11 else None,
+    )
+
+
+def mpi_of(message: LaunchTasks) -> str:
+    """How the tasks want to find each other: none, pmi2, pmix, or in a way that is not known here."""
+    return read_submitted(present(message.env)).variables.get("SLURM_MPI_TYPE", "none").partition("_v")[0]
+
+
+def _place(credential: CredentialBody, node_name: str) -> int:
+    """Which of its step's nodes this one is, by the controller's word."""
+    nodes = expand(credential.step_hostlist or node_name)
+    return nodes.index(node_name) if node_name in nodes else 0
+
+
+def _pmix(message: LaunchTasks, nodes: list[str], addresses: Mapping[str, tuple[str, int]]) -> PmixPlace:
+    return PmixPlace(
+        nodes=nodes,
+        ranks=[each.global_task_ids for each in message.node_tasks],
+        hub=addresses[nodes[0]][0] if nodes[0] in addresses else nodes[0],
+        secret=hashlib.sha256(os.fsencode(io_key(message.cred) or b"")).hexdigest(),
+    )
+
+
+def _mem_bind(message: LaunchTasks) -> MemoryWish:
+    wish = message.mem_bind_type
+    return MemoryWish(
+        kind=next((kind for flag, kind in _MEMORY_KINDS.items() if wish & flag), "NONE"),
+        listed=message.mem_bind or "",
+        prefers=bool(wish & MemBind.PREFER),
+        is_verbose=bool(wish & MemBind.VERBOSE),
     )
 
 

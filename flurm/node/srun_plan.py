@@ -10,12 +10,13 @@ from typing import Any
 
 import msgspec
 
-from flurm.node import environment, filenames
-from flurm.node.plan import DEFAULT_UMASK, StepPrograms, complete_user
+from flurm.node import environment, filenames, scratch
+from flurm.node.plan import DEFAULT_UMASK, StepPrograms, complete_user, container_of
 from flurm.node.spec import NO_VAL, LaunchSpec, OpenMode
 from flurm.node.srun_spec import PmiAddress, SrunSpec
+from protocol.stdio import decode_init, encode_init
 
-__all__ = ["make_srun_plan"]
+__all__ = ["make_srun_plan", "opening_for"]
 
 _MOST_DIGITS = 11
 _FOR_MPI = ("SLURM_MPI_TYPE", "SLURM_PMI2_")
@@ -56,6 +57,9 @@ def make_srun_plan(
         "task_prolog": spec.task_prolog,
         "task_epilog": spec.task_epilog,
         "tasks": [_task(spec, names, local, host, node_name) for local in range(len(spec.task_ids))],
+        "mem_bind": spec.mem_bind and msgspec.structs.asdict(spec.mem_bind),
+        "scratch": spec.pmix and scratch.new_name(),
+        **container_of(spec.container, programs),
         "srun": {
             "host": srun.host,
             "io_port": srun.io_port,
@@ -64,10 +68,17 @@ def make_srun_plan(
             "opening": base64.b64encode(srun.opening).decode(),
             "is_unbuffered": spec.is_unbuffered,
             "pmi": spec.pmi and _pmi(spec, spec.pmi, node_name),
+            "pmix": spec.pmix and msgspec.structs.asdict(spec.pmix),
             "terminal": spec.terminal and msgspec.structs.asdict(spec.terminal),
             "grace_s": spec.kill_wait_s,
         },
     }
+
+
+def opening_for(plan: dict[str, Any], version: int, key: bytes | str) -> bytes:
+    """What an sattach is told first: the same as srun, in its own version and with its own key."""
+    told = decode_init(base64.b64decode(plan["srun"]["opening"]))
+    return encode_init(msgspec.structs.replace(told, version=version, io_key=key))
 
 
 def _names(spec: SrunSpec, variables: dict[str, str]) -> LaunchSpec:
@@ -135,7 +146,19 @@ def _task(spec: SrunSpec, names: LaunchSpec, local: int, host: str, node_name: s
     return {
         "id": spec.task_ids[local],
         **bound,
+        **_labels(spec, local),
         "environment": own,
         "has_terminal": spec.terminal is not None and spec.task_ids[local] == 0,
         **{name: each and filenames.expand(each, names, host, spec.task_ids[local]) for name, each in files.items()},
     }
+
+
+def _labels(spec: SrunSpec, local: int) -> dict[str, Any]:
+    """Which of a task's streams are labelled here, and how: those in files. The others srun labels."""
+    files = enumerate((spec.std_out[local], spec.std_err[local]), 1)
+    labelled = [handle for handle, name in files if spec.label_width and name not in (None, "/dev/null")]
+    return (
+        {"labelled": labelled, "label": f"{spec.first_task + spec.task_ids[local]:{spec.label_width}}: "}
+        if labelled
+        else {}
+    )

@@ -7,7 +7,7 @@ import msgspec
 from flurm.node.cpu_bind import CpuBinding
 from flurm.node.spec import OpenMode, StepKey
 
-__all__ = ["PmiAddress", "SrunAddress", "SrunSpec", "Terminal"]
+__all__ = ["MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
 
 
 class SrunAddress(msgspec.Struct, frozen=True, kw_only=True):
@@ -35,6 +35,24 @@ class PmiAddress(msgspec.Struct, frozen=True, kw_only=True):
     port: int
     mapping: str
     size: int
+
+
+class PmixPlace(msgspec.Struct, frozen=True, kw_only=True):
+    """All nodes of a step and their tasks, the address of the first, and what only they know (in hex)."""
+
+    nodes: list[str]
+    ranks: list[list[int]]
+    hub: str
+    secret: str
+
+
+class MemoryWish(msgspec.Struct, frozen=True, kw_only=True):
+    """--mem-bind: NONE, RANK, LOC, or MAP and MASK with their list."""
+
+    kind: str
+    listed: str
+    prefers: bool
+    is_verbose: bool
 
 
 class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
@@ -75,6 +93,11 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     is_unbuffered: bool = False
     terminal: Terminal | None = None
     pmi: PmiAddress | None = None
+    pmix: PmixPlace | None = None
+    mem_bind: MemoryWish | None = None
+    container: str = ""
+    label_width: int = 0
+    """Digits of the task's number before each line in its files; 0: none."""
     first_task: int = 0
     first_node: int = 0
     task_prolog: str = ""

@@ -7,7 +7,7 @@ told of them goes through the daemon, which has the cluster's key, by one event 
     {"event": "tasks", "number": 1, "ids": [0, 1], "wait_status": 256, "is_last": true}    ended alike
 
 and what srun has for them comes back with {"do": "pmi", "data": "..."} (see `pmi`). {"event": "gives up"} wants the
-step ended on all of its nodes.
+step ended on all of its nodes. {"do": "attach", "host": ..., "port": ..., "opening": ...} has an sattach join.
 
 Standard library only.
 """
@@ -39,7 +39,7 @@ IO_ERROR = 4021
 TOGETHER_S = 0.1
 """So long tasks that have ended wait for others, for srun to be told of them in one message."""
 REST_S = 5.0
-"""So long srun has for the rest of the output of a step that was to end."""
+"""So long srun has for the rest of the output of a step that was to end, and an sattach for that of any."""
 PROBE_S = 1.0
 
 
@@ -60,24 +60,36 @@ class SrunStep(StepManager):
 
     def _start(self) -> None:
         """Connects to srun, starts the tasks, and lets them go once all of them are ready."""
-        address = (self.srun["host"], self.srun["io_port"])
-        family = socket.AF_INET6 if ":" in self.srun["host"] else socket.AF_INET
-        self.streams.connect(family, address, base64.b64decode(self.srun["opening"]))
-        while not (self.streams.is_connected or self._is_off()):
+        self.streams.srun.connect((self.srun["host"], self.srun["io_port"]), base64.b64decode(self.srun["opening"]))
+        while not (self.streams.srun.is_connected or self._is_off()):
             self._serve()
         self._make_room()
+        if self.srun.get("pmix") and not self._is_off():
+            self._start_pmix()
         for local, child in enumerate(self.tasks):
             if not self._is_off():
                 self._spawn(child, self._streams_of(child, local))
                 self._serve(0)
         while any(child.is_opening for child in self.tasks):
             self._serve()
+        self.ending.uncounted.update(child.labeller for child in self.tasks)
         self.launch_rc = self._launch_error()
         self._tell_launched()
 
+    def _start_pmix(self) -> None:
+        """Has the server ready that the tasks will look for."""
+        from flurm.node.pmix.server import PmixServer  # other steps are forked the faster without it
+
+        server = PmixServer(self.loop, self.plan, self.cgroup, self._give_up)
+        self.ending.uncounted.add(server.pid)
+        while not (server.is_ready or self._is_off()):
+            self._serve()
+        for child, variables in zip(self.tasks, server.variables, strict=False):
+            child.plan["environment"] |= variables
+
     def _is_off(self) -> bool:
         """Whether the step is to end before it has begun."""
-        return self.streams.is_lost or self.ending.has_begun
+        return self.streams.srun.is_lost or self.ending.has_begun
 
     def _launch_error(self) -> int:
         """Why no task is to begin, 0 where all are ready."""
@@ -178,14 +190,16 @@ class SrunStep(StepManager):
             if child.plan["stderr"] is None and child.stderr >= 0:
                 os.close(child.stderr)  # or its stream would never end
                 child.stderr = -1
+        while any(_is_child(child.labeller) for child in self.tasks) and not self.ending.is_defied:
+            self._serve()
         super()._clean_up()
         give_up_s = None
-        while not self.streams.is_done:
-            if self.ending.has_begun:
+        while not self.streams.is_done or self.streams.has_stragglers:
+            if self.ending.has_begun or self.streams.is_done:
                 give_up_s = give_up_s or time.monotonic() + REST_S
                 if time.monotonic() >= give_up_s:
                     self.streams.give_up()
-            self._serve(1000)
+            self._serve(20)
 
     def _outcome(self) -> dict[str, Any]:
         """How the step ended here: by the first signal that ended a task, else with the highest exit status."""
@@ -210,6 +224,9 @@ class SrunStep(StepManager):
         self.ending.begin(0)
 
     def _obey(self, command: dict[str, Any]) -> None:
+        if command["do"] == "attach":
+            self.streams.attach((command["host"], command["port"]), base64.b64decode(command["opening"]))
+            return
         if command["do"] == "pmi":
             if self.pmi is not None:
                 self.pmi.fence_is_over(base64.b64decode(command["data"]))
@@ -220,7 +237,7 @@ class SrunStep(StepManager):
 
     def _srun_is_lost(self) -> None:
         """Ends the step where srun is no more. Where it only cannot be reached, the tasks go on without it."""
-        if not self.streams.is_connected:
+        if not self.streams.srun.is_connected:
             return
         try:
             socket.create_connection((self.srun["host"], self.srun["resp_port"]), PROBE_S).close()
@@ -252,3 +269,12 @@ class SrunStep(StepManager):
         if soft != resource.RLIM_INFINITY and soft < wanted:
             most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
             resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
+
+
+def _is_child(pid: int) -> bool:
+    """Whether this is a child that has not been reaped yet."""
+    try:
+        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except OSError:
+        return False
+    return True

@@ -27,7 +27,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import cgroups, processes, spool, task
+from flurm.node import cgroups, processes, scratch, spool, task
 from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.ending import Ending
@@ -35,6 +35,7 @@ from flurm.node.loop import Loop
 
 WRITE_AGAIN_MS = 1000
 START_PATIENCE_S = 0.5
+SWEEP_S = 10.0
 MUTE_S = 60.0
 """So long nothing is said in an error output that took a message no more."""
 OUT_OF_MEMORY = 253
@@ -205,7 +206,9 @@ class StepManager:
             return
         own = child.plan.get("environment", {}) | {"TMPDIR": child.tmpdir}
         try:
-            self.epilog_pid = task.spawn_epilogs(self.plan, own, child.stderr, self.cgroup)
+            self.epilog_pid = task.as_user(
+                self.plan, self.cgroup, partial(task.run_epilogs, self.plan, own, child.stderr), child.stderr
+            )
         except OSError as error:
             self._log(f"TaskEpilog: {error.strerror}")
         while self.epilog_pid and not self.ending.is_defied:
@@ -215,10 +218,9 @@ class StepManager:
         """Kills and reaps whatever is left. What cannot be killed within UnkillableStepTimeout is left to the system
         and to the site's UnkillableStepProgram."""
         programs = self.plan.get("programs", {})
-        give_up_s = self.ending.give_up_s
-        while self._has_children() and time.monotonic() < give_up_s:
-            self.ending.kill_all()
-            self._serve(200)
+        self._kill_the_rest()
+        if self.plan.get("scratch") and not self._has_children():
+            self._sweep()
         if self._has_children():
             self.unkillable = True
             if programs.get("unkillable"):
@@ -228,6 +230,21 @@ class StepManager:
             self.cgroup.remove()
         if self.ending.out_of_memory:
             self._log(f"Detected 1 oom-kill event in StepId={self.plan['job_id']}.{self.plan['step']}.")
+
+    def _kill_the_rest(self) -> None:
+        give_up_s = self.ending.give_up_s
+        while self._has_children() and time.monotonic() < give_up_s:
+            self.ending.kill_all()
+            self._serve(200)
+
+    def _sweep(self) -> None:
+        """Has the step's scratch folder removed. Nothing is killed meanwhile, also of a step that was cancelled."""
+        until_s = time.monotonic() + SWEEP_S
+        with contextlib.suppress(OSError):
+            task.as_user(self.plan, None, partial(scratch.sweep, self.plan))
+        while self._has_children() and time.monotonic() < until_s:
+            self.loop.serve(200)
+        self._kill_the_rest()
 
     def _finish(self) -> None:
         usage = resource.getrusage(resource.RUSAGE_CHILDREN)

@@ -1,65 +1,70 @@
 """The input and output of a step's tasks here, between their pipes and the srun that has started them.
 
-Everything goes over one connection, which this end opens (see `protocol.stdio`). Neither direction ever holds more than
+Everything goes over one connection, which this end opens (see `link`). Neither direction ever holds more than
 so many bytes and what comes at once: a task whose output srun does not take waits when its pipe is full, and srun
 waits for a task that does not read. Where srun is gone, the output of tasks that go on is thrown away.
+An sattach has a connection of its own and is given the same, but nobody waits for it.
 
 Standard library only.
 """
 
 from __future__ import annotations
 
-import errno
 import os
 import select
-import socket
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 
+from flurm.node.link import INPUT_HELD, Link
 from flurm.node.loop import Loop
-from protocol.io_packets import ALL_TASKS, HEADER, MAX_PAYLOAD, PacketType, pack_lines
+from protocol.io_packets import ALL_TASKS, HEADER, PacketType, pack_lines
 
-__all__ = ["Streams"]
+__all__ = ["MOST_ATTACHED", "Streams"]
 
 MOST_HELD = 1 << 18
 AT_ONCE = 1 << 16
-INPUT_HELD = 1 << 14
-"""For each task that reads."""
+RECENT = 1 << 17
+"""So much of what was written last is shown to whoever attaches."""
+MOST_ATTACHED = 8
+MOST_BEHIND = 1 << 23
+"""An sattach that has so much more to read is sent away."""
 
 
 class Streams:
-    """The connection to srun. `lost` is called once it is gone before all has been said."""
+    """The pipes of the tasks, and who reads and writes them. `lost` is called once srun is gone."""
 
     def __init__(self, loop: Loop, lost: Callable[[], None], *, whole_lines: bool = True) -> None:
-        self.is_connected = self.is_lost = False
+        self.srun = Link(loop, self._take, self._watch)
+        self._attached: list[Link] = []
         self._loop = loop
-        self._lost = lost
+        self._lost: Callable[[], None] | None = lost
         self._whole_lines = whole_lines
-        self._connection = socket.socket()
-        self._unsent = bytearray()
-        self._received = bytearray()
+        self._recent: deque[bytes] = deque()
+        self._recent_bytes = 0
+        self._ends = bytearray()
         self._outputs: dict[int, _Output] = {}
         self._inputs: dict[int, _Input] = {}
         self._full: set[int] = set()
         """Inputs that have enough to be read."""
         self._has_room = True
-        self._events = 0
 
     @property
     def is_done(self) -> bool:
         """Whether srun has all that the tasks have written, or will never have it."""
-        return not self._outputs and (self.is_lost or not self._unsent)
+        return not self._outputs and not self.srun.has_more
 
-    def connect(self, family: int, address: tuple[str, int], opening: bytes) -> None:
-        """Begins to open the connection: `is_connected` or `is_lost` tells what came of it."""
-        self._connection = socket.socket(family, socket.SOCK_STREAM)
-        self._connection.setblocking(False)
-        self._unsent += opening
-        error = self._connection.connect_ex(address)
-        if error in (0, errno.EINPROGRESS):
-            self._loop.watch(self._connection.fileno(), select.POLLOUT, self._connected)
-        else:
-            self._lose()
+    @property
+    def has_stragglers(self) -> bool:
+        """Whether an sattach has more to read."""
+        return any(link.has_more for link in self._attached)
+
+    def attach(self, address: tuple[str, int], opening: bytes) -> None:
+        """Connects to an sattach, in place of the oldest where there are too many."""
+        if len(self._attached) == MOST_ATTACHED:
+            self._attached.pop(0).lose()
+        self._attached.append(Link(self._loop, self._take, self._watch))
+        self._attached[-1].connect(address, b"".join((opening, *self._recent, self._ends)))
 
     def output(self, kind: PacketType, gtaskid: int, ltaskid: int) -> int:
         """A new pipe for what a task writes: its end of it, which this process closes once the task is there."""
@@ -87,70 +92,44 @@ class Streams:
     def say(self, text: str, gtaskid: int, ltaskid: int) -> None:
         """Tells srun something in a task's error output; at once, as it may be about to end."""
         data = bytearray(text.encode(errors="replace") + b"\n")
-        if self.is_connected and not self.is_lost:
-            self._unsent += pack_lines(PacketType.STDERR, gtaskid, ltaskid, data, unfinished=True)
-            self._serve(select.POLLOUT)
+        self._send(pack_lines(PacketType.STDERR, gtaskid, ltaskid, data, unfinished=True))
 
     def give_up(self) -> None:
-        """Waits for nothing more: what srun has not taken is lost."""
+        """Waits for nothing more: what has not been taken is lost."""
         for handle in list(self._outputs):
             self._close(handle, self._outputs)
-        self._lose()
+        for link in (self.srun, *self._attached):
+            link.lose()
 
-    def _connected(self, events: int) -> None:
-        error = self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        if error:
-            self._lose()
-            return
-        self.is_connected = True
-        self._connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._serve(select.POLLOUT)
+    def _send(self, packets: bytes) -> None:
+        self.srun.send(packets)
+        for link in self._attached:
+            link.send(packets)
+            if len(link.unsent) > MOST_BEHIND:
+                link.lose()
+        self._watch()
+
+    def _remember(self, packets: bytes) -> None:
+        self._recent.append(packets)
+        self._recent_bytes += len(packets)
+        while self._recent_bytes > RECENT:
+            self._recent_bytes -= len(self._recent.popleft())
 
     def _watch(self) -> None:
         """Has watched what may go on now, where that has changed: nothing is read for which there is no room."""
-        has_room = len(self._unsent) < MOST_HELD
+        if self.srun.is_lost and self._lost is not None:
+            lost, self._lost = self._lost, None
+            for handle in list(self._inputs):
+                self._close(handle, self._inputs)
+            lost()
+        has_room = len(self.srun.unsent) < MOST_HELD
         if has_room != self._has_room:
             self._has_room = has_room
             for handle in self._outputs:
                 self._loop.watch(handle, select.POLLIN if has_room else 0, partial(self._read, handle))
-        if self.is_connected and not self.is_lost:
-            events = (0 if self._full else select.POLLIN) | (select.POLLOUT if self._unsent else 0) | select.POLLRDHUP
-            if events != self._events:
-                self._events = events
-                self._loop.watch(self._connection.fileno(), events, self._serve)
-
-    def _serve(self, events: int) -> None:
-        try:
-            if events & select.POLLOUT:
-                del self._unsent[: self._connection.send(memoryview(self._unsent)[:MOST_HELD])]
-            if events & select.POLLIN:
-                self._receive()
-            elif events & (select.POLLRDHUP | select.POLLHUP | select.POLLERR):
-                self._lose()
-        except BlockingIOError:
-            pass
-        except (OSError, ValueError):
-            self._lose()
-        self._watch()
-
-    def _receive(self) -> None:
-        data = self._connection.recv(INPUT_HELD)
-        if not data:
-            self._lose()
-            return
-        self._received += data
-        while len(self._received) >= HEADER.size:
-            kind, gtaskid, _, length = HEADER.unpack_from(self._received)
-            if length > MAX_PAYLOAD:
-                raise ValueError(f"a packet of {length} bytes")
-            if len(self._received) < HEADER.size + length:
-                return
-            payload = bytes(self._received[HEADER.size : HEADER.size + length])
-            del self._received[: HEADER.size + length]
-            if kind == PacketType.ALL_STDIN:
-                self._take(ALL_TASKS, payload)
-            elif kind == PacketType.STDIN:
-                self._take(gtaskid, payload)
+        self._attached = [link for link in self._attached if not link.is_lost]
+        for link in (self.srun, *self._attached):
+            link.watch(reads=not self._full)
 
     def _take(self, gtaskid: int, payload: bytes) -> None:
         for handle, each in list(self._inputs.items()):
@@ -178,15 +157,14 @@ class Streams:
         except OSError:  # a pseudo-terminal that nobody has open any more
             data = b""
         output = self._outputs[handle]
-        if not self.is_lost:
-            output.held += data
-            unfinished = not data or not self._whole_lines
-            self._unsent += pack_lines(*output.place, output.held, unfinished=unfinished)
-            if not data:
-                self._unsent += HEADER.pack(*output.place, 0)
+        output.held += data
+        if packets := pack_lines(*output.place, output.held, unfinished=not data or not self._whole_lines):
+            self._remember(packets)
+            self._send(packets)
         if not data:
             self._close(handle, self._outputs)
-        self._watch()
+            self._ends += (end := HEADER.pack(*output.place, 0))
+            self._send(end)
 
     def _write(self, handle: int, events: int) -> None:
         each = self._inputs[handle]
@@ -205,17 +183,6 @@ class Streams:
         os.close(handle)
         del of[handle]
         self._full.discard(handle)
-
-    def _lose(self) -> None:
-        if self.is_lost:
-            return
-        self.is_lost = True
-        self._loop.leave(self._connection.fileno())
-        self._connection.close()
-        self._unsent.clear()
-        for handle in list(self._inputs):
-            self._close(handle, self._inputs)
-        self._lost()
 
 
 class _Output:

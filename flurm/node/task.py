@@ -5,6 +5,7 @@ waits for either. It forks each task, which enters the job (`identity`), opens i
 login environment where one is wanted (`login`) and executes its program. Meanwhile the task tells its manager, on a
 socket that this execution closes, one JSON object a message:
 
+    {"labeller": 4712}    this process labels what it writes to files (`labels`)
     {"opened": "/tmp"}    its files are open; with the error output, for `say`, and the TMPDIR that it has
     {"log": "..."}        for the daemon's log
     {"begins": true}      all is ready for the program, or for the site's TaskProlog before it
@@ -19,19 +20,23 @@ import contextlib
 import errno
 import json
 import os
+import re
 import select
 import signal
 import socket
 import subprocess
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NoReturn
 
-from flurm.node import task_programs
+from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
 from flurm.node.cgroups import StepGroup
 from flurm.node.identity import become_user, bind_cpus, enter_job, fork, let_go
+from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
+from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
 from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
 from flurm.node.terminal import take_as_own
@@ -95,6 +100,8 @@ def _be_the_task(
         stage = "io"
         environment = plan["environment"] | own.get("environment", {})
         open_files(plan, own, streams, speaker)
+        if own.get("labelled"):
+            _tell(manager, {"labeller": label_files(own["label"], own["labelled"])})
         if "TMPDIR" in environment:
             environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
         _tell(manager, {"opened": environment.get("TMPDIR", "")}, 2)
@@ -102,6 +109,8 @@ def _be_the_task(
             os._exit(status)
         if own.get("notice"):
             os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
+        if plan.get("mem_bind"):
+            _bind_memory(plan, own)
         stage = "login"
         if plan["login"]:
             environment = _login(plan, manager) | environment
@@ -115,6 +124,8 @@ def _be_the_task(
                 environment = _prepared(name, path, plan, environment)
         command, *arguments = _command(plan, own)
         command = file_in(command, plan["job_id"], plan["step"], plan["node"])
+        if plan.get("container"):
+            (command, *arguments), environment = _in_container(plan, own, [command, *arguments], environment)
         program = find_program(command, environment)
         os.execve(program, [program, *arguments], environment)  # noqa: S606 the user's, as in Slurm
     except SetupError as error:
@@ -128,6 +139,31 @@ def _be_the_task(
         _fail(manager, stage, repr(error))
     finally:
         os._exit(status)
+
+
+def _bind_memory(plan: dict[str, Any], own: dict[str, Any]) -> None:
+    try:
+        notice = bind_memory(plan["mem_bind"], plan["node"], own["id"], int(own["environment"]["SLURM_LOCALID"]))
+    except ValueError as error:
+        _refuse(plan, f"--mem-bind: {error}")
+    if plan["mem_bind"]["is_verbose"]:
+        os.write(2, f"{notice}\n".encode())
+
+
+def _in_container(
+    plan: dict[str, Any], own: dict[str, Any], argv: list[str], environment: dict[str, str]
+) -> tuple[list[str], dict[str, str]]:
+    try:
+        scratch.make(plan)
+        return containers.enclosed(plan, own.get("id", 0), argv, environment)
+    except (OSError, ValueError, re.error) as error:
+        _refuse(plan, f"container {plan['container']['bundle']}: {error}")
+
+
+def _refuse(plan: dict[str, Any], text: str) -> NoReturn:
+    """Ends a task that cannot have what it wants to run with."""
+    complain(2, text, speaker_of(plan))
+    os._exit(1)
 
 
 def _close(streams: tuple[int, ...]) -> None:
@@ -203,23 +239,28 @@ def epilogs_of(plan: dict[str, Any]) -> list[str]:
     return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
 
 
-def spawn_epilogs(plan: dict[str, Any], own: dict[str, str], stderr: int, cgroup: StepGroup | None) -> int:
-    """Runs them in a child with the job's identity; returns its process number. `own` are variables of the task."""
+def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], None], *kept: int) -> int:
+    """Has a child do some work in the job, with its identity and these open files; returns its process number."""
     pid = fork()
     if pid == 0:
         try:
-            let_go(stderr)
+            let_go(*kept)
             enter_job(plan, cgroup)
             become_user(plan)
-            os.dup2(stderr, 2)
             os.chdir("/tmp")  # noqa: S108 the user's, as in Slurm
-            with contextlib.suppress(OSError, ValueError):
-                os.chdir(plan["work_dir"])
-            for path in epilogs_of(plan):
-                _run_epilog(path, plan, plan["environment"] | own)
+            work()
         finally:
             os._exit(0)
     return pid
+
+
+def run_epilogs(plan: dict[str, Any], own: dict[str, str], stderr: int) -> None:
+    """Runs those of a task, whose own variables and error output these are; for `as_user`."""
+    os.dup2(stderr, 2)
+    with contextlib.suppress(OSError, ValueError):
+        os.chdir(plan["work_dir"])
+    for path in epilogs_of(plan):
+        _run_epilog(path, plan, plan["environment"] | own)
 
 
 def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) -> None:

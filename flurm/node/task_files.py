@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-__all__ = ["SetupError", "complain", "make_tmpdir", "open_files"]
+__all__ = ["SetupError", "complain", "enter_directory", "make_tmpdir", "open_files"]
 
 IO_SETUP_FAILED = 4021
 FOLDER_S = 5.0
@@ -35,13 +35,7 @@ class SetupError(Exception):
 def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, int, int], speaker: str) -> None:
     """Goes to the job's directory and makes the task's own files its input and output, and `streams` where they are
     open; raises SetupError."""
-    complaint = ""
-    try:
-        os.chdir(plan["work_dir"])
-    except (OSError, ValueError) as error:
-        reason = getattr(error, "strerror", None) or error
-        complaint = f"couldn't chdir to `{plan['work_dir']}': {reason}: going to {_FALLBACK_DIR} instead"
-        os.chdir(_FALLBACK_DIR)
+    complaint = enter_directory(plan["work_dir"])
     writing = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
     stdin, stdout, stderr = streams
     if stdin < 0:
@@ -58,6 +52,17 @@ def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, in
     if complaint:
         for _ in ("the step manager", "the task"):
             complain(2, complaint, speaker)
+
+
+def enter_directory(work_dir: str) -> str:
+    """Goes to a job's directory, or to /tmp where this node has none such; what is to be said of that."""
+    try:
+        os.chdir(work_dir)
+    except (OSError, ValueError) as error:
+        os.chdir(_FALLBACK_DIR)
+        reason = getattr(error, "strerror", None) or error
+        return f"couldn't chdir to `{work_dir}': {reason}: going to {_FALLBACK_DIR} instead"
+    return ""
 
 
 def make_tmpdir(path: str, speaker: str) -> str:

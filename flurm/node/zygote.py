@@ -2,8 +2,8 @@
 
 A daemon with threads must not fork, and starting an interpreter takes tens of milliseconds; this process is started
 once, imports what a step manager needs and then only forks. A request is one datagram: the name of the step's
-directory, and with it the manager's end of a socket pair to the daemon; or an order in JSON to write a block of a file
-(`bcast`). There is no answer: the daemon sees on its own end what becomes of it. The zygote ends with its daemon; the
+directory, and with it the manager's end of a socket pair to the daemon; or an order in JSON about a user's file
+(`errands`). There is no answer: the daemon sees on its own end what becomes of it. The zygote ends with its daemon; the
 managers that it forked live on.
 Standard library only.
 """
@@ -21,7 +21,7 @@ import traceback
 from pathlib import Path
 
 from flurm.node import identity, spool
-from flurm.node.bcast import write_block
+from flurm.node.errands import run_errand
 from flurm.node.srun_step import SrunStep
 from flurm.node.stepd import StepManager
 
@@ -56,7 +56,7 @@ def _fork(request: str, handles: list[int], requests: socket.socket, directory: 
         try:
             requests.close()
             if request.startswith("{"):
-                write_block(json.loads(request), handles[0], socket.socket(fileno=handles[1]))
+                run_errand(json.loads(request), handles[0], socket.socket(fileno=handles[1]))
             else:
                 _manage(directory / request, socket.socket(fileno=handles[0]))
             status = 0

@@ -17,8 +17,7 @@ def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: 
         case News.OVER:
             return [(MessageType.SRUN_JOB_COMPLETE, step)]
         case News.TIME_UP:  # salloc names the limit as the cause where that has passed
-            up = (MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1))
-            return [up, (MessageType.SRUN_JOB_COMPLETE, step)] if step_id is None else [up]
+            return [(MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1)), (MessageType.SRUN_JOB_COMPLETE, step)]
         case News.NODE_LOST:
             return [(MessageType.SRUN_NODE_FAIL, wire.SrunNodeFail(step, text))]
         case News.MESSAGE:

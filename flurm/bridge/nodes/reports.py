@@ -17,7 +17,7 @@ from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
 from protocol import messages as wire
-from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag, SpecialStep
+from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]

@@ -1,4 +1,4 @@
-"""The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf and job_container.conf, read by the same grammar.
+"""The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf, job_container.conf and oci.conf.
 
 FLURM reads them to tell what is wrong with them before a switch. Of topology.conf the tree of switches counts
 (flurm.config.topology). Real slurmd goes on reading its own gres.conf; FLURM takes no devices from there yet.
@@ -59,5 +59,24 @@ _CONTAINER = _keys(
     yes_no="AutoBasePath Shared",
 )
 JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),))
+OCI_CONF = Grammar(
+    "oci.conf",
+    (
+        *_keys(
+            State.ACTS,
+            "",
+            text="CreateEnvFile EnvExclude RunTimeDelete RunTimeEnvExclude RunTimeRun",
+            yes_no="IgnoreFileConfigJson",
+        ),
+        *_keys(
+            State.ACCEPTED,
+            _SLURMD,
+            text="""
+                ContainerPath DebugFlags DisableCleanup DisableHooks FileDebug MountSpoolDir RunTimeCreate RunTimeKill
+                RunTimeQuery RunTimeStart SrunArgs SrunPath StdIODebug SyslogDebug
+                """,
+        ),
+    ),
+)
 
-COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF)
+COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF)

@@ -14,7 +14,16 @@ import os
 import signal
 
 from flurm.core.around import mail, programs
-from flurm.core.commands import ApplyPlan, BatchEnded, EpilogDone, ExpireJobs, LaunchDone, PurgeJobs, Start, SubmitterGone
+from flurm.core.commands import (
+    ApplyPlan,
+    BatchEnded,
+    EpilogDone,
+    ExpireJobs,
+    LaunchDone,
+    PurgeJobs,
+    Start,
+    SubmitterGone,
+)
 from flurm.core.effects import Effect, JobEnded, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
 from flurm.core.jobs import allocators, arrays, batch_host, step_ends
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of

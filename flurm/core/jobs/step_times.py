@@ -31,8 +31,6 @@ def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:
         running = tuple(each.with_(expired=True) if each is step else each for each in steps.running)
         cluster = cluster.with_(steps=cluster.steps.set(job_id, steps.with_(running=running)))
         effects.append(end_in_time(job_id, step))
-        if step.spec.srun.port:
-            effects.append(CallSruns(job_id, ((step.spec.srun, step.id),), News.TIME_UP))
     return Outcome(cluster, effects=tuple(effects))
 
 

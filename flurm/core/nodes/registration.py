@@ -2,9 +2,8 @@
 
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode, UpdateNode
-from flurm.core.effects import AskAgain, Effect, LaunchBatch, PingNodes, ScheduleSoon, TerminateJob
-from flurm.core.effects import News
-from flurm.core.jobs import allocators, shrinking, lifecycle, step_ends, steps
+from flurm.core.effects import AskAgain, Effect, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
+from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import reboots
 from flurm.core.nodes.numbering import with_members

@@ -66,7 +66,7 @@ file alice job.sh
     srun -n 1 --export=ALL,OTHER=1 sh -c 'echo "[$SEEN$OTHER]"'
     srun -n 1 -D /usr pwd
     (cd /usr/lib && srun -n 1 pwd)
-    srun -n 1 sh -c 'ulimit -n; umask'
+    srun -n 1 sh -c '[ $(ulimit -n) = $0 ] && umask' $(ulimit -n)
     (ulimit -n 77; umask 027; srun -n 1 sh -c 'ulimit -n; umask')
     srun -n 1 id -un
     printf '0 echo first %%t\n1 echo second %%o\n' > both; srun -n 2 -l --multi-prog both | sort

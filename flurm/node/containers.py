@@ -1,0 +1,82 @@
+"""`--container`: a task runs in an OCI bundle, by the runtime that `flurm.config.oci` has found.
+
+All of it is done as the user. The task writes a bundle of its own into the step's scratch folder: the user's
+config.json, with the task's command and environment, on the user's root file system. Then it becomes the runtime.
+Standard library only.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+import subprocess
+from pathlib import Path
+from typing import Any
+
+__all__ = ["delete", "enclosed"]
+
+SCRIPT = "/tmp/slurm/startup"  # noqa: S108 inside the container, as in Slurm
+_ENDS = {"null": "\0", "true": "\0", "yes": "\0", "newline": "\n"}
+"""What follows each variable in the file of CreateEnvFile."""
+
+
+def enclosed(
+    plan: dict[str, Any], task_id: int, argv: list[str], environment: dict[str, str]
+) -> tuple[list[str], dict[str, str]]:
+    """The command line and environment that run a task in its container. Raises OSError, ValueError."""
+    runtime, bundle = plan["container"]["runtime"], Path(plan["container"]["bundle"]).absolute()
+    if "fault" in runtime:
+        raise ValueError(runtime["fault"])
+    inside = _without(environment | {"SLURM_CONTAINER": str(bundle)}, runtime.get("EnvExclude"))
+    variables = [f"{name}={value}" for name, value in inside.items()]
+    own = Path(plan["scratch"], str(task_id))
+    own.mkdir()
+    root = str(bundle)
+    if runtime.get("IgnoreFileConfigJson", "").lower() not in ("true", "yes", "1"):
+        config = _config(bundle, argv, variables, is_script="tasks" not in plan)
+        (own / "config.json").write_text(json.dumps(config))
+        root = config["root"]["path"]
+    if end := _ENDS.get(runtime.get("CreateEnvFile", "").lower()):
+        (own / "environment").write_bytes(os.fsencode("".join(each + end for each in variables)))
+    line = _expanded(runtime["RunTimeRun"], plan, task_id, root, argv)
+    return ["/bin/sh", "-c", line], _without(environment, runtime.get("RunTimeEnvExclude"))
+
+
+def delete(plan: dict[str, Any], task_id: int) -> None:
+    """Has the runtime forget a container, which it does by itself unless it was killed."""
+    if pattern := plan["container"]["runtime"].get("RunTimeDelete"):
+        line = _expanded(pattern, plan, task_id, plan["container"]["bundle"], [])
+        subprocess.run(["/bin/sh", "-c", line], env=plan["environment"], check=False)
+
+
+def _config(bundle: Path, argv: list[str], variables: list[str], *, is_script: bool) -> dict[str, Any]:
+    config: dict[str, Any] = json.loads((bundle / "config.json").read_bytes())
+    try:
+        config["root"]["path"] = str(bundle / config["root"]["path"])
+        if is_script:
+            script = {"destination": SCRIPT, "type": "none", "source": argv[0], "options": ["bind"]}
+            config["mounts"], argv = [*config.get("mounts", ()), script], [SCRIPT, *argv[1:]]
+        by_name = {each.partition("=")[0]: each for each in (*config["process"].get("env", ()), *variables)}
+        config["process"] |= {"args": argv, "env": list(by_name.values()), "terminal": os.isatty(0)}
+    except (KeyError, TypeError, AttributeError):
+        raise ValueError("its config.json needs root.path and process") from None
+    return config
+
+
+def _without(environment: dict[str, str], pattern: str | None) -> dict[str, str]:
+    return {
+        name: value for name, value in environment.items() if not (pattern and re.search(pattern, f"{name}={value}"))
+    }
+
+
+def _expanded(pattern: str, plan: dict[str, Any], task_id: int, root: str, argv: list[str]) -> str:
+    """A command of oci.conf with what its letters stand for."""
+    own = f"{plan['scratch']}/{task_id}"
+    values = {
+        "b": own, "m": own, "e": f"{own}/environment", "r": root, "j": plan["job_id"], "s": plan["step"], "t": task_id,
+        "n": plan["node"], "p": os.getpid(), "u": plan["user"], "U": plan["uid"],
+    }  # fmt: skip
+    words = {letter: shlex.quote(str(value)) for letter, value in values.items()} | {"@": shlex.join(argv), "%": "%"}
+    return re.sub(r"%(.)", lambda found: words.get(found[1], found[0]), pattern)

@@ -1,0 +1,61 @@
+"""`srun --label` for what a task writes to files on its node, which srun never sees.
+
+A process of the task's user stands between the task and its files, and puts the task's number before each line. It is
+no child of the task, takes no signal but SIGKILL, and ends once the task has. Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+
+from flurm.node.identity import let_go
+
+__all__ = ["label_files"]
+
+AT_ONCE = 1 << 20
+"""All that a pipe may hold; a longer line is cut."""
+
+
+def label_files(label: str, handles: list[int]) -> int:
+    """Has labelled what this process writes to these open files from now on; the number of the process that does it."""
+    files = {}
+    for handle in handles:
+        reader, writer = os.pipe()
+        files[reader] = os.dup(handle)
+        os.dup2(writer, handle)
+        os.close(writer)
+    task, (told, tell) = os.pidfd_open(os.getpid()), os.pipe()
+    if (between := os.fork()) == 0:
+        try:
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            if os.fork() == 0:
+                os.write(tell, b"%d" % os.getpid())
+                let_go(task, *files, *files.values())
+                _copy(label.encode(), files, task)
+        finally:
+            os._exit(0)
+    for handle in (task, tell, *files, *files.values()):
+        os.close(handle)
+    os.waitpid(between, 0)
+    with open(told, "rb") as answer:
+        return int(answer.read())
+
+
+def _copy(label: bytes, files: dict[int, int], task: int) -> None:
+    """From each pipe to its file, until the task has ended."""
+    begun = dict.fromkeys(files, b"")
+    while begun:
+        ready = select.select([task, *begun], [], [])[0]
+        for pipe in [each for each in begun if each in ready or task in ready]:
+            data = os.read(pipe, AT_ONCE) if select.select([pipe], [], [], 0)[0] else b""
+            is_over = not data or task in ready
+            *lines, rest = (begun.pop(pipe) + data).split(b"\n")
+            if rest and (is_over or len(rest) > AT_ONCE):
+                lines, rest = [*lines, rest], b""
+            with contextlib.suppress(OSError):  # a full disk costs the output, not the task
+                os.write(files[pipe], b"".join(label + line + b"\n" for line in lines))
+            if not is_over:
+                begun[pipe] = rest

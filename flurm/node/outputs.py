@@ -1,0 +1,54 @@
+"""Where the batch jobs of this node have written, for `flurm logs`; and the child that reads a piece of it as the user.
+
+The spool has a note for each of the last jobs, which outlasts the job: whose it was, and its two files.
+Standard library only.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+import stat
+from pathlib import Path
+from typing import Any
+
+from flurm.node import spool
+from flurm.node.task_files import enter_directory
+
+__all__ = ["note", "noted", "read_piece"]
+
+FOLDER = "outputs"
+KEPT = 10_000
+"""A note takes the place of that of the job whose number is lower by this."""
+PIECE = 1 << 20
+
+
+def note(spool_dir: Path, plan: dict[str, Any]) -> None:
+    """Notes the files of a batch step. A job runs without the note too."""
+    record = {name: plan[name] for name in ("job_id", "uid", "gid", "gids", "work_dir", "stdout")}
+    record["stderr"] = plan["stderr"] or plan["stdout"]
+    with contextlib.suppress(OSError):
+        (spool_dir / FOLDER).mkdir(0o700, exist_ok=True)
+        if _is_ours(spool_dir):
+            spool.write_record(spool_dir / FOLDER, str(plan["job_id"] % KEPT), record)
+
+
+def noted(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
+    """The note of a job; None where its script has not run here lately."""
+    record = spool.read_record(spool_dir / FOLDER, str(job_id % KEPT)) if _is_ours(spool_dir) else None
+    return record if record is not None and record["job_id"] == job_id else None
+
+
+def read_piece(order: dict[str, Any], block: int) -> None:
+    """Copies a piece of a file into `block`. Raises OSError, also for a pipe or a device: what is read is gone."""
+    enter_directory(order["work_dir"])
+    if not stat.S_ISREG(Path(order["path"]).stat().st_mode):
+        raise OSError(errno.ESPIPE, os.strerror(errno.ESPIPE))
+    handle = os.open(order["path"], os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    os.write(block, os.pread(handle, PIECE, order["offset"]))
+
+
+def _is_ours(spool_dir: Path) -> bool:
+    """A note says as whom a file is read, so none counts that was put there while the spool was somebody else's."""
+    return (spool_dir / FOLDER).exists() and (spool_dir / FOLDER).lstat().st_uid == os.geteuid()

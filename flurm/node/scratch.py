@@ -1,0 +1,34 @@
+"""A folder that lasts as long as a step, for bundles of containers and the files of PMIx. It is the user's, and only
+his processes touch it. Standard library only."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from pathlib import Path
+from typing import Any
+
+from flurm.node import containers
+
+__all__ = ["make", "new_name", "sweep"]
+
+
+def new_name() -> str:
+    """A path that nobody can guess."""
+    return f"/tmp/flurm-step-{os.urandom(12).hex()}"  # noqa: S108 the user's
+
+
+def make(plan: dict[str, Any]) -> None:
+    """Makes it, unless another process of the step has. Raises OSError."""
+    folder = Path(plan["scratch"])
+    folder.mkdir(0o700, exist_ok=True)
+    if folder.lstat().st_uid != os.getuid():
+        raise OSError(errno.EPERM, f"{folder} is somebody else's")
+
+
+def sweep(plan: dict[str, Any]) -> None:
+    """Removes it, and the step's containers."""
+    for own in plan.get("tasks", [{}]) if plan.get("container") else ():
+        containers.delete(plan, own.get("id", 0))
+    shutil.rmtree(plan["scratch"], ignore_errors=True)

@@ -1,0 +1,34 @@
+"""FLURM's own question to a node: a piece of what a batch job has written there.
+
+It travels as REQUEST_FORWARD_DATA to an address that no socket can have, so that Slurm's slurmd answers with an error.
+flurmd answers with the same message: the file's path as its address, and the piece, which is empty at the file's end.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import NamedTuple
+
+__all__ = ["OutputPiece"]
+
+_BEFORE = "/dev/null/flurm-output"
+_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr)/([0-9]{1,18})")
+
+
+class OutputPiece(NamedTuple):
+    """Of which job and stream, from which byte on."""
+
+    job_id: int
+    stream: str
+    offset: int
+
+    @property
+    def address(self) -> str:
+        """As it is asked for."""
+        return f"{_BEFORE}/{self.job_id}/{self.stream}/{self.offset}"
+
+    @classmethod
+    def at(cls, address: str | None) -> OutputPiece | None:
+        """What an address asks for; None where it is about something else."""
+        found = _ADDRESS.fullmatch(address or "")
+        return cls(int(found[1]), found[2], int(found[3])) if found else None
