@@ -3,6 +3,7 @@
 VENV ?= .venv
 PY := $(VENV)/bin/python
 READY := $(VENV)/.ready
+PROGRAMS := $(VENV)/programs/.ready
 SECONDS ?= 60
 MODEL ?= default
 SEEDS ?= 1000
@@ -36,7 +37,12 @@ slurm: ## install the Debian packages that tests with real Slurm need (as root; 
 test: $(READY) slurm ## all tests, WORKERS=4 files of them at a time: they mostly wait
 	$(PY) -m pytest $(TOGETHER)
 
-thorough: $(READY) slurm ## all tests in full, or those of an area: PART=wire (PART=? lists them)
+$(PROGRAMS): tests/steps/programs.txt | $(READY)
+	$(PY) -m venv $(@D)
+	$(@D)/bin/pip install -q -r $<
+	@touch $@
+
+thorough: $(READY) slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 lint: $(READY) ## style, types, layers, known faults of dependencies

@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from tempfile import mkdtemp
 
-from bench import crowd, measures, sched_pass
+from bench import crowd, measures, sched_pass, steps
 from bench.load import BenchError, build
 from bench.measures import Sizes
 from bench.report import AHEAD, HALF, NO_MORE, OURS, REAL, Budget, Report, Row, at_most
@@ -38,7 +38,7 @@ class Comparison:
 
     def run(self) -> None:
         """Take every measurement."""
-        self._on_new_clusters(self._starts, self._short_jobs, self._pings)
+        self._on_new_clusters(self._starts, self._short_jobs, self._pings, self._steps)
         self._on_new_clusters(self._queue)
         self._crowds()
         self._scheduling_pass()
@@ -78,6 +78,12 @@ class Comparison:
         rate = functools.partial(measures.pings, count=self.sizes.pings)
         seen = measures.alternating(self.sides, self.sizes.repeats, rate)
         self._row(f"ping, {measures.PING_THREADS} clients", "/s", seen, AHEAD)
+
+    def _steps(self) -> None:
+        self.progress("steps")
+        for what, unit, take in steps.measures_of(self.sizes):
+            seen = measures.alternating(self.sides, self.sizes.repeats, take)
+            self._row(what, unit, seen, AHEAD if unit.endswith("/s") else NO_MORE)
 
     def _queue(self) -> None:
         jobs = self.sizes.jobs

@@ -56,11 +56,24 @@ class Sizes:
     pings: int = 8_000
     jobs: int = 10_000
     listings: int = 7
+    steps: int = 100
+    output_mb: int = 200
     judged: bool = True
 
 
 FULL = Sizes()
-QUICK = Sizes(repeats=1, starts=2, short_jobs=4, short_repeats=1, pings=300, jobs=100, listings=2, judged=False)
+QUICK = Sizes(
+    repeats=1,
+    starts=2,
+    short_jobs=4,
+    short_repeats=1,
+    pings=300,
+    jobs=100,
+    listings=2,
+    steps=2,
+    output_mb=1,
+    judged=False,
+)
 
 
 @dataclass(frozen=True)

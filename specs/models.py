@@ -74,6 +74,8 @@ _JOB_SAFETY = (
     "TypeOK", "HeldExactly", "OneJobPerNode", "RunsOnce", "NothingRunsUnknown", "ExitFits", "JudgedByItsOwnEnd",
 )  # fmt: skip
 _JOB_ACTIONS = ("OnlyKnownTransitions", "TerminalStaysTerminal")
+_STEPS = {**_JOBS, "Nodes": "{n1}", "Wide": "{}", "MaxRestarts": "1", "MaxFaults": "1", "MaxSteps": "2"}
+_STEP_SAFETY = ("StepsWithinTheirJob", "NothingOverAllocated", "StartedOnce", "TasksAreKnown")
 
 _SCHEDULING = {
     "Nodes": "{n1, n2}", "Cpus": "2", "Jobs": '{"wide", "half", "short"}', "MaxPlans": "2", "MaxDrains": "1",
@@ -118,6 +120,8 @@ _DEFAULT = (
         {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"},
         liveness=("StartedJobsEnd", "NodesComeFree"),
     ),
+    Model("JobSteps", "two steps on two nodes", {**_STEPS, "Nodes": "{n1, n2}", "Wide": "{j1}"}, _STEP_SAFETY),
+    Model("JobSteps", "every step ends", _STEPS, liveness=("EveryStepEnds",)),
     Model("Scheduling", "two plans under way", _SCHEDULING, _SCHEDULING_SAFETY, ("NothingNewOnDrained",)),
     Model("Scheduling", "nobody starves", _ENDLESS, _SCHEDULING_SAFETY, liveness=("NobodyStarves",)),
     Model("Failover", "a leader dies", _FAILOVER, _FAILOVER_SAFETY),
@@ -187,6 +191,7 @@ _CRASH = _raft("", Lossy="{m1}", MaxCrashes="1")
 _CUT = msgspec.structs.replace(_raft("", PreVote="TRUE", Cut="{m1}"), invariants=(*_RAFT_SAFETY, "CutOffIsHarmless"))
 _JOINT = _raft("", Voters="{m1}", Targets="{{m2, m3}}", MaxLog="3", Lossy="{m1}", MaxCrashes="1")
 _JOB = Model("JobLifeCycle", "", {**_JOBS, "MaxRestarts": "1", "MaxFaults": "1"}, _JOB_SAFETY, _JOB_ACTIONS)
+_STEP = Model("JobSteps", "", _STEPS, _STEP_SAFETY)
 _PLAN = Model("Scheduling", "", _SCHEDULING, _SCHEDULING_SAFETY)
 _STARVING = Model("Scheduling", "", _ENDLESS, liveness=("NobodyStarves",))
 _OVER = Model("Failover", "", _FAILOVER, _FAILOVER_SAFETY)
@@ -213,6 +218,11 @@ MUTANTS = (
     _mutant(_JOB, "epilog overtakes the end", "JudgedByItsOwnEnd"),
     _mutant(_JOB, "back with old processes", "NothingRunsUnknown"),
     _mutant(_JOB, "back before a launch arrives", "NothingRunsUnknown"),
+    _mutant(_STEP, "a step has what another has", "NothingOverAllocated"),
+    _mutant(_STEP, "a credential holds again", "StartedOnce"),
+    _mutant(_STEP, "epilog overtakes a step's end", "TasksAreKnown"),
+    _mutant(_STEP, "a credential outlives its job", "TasksAreKnown"),
+    _mutant(_STEP, "steps outlive their job", "StepsWithinTheirJob"),
     _mutant(_PLAN, "apply without a second look", "NeverOverAllocated"),
     _mutant(_PLAN, "start what already runs", "NeverStartedTwice"),
     _mutant(_STARVING, "no promise", "NobodyStarves"),

@@ -23,7 +23,7 @@ from protocol.errno import Errno
 from protocol.messages.launch import ReattachTasks, ReattachTasksResponse
 from protocol.stdio import MAX_INIT
 
-__all__ = ["attach", "attached_to"]
+__all__ = ["attach", "attached_to", "refuse"]
 
 ATTACHED = "attached"
 
@@ -34,21 +34,29 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
     settings, step, version = system.env.settings, record.step_id, exchange.frame.version
     known: tuple[StepKey, ...] = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     key = max((key for key in known if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
-    directory, secret = Path(settings.spool_dir) / key.name, record.io_key or io_key(record.slurm_cred) or ""
+    directory, secret = Path(settings.spool_dir) / key.name, record.io_key or io_key(record.slurm_cred)
     plan = spool.read_record(directory, spool.PLAN) or {}
     pids: dict[int, int] = {}
-    if "srun" in plan and record.io_port and record.resp_port and 0 < len(secret) < MAX_INIT:
+    if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT:
         host = host_of(exchange, system)
         io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
         who = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
         with contextlib.suppress(FileNotFoundError):  # the step is over by now
             spool.write_record(directory, ATTACHED, {"who": [*attached_to(directory), who][-MOST_ATTACHED:]})
         pids = system.call(m.STEPS, m.Attach(key, (host, io_port), opening_for(plan, version, secret)), CALL_TIMEOUT_S)
+    if not pids:
+        return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
     answer = ReattachTasksResponse(
-        settings.node_name, 0 if pids else int(Errno.ESLURM_INVALID_JOB_ID), len(pids), list(pids), list(pids.values()),
-        [plan["argv"][0] for _ in pids],
-    )  # fmt: skip
+        settings.node_name, 0, len(pids), list(pids), list(pids.values()), plan["argv"][:1] * len(pids)
+    )
     return Response(MessageType.RESPONSE_REATTACH_TASKS, answer)
+
+
+def refuse(number: int, system: NodeSystem) -> Response:
+    """sattach takes no bare number for an answer."""
+    return Response(
+        MessageType.RESPONSE_REATTACH_TASKS, ReattachTasksResponse(system.env.settings.node_name, int(number))
+    )
 
 
 def attached_to(directory: Path) -> list[dict[str, Any]]:

@@ -68,7 +68,7 @@ def refused(exchange: Exchange, system: NodeSystem) -> Response | None:
     if number is None:
         return None
     log.warning("request refused", message=msg_type, uid=uid, reason=number.name)
-    return code(number)
+    return row.refuse(number, system)
 
 
 def answer(exchange: Exchange, system: NodeSystem) -> Response | Later | None:
@@ -313,6 +313,7 @@ class Served(NamedTuple):
     serve: Callable[[Exchange, NodeSystem], Response | Later | None]
     who: Who
     lasts: bool = False
+    refuse: Callable[[int, NodeSystem], Response] = lambda number, system: code(number)
 
 
 SERVED: dict[int, Served] = {
@@ -326,7 +327,7 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_LAUNCH_TASKS: Served(srun_launch.launch_tasks, Who.HOLDER),
     MessageType.REQUEST_FILE_BCAST: Served(bcast.take_block, Who.HOLDER, lasts=True),
     MessageType.REQUEST_FORWARD_DATA: Served(_forward_data, Who.OWNER),
-    MessageType.REQUEST_REATTACH_TASKS: Served(attaching.attach, Who.OWNER),
+    MessageType.REQUEST_REATTACH_TASKS: Served(attaching.attach, Who.OWNER, refuse=attaching.refuse),
     MessageType.REQUEST_SIGNAL_TASKS: Served(_signal_tasks, Who.OWNER),
     MessageType.REQUEST_TERMINATE_TASKS: Served(_signal_tasks, Who.OWNER),
     MessageType.REQUEST_TERMINATE_JOB: Served(_terminate, Who.CONTROLLER),

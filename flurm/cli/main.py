@@ -20,7 +20,7 @@ from flurm.os_errors import told
 
 BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
-CLIENT_COMMANDS = ("sbatch", "squeue", "sinfo", "scancel", "scontrol")
+CLIENT_COMMANDS = ("sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol")
 DAEMON_COMMANDS = {"slurmctld": "flurm.cli.slurmctld", "slurmd": "flurm.cli.slurmd"}
 """Module of each daemon that takes Slurm's command line."""
 COMMANDS = {
@@ -28,6 +28,13 @@ COMMANDS = {
     "foreground": "Run the controller in this terminal.",
     "stop": "Stop the controller; running jobs go on.",
     "status": "Show how the controller and its cluster are.",
+    "run": "Submit a command, show its output, and end with its exit status.",
+    "submit": "Submit a command as a batch job.",
+    "queue": "List the jobs that wait or run.",
+    "show": "Show all that is known of a job.",
+    "logs": "Show what a batch job has written.",
+    "wait": "Wait for jobs.",
+    "cancel": "Cancel jobs.",
     "tree": "Show the supervision tree of the running controller.",
     "cluster": "The controllers of this cluster, who leads, and changes to both.",
     "scheduler": "How the scheduler is, a cycle by hand, why a job waits.",

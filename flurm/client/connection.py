@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import TypeVar
 
 from flurm.client.credentials import own_credentials
-from flurm.client.errors import CommandError, NotSetUp, Refused
+from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
 from flurm.config import Config, ConfigError
 from flurm.config.nearby import load_nearest
 from flurm.net.rpc import Unreachable, call
@@ -19,7 +19,7 @@ from protocol.auth import FrameSigner
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
-from protocol.messages import BatchScript, ReturnCode, ReturnCodeText
+from protocol.messages import BatchScript, JobSbcastCred, ReturnCode, ReturnCodeText, StepCreateResponse
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -42,7 +42,9 @@ class Controller:
         names: Sequence[str] | None = None,
         cluster: str | None = None,
         made_with: str | None = None,
+        config: Config | None = None,
     ) -> None:
+        self.config = config or Config()
         self.addresses = list(addresses)
         self.names = list(names or (host for host, _ in self.addresses))
         self.signer = signer
@@ -51,13 +53,18 @@ class Controller:
         self._made_with = made_with
 
     def ask(
-        self, msg_type: MessageType, record: Record | None = None, *, address: tuple[str, int] | None = None
+        self,
+        msg_type: MessageType,
+        record: Record | None = None,
+        *,
+        address: tuple[str, int] | None = None,
+        version: int = VERSION,
     ) -> Record:
         """Send a request and return the body of its answer. Raises Refused for an error number and for silence.
 
-        One that `VERSION` does not have is sent as the first release has it that knows it.
+        One that `version` does not have is sent as the first release has it that knows it.
         """
-        version = max(VERSION, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
+        version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         for each in [address] if address else self.addresses:
             try:
                 answer = call(each, msg_type, record, version=version, signer=self.signer, timeout_s=self.timeout_s)
@@ -67,7 +74,7 @@ class Controller:
                 continue
             if isinstance(answer.body, ReturnCode | ReturnCodeText):
                 number = _signed(answer.body.return_code) if answer.msg_type in _PLAIN_ANSWERS else 0
-                if number in _STANDBY and each != self.addresses[-1] and address is None:
+                if number in STANDBY and each != self.addresses[-1] and address is None:
                     continue
                 if number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                     self._tell_of_the_key(each)
@@ -85,12 +92,14 @@ class Controller:
             why = "the cluster there has another key, or the clocks differ"
             print(f"error: {where} takes no credential made with {self._made_with}: {why}", file=sys.stderr)
 
-    def fetch(self, expected: type[_R], msg_type: MessageType, record: Record | None = None) -> _R:
+    def fetch(
+        self, expected: type[_R], msg_type: MessageType, record: Record | None = None, version: int = VERSION
+    ) -> _R:
         """`ask` for an answer of one class; any other is an error. What is for a terminal gives that no orders."""
-        body = self.ask(msg_type, record)
+        body = self.ask(msg_type, record, version=version)
         if not isinstance(body, expected):
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        if sys.stdout.isatty() and expected is not BatchScript:
+        if sys.stdout.isatty() and expected not in _NOT_SHOWN:
             from flurm.bridge.readable import change_texts
             from flurm.console.visible import visible
 
@@ -98,8 +107,8 @@ class Controller:
         return body
 
 
-_STANDBY = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
-"""Another controller is in charge, and nothing has come of the request."""
+_NOT_SHOWN = (BatchScript, JobSbcastCred, StepCreateResponse)
+"""Answers that are passed on byte for byte."""
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 
@@ -113,7 +122,13 @@ def configured(config: Config | None = None) -> Controller:
     addresses = [(each.host, each.port) for each in config.all_controllers]
     names = [each.name or each.host for each in config.all_controllers]
     return Controller(
-        addresses, credentials.signer, max(config.message_timeout, 1), names, config.cluster_name, credentials.made_with
+        addresses,
+        credentials.signer,
+        max(config.message_timeout, 1),
+        names,
+        config.cluster_name,
+        credentials.made_with,
+        config,
     )
 
 

@@ -6,6 +6,7 @@ Where nothing of this can be had, the text says what was looked for, where, and 
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -14,9 +15,10 @@ from flurm.client.errors import NotSetUp
 from flurm.config import Config, munge_key_path, munge_socket_path, signer_of
 from flurm.config.load import MACHINE_STATE
 from flurm.config.munge_key import SYSTEM_KEY, SYSTEM_SOCKET, is_socket, read_key
-from protocol.auth import FrameSigner, JwtSigner, MungeKey, Signer
+from protocol.auth import Authority, FrameSigner, JwtSigner, MungeKey, NoneSigner, Signer, TokenSigner
+from protocol.frame import Frame
 
-__all__ = ["Credentials", "own_credentials"]
+__all__ = ["Credentials", "own_credentials", "sender_of"]
 
 
 class Credentials(NamedTuple):
@@ -33,6 +35,16 @@ def own_credentials(config: Config) -> Credentials:
     if config.auth_type != "munge":
         return Credentials(signer_of(config), f"auth_type {config.auth_type}")
     return _of_munge(config, os.getuid(), os.getgid())
+
+
+def sender_of(frame: Frame, signer: FrameSigner, peer: str) -> int:
+    """The uid that a frame is from, checked with what makes the own credentials. Raises CredentialError, NotSetUp."""
+    from flurm.client.munge_socket import SocketSigner
+
+    if isinstance(signer, SocketSigner):
+        return signer.sender_of(frame)
+    assert isinstance(signer, Signer | TokenSigner | NoneSigner)
+    return Authority(signer).identify(frame, time.time(), peer).uid
 
 
 def _of_munge(config: Config, uid: int, gid: int) -> Credentials:

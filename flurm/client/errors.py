@@ -2,9 +2,14 @@
 
 from __future__ import annotations
 
+import errno
+
 from protocol.errno import Errno, errno_text
 
-__all__ = ["CommandError", "NotSetUp", "Refused"]
+__all__ = ["STANDBY", "CommandError", "NotSetUp", "Refused"]
+
+STANDBY = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
+"""Another controller is in charge, and nothing has come of the request."""
 
 
 class Refused(Exception):
@@ -19,6 +24,11 @@ class Refused(Exception):
     def unreachable(self) -> bool:
         """Whether no controller answered."""
         return self.number == Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR
+
+    @property
+    def passes(self) -> bool:
+        """Whether the controllers are away or busy, so that the same may be asked again."""
+        return self.unreachable or self.number in (errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, *STANDBY)
 
 
 class CommandError(Exception):

@@ -7,13 +7,14 @@ from collections.abc import Sequence
 from itertools import pairwise
 
 from flurm.client.texts import amount
-from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, NodeState
+from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag, NodeState
 from protocol.hostlist import count, expand
 from protocol.messages import JobInfo
 
 __all__ = [
     "base",
     "first_node",
+    "is_over",
     "is_pending",
     "job_id_text",
     "minimum_memory",
@@ -50,6 +51,11 @@ def base(job: JobInfo) -> int:
 def is_pending(job: JobInfo) -> bool:
     """Whether the job waits."""
     return base(job) == JobState.PENDING
+
+
+def is_over(job: JobInfo) -> bool:
+    """Whether it has ended, and nothing of it is left on its nodes."""
+    return base(job) > JobState.SUSPENDED and not job.job_state & JobStateFlag.COMPLETING
 
 
 def job_id_text(job: JobInfo) -> str:

@@ -23,9 +23,9 @@ if TYPE_CHECKING:
 
 __all__ = ["COMMANDS", "run"]
 
-COMMANDS = ("sbatch", "scancel", "scontrol", "sinfo", "squeue")
+COMMANDS = ("salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "sinfo", "squeue", "srun")
 _TELLING_TIMES = ("scontrol", "sinfo", "squeue")
-_USAGE_STATUS = {"sbatch": 255}
+_USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
 
 def run(name: str, argv: list[str]) -> int:

@@ -8,11 +8,12 @@ from __future__ import annotations
 from flurm.client.errors import NotSetUp
 from flurm.net.munge_client import ask
 from protocol.auth import ANY, Signer, body_digest
-from protocol.auth.munge import MungeKey
-from protocol.auth.munged import EncodeRequest, Sealed
+from protocol.auth.identity import check_body
+from protocol.auth.munge import CredentialError, MungeKey
+from protocol.auth.munged import DecodeRequest, EncodeRequest, Opened, Sealed
 from protocol.constants import AUTH_PLUGIN_MUNGE, HASH_K12
 from protocol.errors import DecodeError
-from protocol.frame import AuthSection
+from protocol.frame import AuthSection, Frame
 
 __all__ = ["SocketSigner", "encode"]
 
@@ -37,6 +38,15 @@ class SocketSigner(Signer, frozen=True):
     def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
         """A bare credential for `payload`."""
         return encode(self.path, payload, restrict_uid)
+
+    def sender_of(self, frame: Frame) -> int:
+        """The uid that munged finds in a frame's credential. Raises CredentialError, OSError, DecodeError."""
+        token = frame.auth.token if frame.auth is not None else None
+        opened = ask(self.path, DecodeRequest((token or "").encode(errors="replace")))
+        if opened.error or not isinstance(opened, Opened) or opened.credential is None:
+            raise CredentialError(opened.text)
+        check_body(frame, opened.credential.payload)
+        return opened.credential.uid
 
 
 def encode(path: str, payload: bytes, reader_uid: int = ANY) -> str:

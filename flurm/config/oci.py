@@ -10,13 +10,13 @@ from flurm.config.slurmconf.companions import OCI_CONF
 
 __all__ = ["runtime_in"]
 
-_USUAL = {"crun": "--cgroup-manager=disabled", "runc": "--rootless=true"}
+_USUAL = {"runc": "--rootless=true", "crun": "--cgroup-manager=disabled"}
 """With what they leave a container in its job's control group."""
 
 
 def runtime_in(directory: str) -> dict[str, str]:
     """The settings of the oci.conf there, by key; under "fault" why no container can be run."""
-    path = Path(directory, OCI_CONF.name)
+    path = Path(directory, OCI_CONF.file)
     if not path.exists():
         for name, option in _USUAL.items():
             if program := shutil.which(name):

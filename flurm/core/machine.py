@@ -51,7 +51,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - each task of an array waits for its own counterpart (`--dependency=aftercorr`, `flurm.core.jobs.dependencies`);
 - the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.lifecycle`);
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
-- a node that is down keeps its reason when it is undrained (`flurm.core.nodes.registration`);
+- a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
+  (`flurm.core.nodes.registration`);
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);

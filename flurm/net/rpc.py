@@ -71,7 +71,7 @@ def send(
             connection.settimeout(timeout_s)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.sendall(request)
-            data = _receive(connection, deadline_s, limit)
+            data = receive(connection, deadline_s, limit)
     except OSError as error:
         raise Unreachable(f"{where}: {error}") from error
     return answer_of(data, address)
@@ -89,7 +89,8 @@ def answer_of(data: bytes | None, address: tuple[str, int]) -> Answer:
     return Answer(frame, frame.msg_type, body)
 
 
-def _receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes | None:
+def receive(connection: socket.socket, deadline_s: float, limit: int) -> bytes | None:
+    """The next frame; None where the peer closes before its end. Raises OSError, ProtocolError."""
     reader = FrameReader(limit)
     while (frame := reader.next_frame()) is None:
         left_s = deadline_s - time.monotonic()

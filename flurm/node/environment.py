@@ -60,7 +60,7 @@ def batch_variables(
     the node daemon has; what is empty is left out.
     """
     cpus = expand_counts(spec.cpus_per_node, spec.cpu_count_reps)
-    tasks = tasks_per_node(spec, cpus)
+    tasks = tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
     on_node = cpus[spec.node_id] if spec.node_id < len(cpus) else 1
     variables = {
         "ENVIRONMENT": "BATCH",
@@ -123,13 +123,13 @@ def batch_environment(
     return environment
 
 
-def tasks_per_node(spec: LaunchSpec, cpus: Sequence[int]) -> list[int]:
+def tasks_per_node(ntasks: int, cpus_per_task: int, cpus: Sequence[int]) -> list[int]:
     """How many tasks each node gets: one after the other in turns while there is room; all CPUs when none are asked."""
-    per_task = max(1, spec.cpus_per_task)
+    per_task = max(1, cpus_per_task)
     room = [max(1, count // per_task) for count in cpus]
-    if spec.ntasks in (0, NO_VAL):
+    if ntasks in (0, NO_VAL):
         return room
-    return _in_turns(spec.ntasks, room)
+    return _in_turns(ntasks, room)
 
 
 def expand_counts(values: Sequence[int], repetitions: Sequence[int]) -> list[int]:

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.node.spec import BATCH_STEP, LaunchSpec
+from flurm.node.spec import BATCH_STEP, NO_VAL, LaunchSpec
 
 _PATTERN = re.compile(r"%0*([0-9]*)(.)", re.DOTALL)
 _MAX_WIDTH = 10
@@ -21,14 +21,16 @@ LONGEST_NAME = 4096
 """As long as Linux takes it for a file."""
 
 
-def expand(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0) -> str:
-    """The file name that `pattern` stands for in this step on this host."""
+def expand(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0, kept: str = "") -> str:
+    """The file name that `pattern` stands for in this step on this host, but for the letters that are `kept`."""
     if "\\" in pattern:
         return re.sub(r"\\(.?)", r"\1", pattern, flags=re.DOTALL)
     numbers, words = _values(spec, host, task_id)
 
     def replace(match: re.Match[str]) -> str:
         width, letter = match[1], match[2]
+        if letter in kept:
+            return match[0]
         if letter == "%":
             return "%"
         if letter in words:
@@ -38,6 +40,16 @@ def expand(pattern: str, spec: LaunchSpec, host: str, task_id: int = 0) -> str:
         return match[0]
 
     return _PATTERN.sub(replace, pattern)
+
+
+def names_in(job_id: int, step_id: int, user_name: str, variables: dict[str, str], node_id: int = 0) -> LaunchSpec:
+    """What patterns stand for in a step of srun, whose environment alone knows the job's name and array."""
+    array = [variables.get(f"SLURM_ARRAY_{name}_ID", "") for name in ("JOB", "TASK")]
+    job, task = (int(text) if text.isdecimal() and len(text) <= _MAX_WIDTH else NO_VAL for text in array)
+    return LaunchSpec(
+        job_id=job_id, uid=NO_VAL, gid=NO_VAL, script=b"", step_id=step_id, array_job_id=job if task != NO_VAL else 0,
+        array_task_id=task, user_name=user_name, job_name=variables.get("SLURM_JOB_NAME", ""), node_id=node_id,
+    )  # fmt: skip
 
 
 def stdout_pattern(spec: LaunchSpec) -> str:

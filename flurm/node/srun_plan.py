@@ -12,13 +12,12 @@ import msgspec
 
 from flurm.node import environment, filenames, scratch
 from flurm.node.plan import DEFAULT_UMASK, StepPrograms, complete_user, container_of
-from flurm.node.spec import NO_VAL, LaunchSpec, OpenMode
+from flurm.node.spec import LaunchSpec, OpenMode
 from flurm.node.srun_spec import PmiAddress, SrunSpec
 from protocol.stdio import decode_init, encode_init
 
 __all__ = ["make_srun_plan", "opening_for"]
 
-_MOST_DIGITS = 11
 _FOR_MPI = ("SLURM_MPI_TYPE", "SLURM_PMI2_")
 """What srun tells the node alone."""
 
@@ -29,7 +28,10 @@ def make_srun_plan(
     """The plan of a step of srun on this node; raises `LaunchRefusedError` where this daemon may not run it."""
     spec = complete_user(spec)
     submitted = environment.read_submitted(spec.environment)
-    srun, names = spec.srun, _names(spec, submitted.variables)
+    srun, names = (
+        spec.srun,
+        filenames.names_in(spec.job_id, spec.step_id, spec.user_name, submitted.variables, spec.node_id),
+    )
     return {
         "name": spec.key.name,
         "job_id": spec.job_id,
@@ -75,28 +77,10 @@ def make_srun_plan(
     }
 
 
-def opening_for(plan: dict[str, Any], version: int, key: bytes | str) -> bytes:
+def opening_for(plan: dict[str, Any], version: int, key: bytes | str | None) -> bytes:
     """What an sattach is told first: the same as srun, in its own version and with its own key."""
     told = decode_init(base64.b64decode(plan["srun"]["opening"]))
     return encode_init(msgspec.structs.replace(told, version=version, io_key=key))
-
-
-def _names(spec: SrunSpec, variables: dict[str, str]) -> LaunchSpec:
-    """What the patterns of file names stand for; the environment alone knows the job's name and array."""
-    array = [variables.get(f"SLURM_ARRAY_{name}_ID", "") for name in ("JOB", "TASK")]
-    job, task = (int(text) if text.isdecimal() and len(text) < _MOST_DIGITS else NO_VAL for text in array)
-    return LaunchSpec(
-        job_id=spec.job_id,
-        uid=spec.uid,
-        gid=spec.gid,
-        script=b"",
-        step_id=spec.step_id,
-        array_job_id=job if task != NO_VAL else 0,
-        array_task_id=task,
-        user_name=spec.user_name,
-        job_name=variables.get("SLURM_JOB_NAME", ""),
-        node_id=spec.node_id,
-    )
 
 
 def _environment(spec: SrunSpec, submitted: environment.Submitted, node_name: str, slurm_conf: str) -> dict[str, str]:

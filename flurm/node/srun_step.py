@@ -237,7 +237,7 @@ class SrunStep(StepManager):
 
     def _srun_is_lost(self) -> None:
         """Ends the step where srun is no more. Where it only cannot be reached, the tasks go on without it."""
-        if not self.streams.srun.is_connected:
+        if not self.streams.srun.is_connected or not any(child.lives for child in self.tasks):
             return
         try:
             socket.create_connection((self.srun["host"], self.srun["resp_port"]), PROBE_S).close()

@@ -174,7 +174,8 @@ def _close(streams: tuple[int, ...]) -> None:
 def _command(plan: dict[str, Any], own: dict[str, Any]) -> list[str]:
     """What a task runs."""
     if plan.get("is_multi_prog"):
-        return command_of(plan["argv"][-1], own["id"]) or [""]
+        _, text, *for_all = plan["argv"]
+        return [*(command_of(text, own["id"]) or [""]), *for_all]
     return own.get("argv") or plan["argv"]
 
 

@@ -6,10 +6,10 @@ import os
 import sysconfig
 from pathlib import Path
 
+from flurm.client.main import COMMANDS
 from tests.slurm.cluster import RealCluster
 from tests.slurm.sandbox import CLUSTER_DIR, Outcome
 
-COMMANDS = ("sbatch", "scancel", "scontrol", "sinfo", "squeue")
 BIN = f"{CLUSTER_DIR}/bin"
 CONFIG = f"{CLUSTER_DIR}/client.toml"
 SOURCE = Path(__file__).parents[2]

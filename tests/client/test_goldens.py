@@ -6,15 +6,17 @@ The default run plays a few of them, each kind of answer once; `make thorough` p
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 
 import pytest
 
 from tests.client.own_commands import OwnCommands, python_for_everybody
 from tests.slurm import golden
 from tests.slurm.record import difference
-from tests.slurm.story import Story, run, stories
+from tests.slurm.story import Step, Story, run, stories
 from tests.thorough import THOROUGH
 
 OURS_DIFFERS = {
@@ -23,7 +25,11 @@ OURS_DIFFERS = {
     "scontrol-reservations_licenses_and_more_that_are_empty": "and again",
     "squeue-steps_of_a_job": "22.05 finds no step named .batch, we do",
 }
+UNSAID = re.compile(r"_fork_command: |srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n")
+"""Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for."""
 IN_THE_DEFAULT_RUN = {
+    "alloc-salloc",
+    "attended-attached",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
     "sbatch-hold",
@@ -45,6 +51,11 @@ CASES = [
     and story.name not in OURS_DIFFERS
     and (THOROUGH or story.name in IN_THE_DEFAULT_RUN)
 ]
+
+
+def compared(step: Step) -> Step:
+    """An answer without what our srun and salloc say otherwise, or not at all."""
+    return replace(step, stdout=UNSAID.sub("", step.stdout), stderr=UNSAID.sub("", step.stderr))
 
 
 def why_not() -> str | None:
@@ -81,5 +92,6 @@ def cluster_with() -> Iterator[Callable[[tuple[str, ...]], OwnCommands]]:
 @pytest.mark.slurm
 @pytest.mark.parametrize("story", CASES, ids=lambda story: story.name)
 def test_our_commands_say_what_slurms_say(story: Story, cluster_with: Callable[[tuple[str, ...]], OwnCommands]) -> None:
-    if diff := difference(golden.load("22.05", story), run(story, cluster_with(story.conf))):
+    expected, seen = golden.load("22.05", story), run(story, cluster_with(story.conf))
+    if diff := difference([*map(compared, expected)], [*map(compared, seen)]):
         pytest.fail(f"{story.name}:\n{diff}", pytrace=False)

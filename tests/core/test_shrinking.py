@@ -12,7 +12,7 @@ from tests.core.world import BOB, code
 def test_a_node_that_is_given_back_takes_other_jobs_once_it_is_clean():
     job = Job(nodes=3)
     other = job.submit()
-    job.update(job.id, spec_changes={"min_nodes": 2})
+    job.update(job.id, min_nodes=2)
     assert TerminateJob(job.id, ("n3",)) in job.effects
     assert (job.job(job.id).node_names, job.job(job.id).allocation.held.cpus) == (("n1", "n2"), 4)
     assert job.schedule() == []
@@ -23,7 +23,7 @@ def test_a_node_that_is_given_back_takes_other_jobs_once_it_is_clean():
 def test_steps_with_tasks_on_such_a_node_are_killed_and_no_others():
     job = Job(nodes=3)
     wide, narrow = job.step(nodes=3, tasks=3), job.step(required_nodes="n3")
-    job.update(job.id, spec_changes={"required_nodes": "n[1,3]"})
+    job.update(job.id, required_nodes="n[1,3]")
     assert [each.step_id for each in job.effects if isinstance(each, SignalJob)] == [wide.id]
     job.over(wide, 0, 0)
     job.over(wide, 2, 2)
@@ -43,13 +43,13 @@ def test_steps_with_tasks_on_such_a_node_are_killed_and_no_others():
 )
 def test_a_job_keeps_its_nodes_where_an_update_is_refused(changes, refusal):
     job = Job()
-    assert code(job.update(job.id, spec_changes=changes)) is refusal
+    assert code(job.update(job.id, **changes)) is refusal
     assert job.job(job.id).node_names == ("n1", "n2")
 
 
 def test_nobody_makes_anothers_job_smaller():
     job = Job()
-    assert code(job.update(job.id, BOB, spec_changes={"min_nodes": 1})) is Refusal.USER_ID_MISSING
+    assert code(job.update(job.id, BOB, min_nodes=1)) is Refusal.USER_ID_MISSING
 
 
 @pytest.mark.parametrize(("lost", "state"), [("n2", JobState.RUNNING), ("n1", JobState.PENDING)])

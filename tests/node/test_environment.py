@@ -49,4 +49,4 @@ def test_what_a_user_writes_into_the_carriers_of_limits_is_no_number_for_the_dae
 
 def test_thousands_of_millions_of_tasks_are_spread_without_counting_them_one_by_one():
     spec = LaunchSpec(job_id=1, uid=1, gid=1, script=b"", ntasks=4_000_000_001, overcommit=True)
-    assert environment.tasks_per_node(spec, [2, 1]) == [2_000_000_001, 2_000_000_000]
+    assert environment.tasks_per_node(spec.ntasks, spec.cpus_per_task, [2, 1]) == [2_000_000_001, 2_000_000_000]

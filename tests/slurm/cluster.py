@@ -14,6 +14,8 @@ from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.slurm_conf import NODES, slurm_conf
 
 RELEASES = ("22.05", "24.11")
+"""Those with which stories are played that name none."""
+ALL_RELEASES = (*RELEASES, "26.05")
 
 
 class ClusterNotUp(Exception):
@@ -28,7 +30,7 @@ class Cluster:
         self.release = release
         self.conf = conf
         self.foreign = release != "22.05"
-        root: Path | None = roots.ensure() if self.foreign else None
+        root: Path | None = roots.BY_RELEASE[release].ensure() if self.foreign else None
         self.sandbox = Sandbox(root)
         try:
             self.sandbox.write("/etc/slurm/slurm.conf", slurm_conf(more=self.conf))

@@ -102,6 +102,8 @@ class FlurmCluster(Cluster):
     def start(self) -> None:
         """Start the controller and all nodes."""
         text = slurm_conf(more=self.conf)
+        if self.foreign and not self.slurmd:
+            self.sandbox.borrow_clients()
         self.flurm = start_flurm(self.sandbox, text, nodes=() if self.slurmd else NODES)
         for node in NODES if self.slurmd else ():
             start_real_slurmd(self.sandbox, node, text, self.foreign)

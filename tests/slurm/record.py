@@ -13,7 +13,7 @@ import difflib
 import sys
 
 from tests.slurm import golden
-from tests.slurm.cluster import RELEASES, Cluster, RealCluster
+from tests.slurm.cluster import ALL_RELEASES, Cluster, RealCluster
 from tests.slurm.story import Step, Story, StoryStuck, run, stories
 
 
@@ -27,14 +27,14 @@ def difference(expected: list[Step], actual: list[Step]) -> str:
 def main() -> int:
     """Record or check; 1 where a story got stuck or differed."""
     parser = argparse.ArgumentParser(description="record what real Slurm answers")
-    parser.add_argument("--release", choices=RELEASES, action="append")
+    parser.add_argument("--release", choices=ALL_RELEASES, action="append")
     parser.add_argument("--check", action="store_true", help="compare with the goldens instead of writing them")
     parser.add_argument("--show", action="store_true", help="print what was played")
     parser.add_argument("names", nargs="*", help="parts of story names; all stories where none is given")
     args = parser.parse_args()
     chosen = [s for s in stories() if not args.names or any(part in s.name for part in args.names)]
     failed = 0
-    for release in args.release or RELEASES:
+    for release in args.release or ALL_RELEASES:
         failed += _play_release(release, [s for s in chosen if s.belongs_to(release)], args)
     return 1 if failed else 0
 

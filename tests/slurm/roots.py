@@ -1,6 +1,6 @@
 """Debian roots with newer Slurm releases than the machine's own, made by debootstrap.
 
-`TRIXIE` (Debian 13) holds the programs of Slurm 24.11, `SID` the library of 26.05 and its plugins. `ensure()` returns
+`TRIXIE` (Debian 13) holds the programs of Slurm 24.11, `SID` those of 26.05 and its library. `ensure()` returns
 the directory of a finished root and makes it first where there is none yet: idempotent, and a matter of minutes the
 first time. Roots live under FLURM_ROOTS, or ~/.cache/flurm/roots. `python -m tests.slurm.roots` makes all of them, with
 names of suites as arguments those. Needs root, debootstrap and a Debian mirror.
@@ -58,6 +58,9 @@ class Root(NamedTuple):
         return root
 
     def _create(self, root: Path) -> None:
+        if any(root.glob(self.needed[0])):  # made when fewer packages were wanted
+            _install(root, self.packages)
+            return
         if root.exists():
             raise FileExistsError(f"{root} is no finished root (no {self.needed[0]}); remove it and try again")
         unfinished = root.with_name(f".{self.suite}.unfinished")
@@ -75,8 +78,14 @@ TRIXIE = Root(
     ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins", "slurm-wlm-jwt-plugin", "sackd", "munge"),
     ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd"),
 )
-SID = Root("sid", "26.05", ("slurm-wlm-basic-plugins",), ("usr/lib/*/slurm-wlm/libslurmfull.so",))
+SID = Root(
+    "sid",
+    "26.05",
+    ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins"),
+    ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd"),
+)
 ROOTS = (TRIXIE, SID)
+BY_RELEASE = {root.release: root for root in ROOTS}
 directory, ready, missing, ensure = TRIXIE.directory, TRIXIE.ready, TRIXIE.missing, TRIXIE.ensure
 """Those of the root that most tests want."""
 

@@ -63,6 +63,17 @@ fi
 echo ready
 while :; do sleep infinity & wait $!; done
 """
+_BORROW = r"""
+set -e
+mkdir -p /run/foreign/usr; mount --bind "$0/usr" /run/foreign/usr
+libraries=$(dirname /run/foreign/usr/lib/*/slurm-wlm)
+mount --bind $libraries/slurm-wlm /usr/lib/*/slurm-wlm
+for name in salloc sattach sbatch sbcast scancel scontrol sinfo squeue srun; do
+    load="$(echo $libraries/ld-linux*) --library-path $libraries --argv0 $name"
+    printf '#!/bin/sh\nexec %s /run/foreign/usr/bin/%s "$@"\n' "$load" $name > /run/foreign/$name
+    chmod +x /run/foreign/$name; mount --bind /run/foreign/$name /usr/bin/$name
+done
+"""
 
 
 @dataclass(frozen=True)
@@ -176,6 +187,12 @@ class Sandbox:
             outcome = self.run(f"set -e; {aside}; {hide}; {show} umount -l /mnt/under")
             if outcome.exit:
                 raise RuntimeError(f"{directory} cannot be opened: {outcome.stderr}")
+
+    def borrow_clients(self) -> None:
+        """Have Slurm's commands be those of the foreign root outside of it too: in the jobs of flurmd, for instance."""
+        outcome = self.run(["bash", "-c", _BORROW, str(self.foreign_root)])
+        if outcome.exit:
+            raise RuntimeError(f"the clients of {self.foreign_root} cannot be borrowed: {outcome.stderr}")
 
     def write(self, path: str, text: str, user: str = "root", mode: int = 0o644) -> None:
         """Write a file inside, owned by `user`."""

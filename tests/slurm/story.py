@@ -24,13 +24,10 @@ import re
 import time
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TYPE_CHECKING
 
+from tests.slurm.cluster import ALL_RELEASES, RELEASES, Cluster
 from tests.slurm.normalise import JOB_ID, base_of, normalise
 from tests.slurm.sandbox import Outcome
-
-if TYPE_CHECKING:
-    from tests.slurm.cluster import Cluster
 
 SCENARIOS = Path(__file__).parent / "scenarios"
 WAIT_S = 75.0
@@ -71,9 +68,9 @@ class Story:
         return self.nodes[0] == "slurmd"
 
     def belongs_to(self, release: str) -> bool:
-        """Whether it is played with clients of `release`."""
-        named = self.options & {"22.05", "24.11"}
-        return not named or release in named
+        """Whether it is played with clients of `release`: those of steps with the newest too."""
+        named = self.options & {*ALL_RELEASES}
+        return release in (named or (ALL_RELEASES if len(self.nodes) > 1 else RELEASES))
 
 
 @dataclass(frozen=True)

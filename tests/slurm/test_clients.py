@@ -15,7 +15,7 @@ import pytest
 
 from tests.slurm import flurm_cluster, golden, roots
 from tests.slurm.accepted import as_flurm_answers
-from tests.slurm.cluster import RELEASES, Cluster
+from tests.slurm.cluster import ALL_RELEASES, Cluster
 from tests.slurm.record import difference
 from tests.slurm.story import Story, StoryStuck, run, stories
 
@@ -29,8 +29,8 @@ def why_not(release: str) -> str | None:
             return f"{program} is not installed (slurm-client, munge, util-linux, iproute2)"
     if not flurm_cluster.installed():
         return "flurm and flurmd are not installed beside this python"
-    if release != "22.05" and not roots.ready():
-        return f"no Slurm {release} in {roots.directory()}: python -m tests.slurm.roots makes it"
+    if release != "22.05" and not (root := roots.BY_RELEASE[release]).ready():
+        return f"no Slurm {release} in {root.directory()}: python -m tests.slurm.roots makes it"
     return None
 
 
@@ -66,7 +66,7 @@ class Clusters:
 def clusters() -> Iterator[Clusters]:
     kept = Clusters()
     yield kept
-    for release in RELEASES:
+    for release in ALL_RELEASES:
         kept.discard(release)
 
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.slurm import migration
+from tests.slurm.hosts import add_bridge, add_host
 from tests.slurm.migration import SBIN, Site
 from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
@@ -41,17 +42,7 @@ class Host:
 
     def __init__(self, sandbox: Sandbox, name: str) -> None:
         self.sandbox, self.name = sandbox, name
-        holder = f"{CLUSTER_DIR}/{name}.holder"
-        make = f"hostname {name} && mount -t tmpfs tmpfs {OWN} && echo $$ >{holder}.new && mv {holder}.new {holder}"
-        words = ["unshare", "--uts", "--mount", "--net", "bash", "-c", f"{make} && exec sleep infinity"]
-        self.sandbox.spawn(words, f"{CLUSTER_DIR}/{name}.holder.log")
-        wire = (
-            f"ip link add {name} master bridge type veth peer name eth0 netns $(cat {holder}) && ip link set {name} up"
-        )
-        wired = self.sandbox.run(f"until [ -s {holder} ]; do sleep 0.02; done; {wire}")
-        assert wired.exit == 0, wired
-        self._enter = f"nsenter --target $(cat {holder}) --uts --mount --net env FLURM_CONF={OWN}/flurm.toml"
-        self.run(f"ip address add {ADDRESSES[name]}/24 dev eth0 && ip link set eth0 up && ip link set lo up")
+        self._enter = f"{add_host(sandbox, name, ADDRESSES[name], OWN)} env FLURM_CONF={OWN}/flurm.toml"
         self.write(f"{OWN}/flurm.toml", FLURM_TOML)
 
     def try_to(self, command: str) -> Outcome:
@@ -76,10 +67,7 @@ def site() -> Iterator[Site]:
     with Sandbox() as sandbox:
         made = Site(sandbox)
         sandbox.write("/etc/slurm/slurm.conf", CONF)
-        made.run(f"mkdir -p {OWN}")
-        made.run(
-            f"ip link add bridge type bridge && ip address add {NODES_ADDRESS}/24 dev bridge && ip link set bridge up"
-        )
+        add_bridge(sandbox, NODES_ADDRESS)
         yield made
 
 

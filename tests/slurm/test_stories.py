@@ -8,7 +8,7 @@ import pytest
 
 from tests.slurm import golden
 from tests.slurm.accepted import ACCEPTED, Difference, as_flurm_answers
-from tests.slurm.cluster import RELEASES
+from tests.slurm.cluster import ALL_RELEASES
 from tests.slurm.normalise import normalise
 from tests.slurm.sandbox import Outcome
 from tests.slurm.story import Step, Story, StoryStuck, parse, run, stories
@@ -44,13 +44,13 @@ def only(text: str) -> Story:
     return story
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", ALL_RELEASES)
 def test_every_story_has_a_golden_and_every_golden_a_story(release: str) -> None:
     told = {f"{story.name}.json" for story in stories() if story.belongs_to(release)}
     assert {path.name for path in (golden.DIRECTORY / release).iterdir()} == told
 
 
-@pytest.mark.parametrize("release", RELEASES)
+@pytest.mark.parametrize("release", ALL_RELEASES)
 def test_a_golden_holds_the_commands_of_its_story(release: str) -> None:
     for story in stories():
         if not story.belongs_to(release):

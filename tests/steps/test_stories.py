@@ -40,3 +40,15 @@ class TestNewClientsOnSlurmd:
     @on("24.11", "slurmd")
     def test_as_under_slurmctld(self, story, clusters):  # noqa: F811
         play("24.11", story, clusters)
+
+
+class TestNewestClientsOnFlurmd:
+    @on("26.05", "flurmd")
+    def test_as_under_slurmctld(self, story, clusters):  # noqa: F811
+        play("26.05", story, clusters)
+
+
+class TestNewestClientsOnSlurmd:
+    @on("26.05", "slurmd")
+    def test_as_under_slurmctld(self, story, clusters):  # noqa: F811
+        play("26.05", story, clusters)

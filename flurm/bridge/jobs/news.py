@@ -17,7 +17,10 @@ def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: 
         case News.OVER:
             return [(MessageType.SRUN_JOB_COMPLETE, step)]
         case News.TIME_UP:  # salloc names the limit as the cause where that has passed
-            return [(MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1)), (MessageType.SRUN_JOB_COMPLETE, step)]
+            return [
+                (MessageType.SRUN_TIMEOUT, wire.SrunTimeout(step, now_s - 1)),
+                (MessageType.SRUN_JOB_COMPLETE, step),
+            ]
         case News.NODE_LOST:
             return [(MessageType.SRUN_NODE_FAIL, wire.SrunNodeFail(step, text))]
         case News.MESSAGE:

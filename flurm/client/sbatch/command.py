@@ -11,12 +11,13 @@ from pathlib import Path
 from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script
-from flurm.client.sbatch.options import OPTIONS, from_environment
+from flurm.client.sbatch.options import OPTIONS, from_environment, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.texts import moment
-from protocol.constants import JobState, JobStateFlag, MessageType
+from protocol.constants import JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import (
     JobDescription,
@@ -44,10 +45,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
         return run_command("sbatch", ["--version" if "version" in typed else "--help"])
     script = _script(typed, operands)
-    options = {**dict(from_script(script.text, script.name)), **dict(from_environment(os.environ)), **typed}
-    if len({"mem", "mem_per_cpu", "mem_per_gpu"} & typed.keys()) > 1:
-        raise CommandError("sbatch: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
-    options = _settle(options, typed)
+    options = settled(dict(from_script(script.text, script.name)) | dict(from_environment(os.environ)), typed)
     clusters.check("sbatch", options.get("clusters"), controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
@@ -59,30 +57,6 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if "test_only" in options:
         return _test(job, controller())
     return _submit(job, options, controller())
-
-
-def _settle(options: dict[str, str | None], typed: Mapping[str, str | None]) -> dict[str, str | None]:
-    """Where two options exclude each other, the one typed last in the stronger place stays."""
-    for one, other in (("mem", "mem_per_cpu"), ("requeue", "no_requeue"), ("exclusive", "oversubscribe")):
-        if one in options and other in options:
-            order = list(typed)
-            loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
-            options.pop(loser)
-    if given := options.pop("tres_per_task", None):
-        options.update(_each_task(given))
-    return options
-
-
-def _each_task(given: str) -> dict[str, str]:
-    """`cpu=4,gres/gpu=2`, which newer releases have for two options."""
-    found = {}
-    for item in given.split(","):
-        name, _, count = item.replace("=", ":").partition(":")
-        dest = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}.get(name.lower())
-        if dest is None or not count:
-            raise CommandError("sbatch: error: Invalid --tres-per-task specification", 255)
-        found[dest] = count
-    return found
 
 
 def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
@@ -212,12 +186,8 @@ def _wait(job_id: int, controller: Controller) -> int:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
                 return 0
             continue
-        if all(_is_over(job) for job in found):
+        if all(is_over(job) for job in found):
             return max((_status(job) for job in found), default=0)
-
-
-def _is_over(job: JobInfo) -> bool:
-    return job.job_state & 0xFF > JobState.SUSPENDED and not job.job_state & JobStateFlag.COMPLETING
 
 
 def _status(job: JobInfo) -> int:

@@ -6,13 +6,14 @@ in the table of job fields.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
+from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
-from flurm.client.options import Argument, Given, flag, maybe, takes
+from flurm.client.options import Argument, Given, Option, flag, maybe, takes
 
-__all__ = ["OPTIONS", "from_environment"]
+__all__ = ["OPTIONS", "from_environment", "settled"]
 
 _OF_SBATCH = (
     takes("export", variable="SBATCH_EXPORT"),
@@ -37,11 +38,40 @@ _OF_SBATCH = (
 OPTIONS = tuple(sorted((*(field.option for field in JOB_FIELDS if field.option), *_OF_SBATCH)))
 
 
-def from_environment(environment: Mapping[str, str]) -> Given:
-    """The options that SBATCH_* variables stand for. An empty one counts where the option needs no argument."""
+def from_environment(environment: Mapping[str, str], options: Sequence[Option] = OPTIONS) -> Given:
+    """The options that variables stand for. An empty one counts where the option needs no argument."""
     found: Given = [(SWITCH_WAIT, environment["SBATCH_WAIT4SWITCH"])] if environment.get("SBATCH_WAIT4SWITCH") else []
-    for option in OPTIONS:
+    for option in options:
         set_ = next((name for name in option.variable.split() if name in environment), None)
         if set_ and (environment[set_] or option.argument is not Argument.REQUIRED):
             found.append((option.dest, environment[set_] or None))
+    return found
+
+
+def settled(
+    weaker: Mapping[str, str | None], typed: Mapping[str, str | None], program: str = "sbatch"
+) -> dict[str, str | None]:
+    """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
+    if len({"mem", "mem_per_cpu", "mem_per_gpu"} & typed.keys()) > 1:
+        raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
+    options = {**weaker, **typed}
+    for one, other in (("mem", "mem_per_cpu"), ("requeue", "no_requeue"), ("exclusive", "oversubscribe")):
+        if one in options and other in options:
+            order = list(typed)
+            loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
+            options.pop(loser)
+    if given := options.pop("tres_per_task", None):
+        options.update(_each_task(given, program))
+    return options
+
+
+def _each_task(given: str, program: str) -> dict[str, str]:
+    """`cpu=4,gres/gpu=2`, which newer releases have for two options."""
+    found = {}
+    for item in given.split(","):
+        name, _, count = item.replace("=", ":").partition(":")
+        dest = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}.get(name.lower())
+        if dest is None or not count:
+            raise CommandError(f"{program}: error: Invalid --tres-per-task specification", 255)
+        found[dest] = count
     return found

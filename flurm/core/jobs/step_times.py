@@ -1,7 +1,7 @@
 """Time limits of steps (srun(1), --time): a step ends with its job at the latest, and before it where srun wants it."""
 
 from flurm.core.commands import ExpireSteps, UpdateStep
-from flurm.core.effects import CallSruns, Effect, ExpireStep, News
+from flurm.core.effects import Effect, ExpireStep
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal

@@ -2,7 +2,18 @@
 
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode, UpdateNode
-from flurm.core.effects import AskAgain, Effect, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
+from flurm.core.effects import (
+    AskAgain,
+    Done,
+    Effect,
+    LaunchBatch,
+    News,
+    PingNodes,
+    Rejected,
+    Reply,
+    ScheduleSoon,
+    TerminateJob,
+)
 from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import reboots
@@ -193,13 +204,14 @@ def _give_up(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
 
 
 def update(cluster: Cluster, command: UpdateNode) -> Outcome:
-    """An administrator changes nodes' states and fields."""
+    """An administrator changes nodes' states and fields; one that cannot have a state keeps no other from it."""
     if not is_operator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     names = known_nodes(cluster, command.names)
     if names is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
     effects: list[Effect] = []
+    reply: Reply = Done()
     for name in names:
         node = cluster.nodes[name]
         if command.changes:
@@ -210,14 +222,17 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         if command.state is not None:
             changed = _set_state(cluster, node, command)
             if isinstance(changed, Refusal):
-                return rejected(cluster, changed)
+                if cluster.machine_version < 2:
+                    return rejected(cluster, changed)
+                reply = Rejected(changed)
+                continue
             cluster, more = changed
             effects.extend(more)
     if command.changes:
         cluster = with_members(cluster, command.now_s)
     if command.state is not None:
         cluster = note(cluster, TriggerKind.RECONFIG)
-    return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(*effects, ScheduleSoon()))
+    return Outcome(cluster.with_(nodes_changed_s=command.now_s), reply, (*effects, ScheduleSoon()))
 
 
 def _converted(changes: dict[str, object]) -> dict[str, object]:

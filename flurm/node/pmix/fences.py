@@ -21,6 +21,8 @@ import time
 from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 
+from flurm.net.ports import first_free
+
 __all__ = ["Hub", "Line", "ports_of"]
 
 PORTS = range(20_000, 32_000)
@@ -39,11 +41,11 @@ def ports_of(secret: bytes) -> list[int]:
 
 
 class Hub:
-    """The first node's part. Raises OSError where it has no port."""
+    """The first node's part, on every address unless one is named. Raises OSError where it has no port."""
 
-    def __init__(self, secret: bytes) -> None:
+    def __init__(self, secret: bytes, host: str = "") -> None:
         self._secret = secret
-        self._listener = _listening(ports_of(secret))
+        self._listener = first_free(ports_of(secret), host)
         self._unproven = threading.Semaphore(MOST_UNPROVEN)
         self._guard = threading.Lock()
         self._waiting: dict[bytes, dict[socket.socket, deque[bytes]]] = defaultdict(lambda: defaultdict(deque))
@@ -123,16 +125,6 @@ class Line:
                     return hub.dup()
             time.sleep(0.1)
         raise TimeoutError(f"nobody of this step at its ports {ports}")
-
-
-def _listening(ports: list[int]) -> socket.socket:
-    both = socket.has_dualstack_ipv6()
-    for port in ports:
-        with contextlib.suppress(OSError):
-            return socket.create_server(
-                ("", port), family=socket.AF_INET6 if both else socket.AF_INET, dualstack_ipv6=both
-            )
-    raise OSError(f"the ports {ports} are taken")
 
 
 def _proof(secret: bytes, about: bytes) -> bytes:

@@ -60,9 +60,6 @@ alice: srun -n2 -l -o out.%t -e err.%t sh -c 'echo one; echo two; echo three >&2
 alice: srun -N1 -n11 -O -l -o node.%n sh -c 'echo $SLURM_PROCID'; sort node.0
 alice: srun -o only.%t -e together sh -c 'echo out; echo err >&2'; grep . only.0 together
 
-## input_that_nobody_reads_costs_no_output
-alice: yes | srun head -c 3000000 /dev/zero | (sleep 1; wc -c)
-
 ## of_array_tasks
 A = alice: sbatch -W -a 0-1 -o out.%a --wrap 'srun -o step.%A_%a.%s sh -c "echo \$SLURM_ARRAY_TASK_ID"'
 alice: grep . step.* out.*

@@ -200,3 +200,8 @@ root: scontrol update nodename=n1 state=idle
 @22.05 root: sinfo -h -N -n n1 -p debug -o '%N %E'
 root: scontrol update nodename=n1 state=idle
 until idle in root: sinfo -h -N -n n1 -p debug -o '%T'
+
+## nodes_are_resumed_though_some_of_them_need_not_be
+root: scontrol update nodename=n[2,4] state=drain reason=test
+root: scontrol update nodename=n[1-4] state=resume
+root: sinfo -h -t drain -o %N

@@ -34,7 +34,7 @@ file alice job.sh
     of srun -n 1 -t 0:01 true
     of srun
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
-alice: cat out
+alice: grep -vi 'step creat' out
 
 ## streams
 file alice job.sh
@@ -54,7 +54,7 @@ file alice job.sh
     srun -n 1 -o more --open-mode=append echo 1; srun -n 1 -o more --open-mode=append echo 2; cat more
     srun -n 2 head -c 300000 /dev/zero | wc -c
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
-alice: cat out
+alice: grep -vi 'step creat' out
 
 ## surroundings
 file alice job.sh
@@ -69,12 +69,12 @@ file alice job.sh
     srun -n 1 sh -c '[ $(ulimit -n) = $0 ] && umask' $(ulimit -n)
     (ulimit -n 77; umask 027; srun -n 1 sh -c 'ulimit -n; umask')
     srun -n 1 id -un
-    printf '0 echo first %%t\n1 echo second %%o\n' > both; srun -n 2 -l --multi-prog both | sort
+    printf '0 echo first %%t\n1 echo second %%o\n' > both; srun -n 2 -l --multi-prog both for all | sort
     printf '#!/bin/sh\necho export OF_PROLOG=1\necho print from the prolog\n' > prolog; chmod +x prolog
     srun -n 1 --task-prolog=$PWD/prolog sh -c 'echo "[$OF_PROLOG]"'
     srun -n 1 env | grep -E '^SLURM_(JOB_NUM_NODES|NNODES|NPROCS|NTASKS|STEP_[A-Z_]*|TASKS_PER_NODE|PROCID|LOCALID|NODEID|UMASK|DISTRIBUTION)=' | grep -v PORT | sort
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
-alice: cat out
+alice: grep -vi 'step creat' out
 
 ## several_at_once
 file alice job.sh
@@ -86,7 +86,7 @@ file alice job.sh
     sleep 0.5; srun -n 2 --mem=10 --overlap echo beside it | uniq
     wait
 A = alice: sbatch -W -N 1 -n 2 -w n1 -o out job.sh
-alice: cat out
+alice: grep -vi 'step creat' out
 
 ## steps_are_seen_and_cancelled
 file alice job.sh

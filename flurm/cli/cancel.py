@@ -1,0 +1,18 @@
+"""`flurm cancel`: scancel."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from flurm.cli import everyday
+from flurm.cli.main import config_option
+
+
+@click.command("cancel", context_settings=everyday.PASSES_ON)
+@config_option
+@click.argument("words", metavar="JOB...", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, words: tuple[str, ...]) -> int:
+    """Cancel jobs; takes the options of scancel."""
+    return everyday.as_slurms(config_path, "scancel", *words)

@@ -1,0 +1,18 @@
+"""`flurm queue`: squeue."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from flurm.cli import everyday
+from flurm.cli.main import config_option
+
+
+@click.command("queue", context_settings=everyday.PASSES_ON)
+@config_option
+@click.argument("words", metavar="[OPTIONS OF SQUEUE]", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, words: tuple[str, ...]) -> int:
+    """List the jobs that wait or run."""
+    return everyday.as_slurms(config_path, "squeue", *words)

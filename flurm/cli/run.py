@@ -1,0 +1,35 @@
+"""`flurm run`: a batch job that feels like a local command."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from flurm.cli import everyday
+from flurm.cli.main import config_option
+from flurm.client import following, jobs
+from protocol.constants import JobState
+
+
+@click.command("run", context_settings=everyday.PASSES_ON)
+@config_option
+@click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, words: tuple[str, ...]) -> int:
+    """Submit COMMAND, show its output as it comes, and end with its exit status. Ctrl-C cancels it.
+
+    Takes --cpus, --mem, and sbatch's other options about a job. The job outlives this terminal.
+    """
+    with everyday.cluster(config_path) as controller:
+        name = str(everyday.submitted(words, controller, may_be_array=False))
+        try:
+            job = following.show_output(name, controller, everyday.say, follows=True)
+        except (KeyboardInterrupt, BrokenPipeError) as why:
+            everyday.say(f"cancelling job {name}")
+            everyday.as_slurms(config_path, "scancel", "--quiet", name)
+            if isinstance(why, BrokenPipeError):
+                raise
+            return 130
+    if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED):
+        everyday.say(f"job {following.summary(job)}")
+    return following.status_of(job)

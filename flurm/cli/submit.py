@@ -1,0 +1,23 @@
+"""`flurm submit`: a command as a batch job."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from flurm.cli import everyday
+from flurm.cli.main import config_option
+
+
+@click.command("submit", context_settings=everyday.PASSES_ON)
+@config_option
+@click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
+def command(config_path: Path | None, words: tuple[str, ...]) -> int:
+    """Submit COMMAND as a batch job: flurm submit --cpus 2 --mem 4GB "python train.py"
+
+    Takes sbatch's other options about a job too.
+    """
+    with everyday.cluster(config_path) as controller:
+        click.echo(f"Submitted job {everyday.submitted(words, controller, may_be_array=True)}")
+    return 0

@@ -1,0 +1,116 @@
+"""sattach: join the input and output of a step that runs. Leaving does not end it."""
+
+from __future__ import annotations
+
+import os
+import signal
+import time
+from collections.abc import Callable
+
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
+from flurm.client.options import flag, parse, takes
+from flurm.client.sbatch.request import Options
+from flurm.client.steps import ends, terminal
+from flurm.client.steps.asking import number
+from flurm.client.steps.inbox import Inbox
+from flurm.client.steps.names import step_named
+from flurm.client.steps.nodes import Nodes
+from flurm.client.steps.streams import End, Streams, Unwritable
+from flurm.client.steps.voice import Voice
+from protocol import messages as wire
+from protocol.constants import NO_VAL, MessageType
+from protocol.hostlist import expand
+
+__all__ = ["OPTIONS", "run"]
+
+OPTIONS = (
+    takes("error_filter"),
+    takes("input_filter"),
+    flag("label", "l"),
+    flag("layout"),
+    takes("output_filter"),
+    flag("pty"),
+    flag("quiet", "Q"),
+)
+ENDS_S = 10.0
+"""How often it is asked whether the step is still there."""
+
+
+def run(argv: list[str], controller: Callable[[], Controller]) -> int:
+    """The exit status of the step's tasks."""
+    given, operands = parse("sattach", OPTIONS, argv)
+    options = dict(given)
+    voice = Voice("sattach", "quiet" in options)
+    step = step_named(operands[0]) if len(operands) == 1 else None
+    if step is None or step.step_id == NO_VAL:
+        raise voice.failure("expected one step, as JOB.STEP")
+    try:
+        layout = controller().fetch(wire.StepLayout, MessageType.REQUEST_STEP_LAYOUT, step)
+    except Refused as error:
+        raise voice.failure(f"Could not get job step info: {error}") from error
+    if "layout" in options:
+        print(f"Job step layout:\n\t{layout.task_cnt} tasks, {layout.node_cnt} nodes ({layout.node_list})\n")
+        for place, (name, tasks) in enumerate(zip(expand(layout.node_list), layout.tids, strict=True)):
+            print(f"\tNode {place} ({name}), {len(tasks)} task(s): {''.join(f'{task} ' for task in tasks)}")
+        return 0
+    with terminal.raw("pty" in options):
+        return _Attached(step, layout, options, controller(), voice).follow()
+
+
+class _Attached:
+    """Joins the tasks that still run."""
+
+    def __init__(
+        self, step: wire.StepId, layout: wire.StepLayout, options: Options, controller: Controller, voice: Voice
+    ) -> None:
+        self._step, self._controller, self._voice, self._inbox = step, controller, voice, Inbox(controller)
+        source, out, err = (
+            _end(handle, name, options, voice) for handle, name in enumerate(("input", "output", "error"))
+        )
+        key = os.urandom(32).hex()
+        self._streams = Streams(controller.config, self._inbox, key, layout.tids, out, err, labels="label" in options)
+        carrier = wire.LaunchCredential(credential=wire.CredentialBody(step_id=step), signature=key.encode() + b"\0")
+        asked = wire.ReattachTasks(None, step, key, [self._inbox.port], [self._streams.port], carrier)
+        answers = Nodes(controller, expand(layout.node_list)).ask_all(MessageType.REQUEST_REATTACH_TASKS, asked)
+        self._nodes: set[int] = set()
+        self._running: set[int] = set()
+        for place, (name, answer) in enumerate(answers.items()):
+            if isinstance(answer, wire.ReattachTasksResponse):
+                self._nodes.add(place)
+                self._running.update(answer.gtids)
+            else:
+                voice.tell(f"Node {name}: no tasks running")
+        self._streams.feed(source, self._nodes)
+
+    def follow(self) -> int:
+        """Until all have ended."""
+        statuses = []
+        while self._running or self._nodes - self._streams.drained:
+            match self._inbox.next(time.monotonic() + ENDS_S):
+                case wire.TaskExit(return_code=status, task_id_list=tasks):
+                    statuses.append(status)
+                    self._running.difference_update(tasks)
+                    how = (
+                        f"killed by signal {status & 0x7F}" if status & 0x7F else f"exited with exit code {status >> 8}"
+                    )
+                    self._voice.complain("\n".join(f"task {task} {how}" for task in tasks if status))
+                case signal.SIGPIPE:
+                    raise BrokenPipeError
+                case Unwritable(reason):
+                    raise self._voice.failure(f"output cannot be written: {reason}")
+                case None if self._running and self._is_gone():
+                    raise self._voice.failure("the step is over, and not all of its nodes have told how")
+        return ends.exit_status(ends.worst(statuses))
+
+    def _is_gone(self) -> bool:
+        try:
+            self._controller.ask(MessageType.REQUEST_STEP_LAYOUT, self._step)
+        except Refused as error:
+            return not error.passes
+        return False
+
+
+def _end(handle: int, name: str, options: Options, voice: Voice) -> End:
+    task = 0 if "pty" in options else number(options, f"{name}_filter", voice)
+    return End(handle) if task is None else End(handle, task)

@@ -1,0 +1,108 @@
+"""What srun tells the nodes of its step: the tasks' program, environment and CPUs."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from pathlib import Path
+
+from flurm.client.sbatch.request import Options
+from flurm.client.steps.voice import Voice
+from flurm.node.environment import compress_counts
+from flurm.node.multi_prog import command_of
+from protocol import messages as wire
+from protocol.constants import NO_VAL, NO_VAL16, CpuBindType, LaunchFlag, TaskDistribution
+
+__all__ = ["cpu_bind_of", "launch_request", "program_of", "variables_of"]
+
+_BINDS = {
+    "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
+    "none": CpuBindType.NONE, "rank": CpuBindType.RANK, "thread": CpuBindType.TO_THREADS, "core": CpuBindType.TO_CORES,
+    "socket": CpuBindType.TO_SOCKETS, "ldom": CpuBindType.TO_LDOMS, "map_cpu": CpuBindType.MAP,
+    "mask_cpu": CpuBindType.MASK,
+}  # fmt: skip
+_LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
+_FLAGS = {
+    "multi_prog": LaunchFlag.MULTI_PROG,
+    "pty": LaunchFlag.PTY,
+    "label": LaunchFlag.LABEL_IO,
+    "overcommit": LaunchFlag.OVERCOMMIT,
+}
+_AS_THE_JOBS = (
+    "container",
+    "mem_bind",
+    "mem_bind_type",
+    "open_mode",
+    "acctg_freq",
+    "threads_per_core",
+    "cpu_freq_min",
+    "cpu_freq_max",
+    "cpu_freq_gov",
+)
+
+
+def cpu_bind_of(options: Options, voice: Voice) -> tuple[int, str | None]:
+    """`verbose,map_cpu:0*2,1` as it travels: flags, and the list. Raises CommandError."""
+    flags, listed = 0, []
+    for word in filter(None, re.split("[,:]", (options.get("cpu_bind") or "").lower())):
+        if flags & (CpuBindType.MAP | CpuBindType.MASK) and (found := _LISTED.fullmatch(word)):
+            listed += [found[1]] * int(found[2] or 1)
+        elif word.removesuffix("s") in _BINDS:
+            flags |= _BINDS[word.removesuffix("s")]
+        else:
+            raise voice.failure(f'unrecognized --cpu-bind argument "{word}"')
+    return int(flags), ",".join(listed) or None
+
+
+def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -> list[str]:
+    """What the nodes execute: a program without a folder is also looked for here, as PATH may not go along."""
+    if "multi_prog" in options:
+        text = os.fsdecode(Path(command[0]).read_bytes())
+        if missing := [task for task in range(tasks) if not command_of(text, task)]:
+            raise voice.failure(f"Configuration file {command[0]} invalid, no record for task id {missing[0]}")
+        return [command[0], text, *command[1:]]
+    if "bcast" in options or ("export" in options and "container" not in options):
+        return [shutil.which(command[0]) or command[0], *command[1:]]
+    return command
+
+
+def variables_of(step: wire.StepId, layout: wire.StepLayout, options: Options, port: int) -> dict[str, str]:
+    """What tasks are told of their step."""
+    per_node = compress_counts([len(tasks) for tasks in layout.tids])
+    told: dict[str, object] = {
+        "STEP_ID": step.step_id, "STEPID": step.step_id, "STEP_NODELIST": layout.node_list,
+        "STEP_NUM_NODES": layout.node_cnt, "STEP_NUM_TASKS": layout.task_cnt, "STEP_TASKS_PER_NODE": per_node,
+        "STEP_LAUNCHER_PORT": port, "SRUN_COMM_PORT": port,
+    }  # fmt: skip
+    sizes = {
+        "NTASKS": layout.task_cnt,
+        "NPROCS": layout.task_cnt,
+        "NNODES": layout.node_cnt,
+        "TASKS_PER_NODE": per_node,
+    }
+    if "preserve_env" not in options:
+        told |= sizes
+        if layout.task_dist == TaskDistribution.CYCLIC:
+            told["DISTRIBUTION"] = "cyclic"
+    return {f"SLURM_{name}": str(value) for name, value in told.items()}
+
+
+def launch_request(
+    step: wire.StepId, made: wire.StepCreateResponse, job: wire.JobDescription, options: Options
+) -> wire.LaunchTasks:
+    """The request, as far as the step and the options decide it."""
+    layout = made.step_layout
+    flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
+    return wire.LaunchTasks(
+        step_id=step, uid=os.getuid(), gid=os.getgid(), cred=made.slurm_cred,
+        het_job_node_offset=NO_VAL, het_job_id=NO_VAL, het_job_offset=NO_VAL, het_job_task_offset=NO_VAL,
+        het_job_step_cnt=1, ntasks=layout.task_cnt, nnodes=layout.node_cnt, task_dist=layout.task_dist,
+        node_tasks=[wire.NodeTasks(len(tasks), tasks) for tasks in layout.tids], complete_nodelist=layout.node_list,
+        cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task, ntasks_per_core=0xFFFF,
+        ntasks_per_socket=0xFFFF, cpt_compact_array=layout.cpt_compact_array, cpt_compact_reps=layout.cpt_compact_reps,
+        flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
+        cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
+        switch_job=made.switch_step, select_jobinfo=made.select_jobinfo, options=wire.JobOptions("job_options"),
+        **{name: getattr(job, name) for name in _AS_THE_JOBS},
+    )  # fmt: skip

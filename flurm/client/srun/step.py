@@ -1,0 +1,128 @@
+"""From srun's options to a step: what the controller is asked for, and the wait until there is room in the job."""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Collection
+
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError, Refused
+from flurm.client.job_fields.layout import is_arbitrary
+from flurm.client.sbatch.request import Options
+from flurm.client.steps.allocation import ENDING
+from flurm.client.steps.asking import number
+from flurm.client.steps.inbox import Inbox
+from flurm.client.steps.names import step_id
+from flurm.client.steps.voice import Voice
+from protocol import messages as wire
+from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag, TaskDistribution
+from protocol.errno import Errno
+from protocol.hostlist import difference, expand
+
+__all__ = ["create", "request_for", "within"]
+
+ASK_AGAIN_S = 60.0
+_PASSING = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED)
+_FLAGS = {
+    "overlap": StepFlag.OVERLAP_FORCE,
+    "overcommit": StepFlag.OVERCOMMIT,
+    "no_kill": StepFlag.NO_KILL,
+    "interactive": StepFlag.INTERACTIVE,
+}
+_AS_THE_JOBS = (
+    "name", "container", "submit_line", "network", "plane_size", "threads_per_core", "ntasks_per_core",
+    "ntasks_per_tres", "cpu_freq_min", "cpu_freq_max", "cpu_freq_gov", "cpus_per_tres", "mem_per_tres", "tres_per_node",
+    "tres_per_socket", "tres_per_task",
+)  # fmt: skip
+"""Fields that a step has under the same name as a job."""
+
+
+def within(got: wire.Allocation, options: Options, typed: Collection[str], voice: Voice) -> Options:
+    """The options of a step in a job that is there: unless it is told, it has all nodes that it may have."""
+    found = dict(options)
+    if "interactive" in options:
+        return found | {"nodes": "1", "ntasks": "1"}
+    tasks, per_node = number(options, "ntasks", voice), number(options, "ntasks_per_node", voice)
+    if "nodes" not in typed:
+        allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
+        nodes = len(set(expand(options.get("nodelist")))) or max(1, allowed)
+        found["nodes"] = str(min(nodes, tasks or nodes))
+    least = (found["nodes"] or "").partition("-")[0]
+    if least.isdecimal() and int(least) > got.node_cnt:
+        raise voice.failure(f"Only allocated {got.node_cnt} nodes asked for {least}")
+    if tasks and per_node and least.isdecimal() and tasks > per_node * int(least):
+        voice.tell(
+            f"Warning: can't honor --ntasks-per-node set to {per_node} which doesn't match the requested tasks {tasks} "
+            f"with the number of requested nodes {least}. Ignoring --ntasks-per-node."
+        )
+        del found["ntasks_per_node"]
+    if is_arbitrary(options):
+        del found["nodes"]
+    return found
+
+
+def request_for(
+    job: wire.JobDescription, got: wire.Allocation, options: Options, voice: Voice
+) -> wire.StepCreateRequest:
+    """The step that has what `job` describes; of a job that was made for it, all nodes."""
+    is_alone = "jobid" not in options
+    nodes = got.node_cnt if is_alone else len(set(expand(job.req_nodes))) if is_arbitrary(options) else job.min_nodes
+    per_node, relative = number(options, "ntasks_per_node", voice), number(options, "relative", voice)
+    tasks = job.num_tasks if job.num_tasks != NO_VAL else nodes * (per_node or 1)
+    asked = wire.StepCreateRequest(
+        step_id=step_id(got.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
+        num_tasks=tasks,
+        cpu_count=0 if "overcommit" in options else tasks * (number(options, "cpus_per_task", voice) or 1),
+        pn_min_memory=0 if job.pn_min_memory == NO_VAL64 else job.pn_min_memory, task_dist=job.task_dist,
+        relative=NO_VAL16 if relative is None else relative, resv_port_cnt=NO_VAL16, flags=_flags(options),
+        host=socket.gethostname(), srun_pid=os.getpid(), tres_per_step=job.tres_per_job, node_list=job.req_nodes,
+        **{name: getattr(job, name) for name in _AS_THE_JOBS},
+    )  # fmt: skip
+    if not is_alone:
+        asked.max_nodes = nodes if job.max_nodes == NO_VAL else min(job.max_nodes, got.node_cnt)
+        asked.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
+        asked.exc_nodes, asked.features = job.exc_nodes, job.features
+    if asked.task_dist == TaskDistribution.UNKNOWN and tasks <= nodes:
+        asked.task_dist = int(TaskDistribution.CYCLIC)
+    elif asked.task_dist == TaskDistribution.UNKNOWN and per_node:
+        asked.task_dist, asked.plane_size = int(TaskDistribution.PLANE), per_node
+    elif asked.task_dist == TaskDistribution.UNKNOWN:
+        asked.task_dist = int(TaskDistribution.BLOCK)
+    return asked
+
+
+def _flags(options: Options) -> int:
+    shares_job = "jobid" in options
+    is_exact = any(name in options for name in ("exact", "cpus_per_task", "threads_per_core"))
+    flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
+    flags |= StepFlag.EXCLUSIVE if shares_job and "overlap" not in options else 0
+    return int(flags | (0 if is_exact or (shares_job and "exclusive" in options) else StepFlag.WHOLE))
+
+
+def create(
+    asked: wire.StepCreateRequest,
+    version: int,
+    controller: Controller,
+    inbox: Inbox,
+    voice: Voice,
+    patience_s: int | None,
+) -> wire.StepCreateResponse:
+    """Ask for the step, again and again while its job has no room, for so long at most. Raises CommandError."""
+    job_id, until_s, has_waited = asked.step_id.job_id, time.monotonic() + (patience_s or float("inf")), False
+    asked.port, asked.immediate = inbox.port, int(patience_s == 1)
+    while True:
+        try:
+            made = controller.fetch(wire.StepCreateResponse, MessageType.REQUEST_JOB_STEP_CREATE, asked, version)
+        except Refused as error:
+            may_come = error.number in _PASSING or (error.passes and has_waited)
+            if not may_come or asked.immediate or time.monotonic() >= until_s:
+                raise voice.failure(f"Unable to create step for job {job_id}: {error}") from error
+            voice.tell(None if has_waited else f"Job {job_id} step creation temporarily disabled, retrying ({error})")
+        else:
+            voice.tell(f"Step created for job {job_id}" if has_waited else None)
+            return made
+        has_waited = True
+        if (heard := inbox.next(min(until_s, time.monotonic() + ASK_AGAIN_S))) in ENDING:
+            raise CommandError(f"srun: Cancelled pending job step with signal {int(heard)}", 128 + heard)

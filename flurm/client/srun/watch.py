@@ -1,0 +1,199 @@
+"""A step from its launch to its end: what srun says of its tasks, and when it ends them.
+
+It is over when each task has ended and all output is written. Once it is aborted, nodes that stay silent are waited
+for no longer than KillWait and two seconds.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import time
+from typing import NamedTuple
+
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
+from flurm.client.jobs import ranges
+from flurm.client.steps import ends
+from flurm.client.steps.inbox import Inbox
+from flurm.client.steps.names import name_of
+from flurm.client.steps.streams import Streams, Unwritable
+from flurm.client.steps.terminal import Window
+from flurm.client.steps.voice import Voice
+from protocol import messages as wire
+from protocol.constants import MessageType, Signal
+from protocol.errno import errno_text
+from protocol.hostlist import expand
+
+__all__ = ["PASSED_ON", "Manners", "NotLaunched", "Watch"]
+
+PASSED_ON = (signal.SIGUSR1, signal.SIGUSR2, signal.SIGALRM)
+TWICE_S = 1.0
+
+
+class Manners(NamedTuple):
+    """What the options and the site want."""
+
+    kills_on_bad_exit: bool
+    wait_s: int
+    """For the others, after the first task has ended; 0: for ever."""
+    outlives_nodes: bool
+    at_interrupt: str
+    """What a first Ctrl-C does: "tell", "pass" or "quit"."""
+
+
+class NotLaunched(NamedTuple):
+    """For the inbox: a node has refused its tasks."""
+
+    node: str
+    error: Refused
+
+
+class Watch:
+    """The tasks of one step."""
+
+    def __init__(
+        self, step: wire.StepId, layout: wire.StepLayout, controller: Controller, voice: Voice, manners: Manners
+    ) -> None:
+        self.window: Window | None = None
+        self._step, self._controller, self._voice, self._manners = step, controller, voice, manners
+        self._name = f"StepId={name_of(step)}"
+        self._nodes, self._tasks = expand(layout.node_list), layout.tids
+        self._node_of = {task: node for node, tasks in zip(self._nodes, layout.tids, strict=True) for task in tasks}
+        self._ended: dict[int, int] = {}
+        self._awaited = set(range(len(self._nodes)))
+        """Nodes whose output is waited for."""
+        self._failure = 0
+        """The wait status of a step that has failed as a whole."""
+        self._is_ending = False
+        self._kill_at_s: float | None = None
+        self._leave_at_s: float | None = None
+        self._interrupted_s = -TWICE_S
+
+    def follow(self, inbox: Inbox, streams: Streams) -> int:
+        """Until the step is over; its wait status."""
+        while self._is_running() or self._awaited - streams.drained:
+            heard = inbox.next(self._leave_at_s or self._kill_at_s if self._is_running() else None)
+            if isinstance(heard, signal.Signals):
+                self._signalled(heard)
+            elif heard is not None:
+                self._hear(heard)
+            elif self._leave_at_s is None:
+                self._wait_no_longer()
+            else:
+                self._voice.complain("Timed out waiting for job step to complete")
+                return self._failure or int(signal.SIGKILL)
+        return self._failure or ends.worst(self._ended.values())
+
+    def _is_running(self) -> bool:
+        return len(self._ended) < len(self._node_of)
+
+    def _hear(self, heard: object) -> None:
+        match heard:
+            case wire.TaskExit(step_id=self._step):
+                self._exited(sorted({*heard.task_id_list} - self._ended.keys()), heard.return_code)
+            case wire.LaunchTasksResponse(step_id=self._step, node_name=str(node)) if heard.return_code:
+                for task in self._tasks[self._nodes.index(node)]:
+                    self._voice.complain(f"task {task} launch failed: {errno_text(heard.return_code)}")
+                self._not_launched(node, heard.return_code)
+            case NotLaunched(node, error):
+                self._voice.complain(error.message)
+                self._voice.complain(f"Task launch for {self._name} failed on node {node}: {error}")
+                self._not_launched(node, error.number)
+            case wire.SrunNodeFail(nodelist=nodes):
+                self._lost([node for node in expand(nodes) if node in self._nodes])
+            case wire.SrunUserMessage(msg=text):
+                self._voice.tell(text)
+            case wire.StepId() if heard == self._step:
+                self._aborted()
+            case Unwritable(reason):
+                self._voice.complain(f"output cannot be written: {reason}")
+                self._failure = 1 << 8
+                self._kill()
+
+    def _exited(self, tasks: list[int], status: int) -> None:
+        if not tasks:
+            return
+        self._ended |= dict.fromkeys(tasks, status)
+        if status:
+            self._voice.complain(f"{self._node_of[tasks[0]]}: {_named(tasks)}: {ends.in_words(status)}")
+        if status and self._manners.kills_on_bad_exit and not self._is_ending:
+            self._is_ending = True
+            self._voice.tell(f"Terminating {self._name}")
+            self._send(Signal.TERM_KILL)
+        if self._manners.wait_s and self._kill_at_s is None:
+            self._kill_at_s = time.monotonic() + self._manners.wait_s
+
+    def _not_launched(self, node: str, number: int) -> None:
+        """The controller hears it from here: the node may not know of the step."""
+        place = self._without(node)
+        self._failure = (number & 0xFF or 1) << 8
+        with contextlib.suppress(Refused):
+            self._controller.ask(
+                MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(self._step, place, place, self._failure)
+            )
+        self._kill()
+
+    def _lost(self, nodes: list[str]) -> None:
+        for node in nodes:
+            if self._nodes.index(node) in self._awaited:
+                self._voice.complain(f"Node failure on {node}")
+                self._without(node)
+        if nodes and not self._manners.outlives_nodes:
+            self._kill()
+
+    def _without(self, node: str) -> int:
+        """Wait for nothing of a node; its place."""
+        place = self._nodes.index(node)
+        self._awaited.discard(place)
+        self._ended = dict.fromkeys(self._tasks[place], int(signal.SIGKILL)) | self._ended
+        return place
+
+    def _signalled(self, number: signal.Signals) -> None:
+        is_first = number is signal.SIGINT and time.monotonic() - self._interrupted_s > TWICE_S
+        if number is signal.SIGWINCH:
+            if self.window is not None:
+                self.window.changed()
+        elif number in PASSED_ON or (is_first and self._manners.at_interrupt == "pass"):
+            self._send(number)
+        elif is_first and self._manners.at_interrupt == "tell":
+            self._voice.tell("interrupt (one more within 1 sec to abort)")
+            self._tell_of_tasks()
+        else:
+            self._voice.tell(None if number is signal.SIGPIPE else "forcing job termination")
+            if self._leave_at_s is not None or not self._is_running():  # for output that nobody takes
+                self._awaited.clear()
+            self._kill()
+        if is_first:
+            self._interrupted_s = time.monotonic()
+
+    def _wait_no_longer(self) -> None:
+        self._voice.tell(f"First task exited {self._manners.wait_s}s ago")
+        self._tell_of_tasks()
+        self._voice.tell(f"Terminating {self._name}")
+        self._kill()
+
+    def _tell_of_tasks(self) -> None:
+        for state, tasks in (("running", self._node_of.keys() - self._ended.keys()), ("exited", self._ended.keys())):
+            self._voice.tell(f"{self._name} {_named(sorted(tasks))}: {state}" if tasks else None)
+
+    def _kill(self) -> None:
+        if self._is_running():
+            self._send(signal.SIGKILL)
+            self._aborted()
+
+    def _aborted(self) -> None:
+        if self._leave_at_s is None and self._is_running():
+            patience_s = self._controller.config.kill_wait + 2
+            self._is_ending, self._leave_at_s = True, time.monotonic() + patience_s
+            self._voice.tell(f"Job step aborted: Waiting up to {patience_s} seconds for job step to finish.")
+
+    def _send(self, number: int) -> None:
+        try:
+            self._controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(self._step, signal=int(number)))
+        except Refused as error:  # any other says that the step is over
+            self._voice.complain(f"{self._name} cannot be signalled: {error}" if error.passes else None)
+
+
+def _named(tasks: list[int]) -> str:
+    return f"task{'s' if len(tasks) > 1 else ''} {ranges(tasks)}"

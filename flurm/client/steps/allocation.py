@@ -1,0 +1,143 @@
+"""An allocation from its request to its end, and the variables that tell of it."""
+
+from __future__ import annotations
+
+import contextlib
+import signal
+import time
+from collections.abc import Callable
+
+import msgspec
+
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError, Refused
+from flurm.client.steps.inbox import Inbox
+from flurm.client.steps.voice import Voice
+from flurm.node.environment import compress_counts, expand_counts
+from protocol import messages as wire
+from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit
+from protocol.errno import Errno, errno_text
+
+__all__ = ["ENDING", "cpus_of", "give_back", "look_up", "obtain", "variables_of"]
+
+ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
+LOOK_AGAIN_S = 10.0
+"""Whoever waits is called; he asks as well, since a call may be lost."""
+GIVE_BACK_S = 60.0
+_READY = ReadyBit.JOB_STATE | ReadyBit.NODE_STATE | ReadyBit.PROLOG_STATE
+
+
+def obtain(
+    job: wire.JobDescription,
+    controller: Controller,
+    inbox: Inbox,
+    voice: Voice,
+    patience_s: int | None,
+    waits: Callable[[int], None],
+) -> wire.Allocation:
+    """Ask for a job and wait until its nodes are ready, for so long at most; `waits` is told its id where it has to.
+
+    Raises Refused, and CommandError at a signal: then there is no job any more.
+    """
+    inbox.catch(*ENDING)
+    asked = msgspec.structs.replace(job, environment=[], alloc_resp_port=inbox.port, immediate=int(patience_s == 1))
+    got = controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked)
+    voice.tell(got.job_submit_user_msg)
+    try:
+        if not got.node_list:
+            voice.tell(errno_text(got.error_code) if got.error_code else None)
+            waits(got.job_id)
+            voice.tell(f"job {got.job_id} queued and waiting for resources")
+            got = _granted(got.job_id, controller, inbox, voice, time.monotonic() + (patience_s or float("inf")))
+            voice.tell(f"job {got.job_id} has been allocated resources")
+        while not _is_ready(got.job_id, controller):
+            _wait(got.job_id, inbox, voice, time.monotonic() + 0.2)
+    except (Refused, CommandError):
+        give_back(got.job_id, NO_VAL, controller, voice)
+        raise
+    return got
+
+
+def look_up(job_id: int, controller: Controller) -> wire.Allocation:
+    """What a running job has. Raises Refused."""
+    return controller.fetch(
+        wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, wire.AllocationInfoRequest(job_id)
+    )
+
+
+def give_back(job_id: int, wait_status: int, controller: Controller, voice: Voice) -> None:
+    """End a job as its command has ended, NO_VAL where there was none; a controller that is away is waited for."""
+    until_s = time.monotonic() + GIVE_BACK_S
+    while time.monotonic() < until_s:
+        try:
+            controller.ask(
+                MessageType.REQUEST_COMPLETE_JOB_ALLOCATION, wire.AllocationComplete(job_id=job_id, job_rc=wait_status)
+            )
+        except Refused as error:
+            if error.passes:
+                time.sleep(1)
+                continue
+        return
+    voice.complain(f"Unable to clean up job allocation {job_id}: no controller answers")
+
+
+def cpus_of(got: wire.Allocation) -> list[int]:
+    """How many CPUs it has on each node."""
+    return expand_counts(got.cpus_per_node, got.cpu_count_reps)
+
+
+def variables_of(got: wire.Allocation, controller: Controller) -> dict[str, str]:
+    """What programs in it are told."""
+    memory = "MEM_PER_CPU" if got.pn_min_memory & MEM_PER_CPU else "MEM_PER_NODE"
+    told = {
+        "JOB_ID": got.job_id, "JOBID": got.job_id, "JOB_NODELIST": got.node_list, "NODELIST": got.node_list,
+        "JOB_NUM_NODES": got.node_cnt, "NNODES": got.node_cnt, "JOB_CPUS_PER_NODE": compress_counts(cpus_of(got)),
+        "JOB_PARTITION": got.partition, "JOB_ACCOUNT": got.account, "JOB_QOS": got.qos,
+        "JOB_RESERVATION": got.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
+        memory: got.pn_min_memory & ~MEM_PER_CPU,
+    }  # fmt: skip
+    return {f"SLURM_{name}": str(value) for name, value in told.items() if value}
+
+
+def _granted(job_id: int, controller: Controller, inbox: Inbox, voice: Voice, until_s: float) -> wire.Allocation:
+    while time.monotonic() < until_s:
+        heard = _wait(job_id, inbox, voice, min(until_s, time.monotonic() + LOOK_AGAIN_S))
+        if isinstance(heard, wire.Allocation) and heard.job_id == job_id:
+            return heard
+        try:
+            return look_up(job_id, controller)
+        except Refused as error:
+            if not (error.passes or error.number == Errno.ESLURM_JOB_PENDING):
+                raise
+    raise Refused(Errno.ESLURM_NODES_BUSY)
+
+
+def _is_ready(job_id: int, controller: Controller) -> bool:
+    """Raises Refused where it never will be."""
+    with contextlib.suppress(Refused):
+        if (
+            controller.fetch(
+                wire.ReturnCode, MessageType.REQUEST_JOB_READY, wire.JobIdRequest(job_id=job_id)
+            ).return_code
+            & _READY
+            == _READY
+        ):
+            return True
+    try:
+        look_up(job_id, controller)
+    except Refused as error:
+        if error.number != Errno.ESLURM_JOB_PENDING:  # as a controller may still say that follows
+            raise
+    return False
+
+
+def _wait(job_id: int, inbox: Inbox, voice: Voice, until_s: float) -> object:
+    """What comes next, unless it ends the wait."""
+    heard = inbox.next(until_s)
+    if heard in ENDING:
+        voice.tell(f"Job allocation {job_id} has been revoked")
+        raise CommandError("", 128 + heard)
+    if isinstance(heard, wire.StepId) and heard.job_id == job_id:
+        voice.tell("Job has been cancelled")
+        raise Refused(Errno.ESLURM_ALREADY_DONE)
+    return heard

@@ -1,0 +1,62 @@
+"""The options with which srun and salloc ask for a job are sbatch's, from the same table of job fields."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from flurm.client.errors import CommandError
+from flurm.client.job_fields import JOB_FIELDS
+from flurm.client.options import Option, flag, maybe, takes
+from flurm.client.sbatch.request import Options, Script, describe
+from flurm.client.steps.voice import Voice
+from protocol.messages import JobDescription
+
+__all__ = ["described", "number", "options_with", "with_enough_tasks"]
+
+_OF_SCRIPTS = {"array", "batch", "error", "input", "kill_on_invalid_dep", "no_requeue", "output", "requeue"}
+_OF_BOTH = (
+    maybe("immediate", "I", variable="SBATCH_IMMEDIATE"),
+    flag("quiet", "Q"),
+    flag("verbose", "v"),
+    takes("tres_per_task"),
+)
+
+
+def options_with(own: Iterable[Option], prefix: str) -> tuple[Option, ...]:
+    """Those and a command's own, which go before; `prefix` begins its variables as SBATCH does sbatch's."""
+    common = (
+        *(field.option for field in JOB_FIELDS if field.option and field.option.dest not in _OF_SCRIPTS),
+        *_OF_BOTH,
+    )
+    renamed = (each._replace(variable=each.variable.replace("SBATCH", prefix)) for each in common)
+    return tuple(sorted({each.dest: each for each in (*renamed, *own)}.values()))
+
+
+def number(options: Options, name: str, voice: Voice, alone: int = 1) -> int | None:
+    """The count that an option gives, `alone` without an argument; None where it is not there. Raises CommandError."""
+    if name not in options:
+        return None
+    text = options[name] or str(alone)
+    if not (text.isascii() and text.isdecimal() and len(text) < 10):
+        raise voice.failure(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
+    return int(text)
+
+
+def with_enough_tasks(options: Options, voice: Voice) -> Options:
+    """The options with no more nodes than tasks."""
+    tasks, nodes = number(options, "ntasks", voice), (options.get("nodes") or "").partition("-")[0]
+    if not (tasks and nodes.isdecimal() and tasks < int(nodes)):
+        return options
+    voice.tell(f"Warning: can't run {tasks} processes on {nodes} nodes, setting nnodes to {tasks}")
+    return {**options, "nodes": str(tasks)}
+
+
+def described(options: Options, name: str, words: list[str], voice: Voice) -> JobDescription:
+    """What these options of the command line `words` ask for, with the environment for tasks. Raises CommandError."""
+    try:
+        job = describe(options, Script("", name, []), " ".join([voice.name, *words]), time.time())
+    except CommandError as error:
+        raise CommandError(str(error).replace("sbatch: ", f"{voice.name}: "), error.status) from None
+    job.script = job.std_in = job.std_out = job.std_err = None
+    return job

@@ -1,0 +1,29 @@
+"""Steps by their names, as they are typed and shown: `12`, `12.3`, `12.interactive`."""
+
+from __future__ import annotations
+
+import re
+
+from flurm.node.spec import StepKey
+from protocol.constants import NO_VAL, SpecialStep
+from protocol.messages import StepId
+
+__all__ = ["name_of", "step_id", "step_named"]
+
+_WORDS = {each.name.lower(): int(each) for each in SpecialStep}
+
+
+def step_id(job_id: int, step: int = NO_VAL) -> StepId:
+    """A step on the wire, or the whole job."""
+    return StepId(job_id=job_id, step_id=step, step_het_comp=NO_VAL)
+
+
+def step_named(text: str) -> StepId | None:
+    """What a name means; None where it is none."""
+    found = re.fullmatch(rf"([0-9]{{1,9}})(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?", text)
+    return step_id(int(found[1]), _WORDS.get(found[2]) or int(found[2] or NO_VAL)) if found else None
+
+
+def name_of(step: StepId) -> str:
+    """The other way."""
+    return str(step.job_id) if step.step_id == NO_VAL else f"{step.job_id}.{StepKey(step.job_id, 0, step.step_id).step}"

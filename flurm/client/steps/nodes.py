@@ -1,0 +1,78 @@
+"""Requests to node daemons: where they are, which release they speak, and many of them at a time."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+from collections.abc import Sequence
+from functools import cached_property
+
+from flurm.client.connection import VERSION, Controller
+from flurm.client.errors import Refused
+from flurm.net import rpc
+from flurm.threads import pool
+from protocol import messages as wire
+from protocol import versions
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.schema import Record
+from protocol.versions import Version
+
+__all__ = ["Nodes"]
+
+AT_ONCE = 32
+NEWEST = Version.V24_11
+"""The newest release whose node daemons these commands were tried with; the next three speak it too."""
+
+
+class Nodes:
+    """Some nodes of a cluster."""
+
+    def __init__(self, controller: Controller, names: Sequence[str]) -> None:
+        self.names = list(names)
+        self._controller = controller
+
+    @cached_property
+    def version(self) -> int:
+        """The release of the first of them: a slurmd speaks but few older ones."""
+        with contextlib.suppress(Refused):
+            told = self._told_of(self.names[0]).version or ""
+            return min(next((each for each in Version if told.startswith(versions.name(each))), VERSION), NEWEST)
+        return VERSION
+
+    def ask(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | Refused:
+        """A node's answer, or why there is none; one that is too busy is asked again."""
+        controller = self._controller
+        until_s = time.monotonic() + (timeout_s := timeout_s or controller.timeout_s)
+        while True:
+            try:
+                body = rpc.call(
+                    self._address(name), msg_type, record, version=self.version, signer=controller.signer,
+                    timeout_s=timeout_s, connect_s=controller.timeout_s,
+                ).body  # fmt: skip
+            except (rpc.Unreachable, ProtocolError, Refused):
+                return Refused(Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR)
+            number = Errno.SLURM_UNEXPECTED_MSG_ERROR if body is None else getattr(body, "return_code", 0)
+            if number != Errno.ESLURMD_TOO_MANY_RPCS or time.monotonic() > until_s:
+                return Refused(number, getattr(body, "err_msg", None)) if number or body is None else body
+            time.sleep(0.05)
+
+    def ask_all(self, msg_type: int, record: Record, timeout_s: float = 0) -> dict[str, Record | Refused]:
+        """The same of each node."""
+        with pool("asks nodes", AT_ONCE) as asking:
+            answers = asking.map(lambda name: self.ask(name, msg_type, record, timeout_s), self.names)
+            return dict(zip(self.names, answers, strict=True))
+
+    def _address(self, name: str) -> tuple[str, int]:
+        if (node := self._controller.config.node(name)) is not None:
+            return node.address or node.hostname or name, node.port
+        told = self._told_of(name)
+        return told.node_addr or told.node_hostname or name, told.port
+
+    def _told_of(self, name: str) -> wire.NodeInfo:
+        asked = wire.NodeInfoSingleRequest(name, int(ShowFlag.ALL))
+        found = self._controller.fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, asked).node_array
+        if not found or found[0] is None:
+            raise Refused(Errno.ESLURM_INVALID_NODE_NAME)
+        return found[0]

@@ -1,0 +1,139 @@
+"""This end of a step's input and output: a thread for each node's connection, and one for the input.
+
+Each writes before it reads on, so a slow reader has the tasks wait, and nothing piles up here.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import signal
+import socket
+import threading
+from collections.abc import Sequence
+from itertools import groupby
+from typing import NamedTuple
+
+from flurm.client.steps.inbox import Inbox
+from flurm.client.steps.ports import listen
+from flurm.config import Config
+from flurm.threads import helper
+from protocol.stdio import ALL_TASKS, Output, PacketType, SrunStreams
+
+__all__ = ["End", "Streams", "Unwritable"]
+
+
+class End(NamedTuple):
+    """An open file here, and the one task that it is for."""
+
+    handle: int
+    task: int = ALL_TASKS
+
+
+class Unwritable(NamedTuple):
+    """For the inbox: output is lost from now on."""
+
+    reason: str
+
+
+class Streams:
+    """Takes the connections of a step's nodes at `port`; `tasks` are those of each. The inbox hears of their ends."""
+
+    def __init__(
+        self,
+        config: Config,
+        inbox: Inbox,
+        key: bytes | str,
+        tasks: Sequence[Sequence[int]],
+        out: End,
+        err: End,
+        *,
+        labels: bool,
+    ) -> None:
+        self.drained: set[int] = set()
+        """Nodes, by their place, of which nothing more comes."""
+        self._inbox, self._key = inbox, key
+        self._tasks = {node: tuple(ids) for node, ids in enumerate(tasks)}
+        self._ends = {PacketType.STDOUT: out, PacketType.STDERR: err}
+        self._width = len(str(sum(map(len, tasks)) - 1)) if labels else 0
+        self._nodes: dict[int, tuple[socket.socket, SrunStreams]] = {}
+        self._arrived, self._writing = threading.Condition(), threading.Lock()
+        self.port = listen(config, self._read, lasting=len(tasks))
+
+    def feed(self, source: End, nodes: set[int]) -> None:
+        """Send what can be read there to the tasks on these nodes, once all of them listen."""
+        meant = {node for node in nodes if source.task in (ALL_TASKS, *self._tasks[node])}
+        helper("sends input", lambda: self._feed(source, meant)).start()
+
+    def _feed(self, source: End, nodes: set[int]) -> None:
+        with self._arrived:
+            self._arrived.wait_for(lambda: nodes <= self._nodes.keys())
+        while True:
+            data = b""
+            with contextlib.suppress(OSError):
+                select.select([source.handle], [], [])
+                data = os.read(source.handle, 1 << 16)
+            for connection, streams in (self._nodes[node] for node in nodes):
+                with contextlib.suppress(OSError):
+                    connection.sendall(
+                        streams.send_input(data, source.task) if data else streams.end_input(source.task)
+                    )
+            if not data:
+                return
+
+    def _read(self, connection: socket.socket) -> None:
+        streams = SrunStreams(self._key, self._tasks)
+        try:
+            while data := connection.recv(1 << 18):
+                streams.receive_data(data)
+                said = [event for event in iter(streams.next_event, None) if isinstance(event, Output)]
+                if streams.init is not None:
+                    self._welcome(streams.init.nodeid, connection, streams)
+                    self._show(said)
+                    if not streams.streams_left:
+                        self._drain(streams.init.nodeid)
+        finally:
+            if streams.init is not None:
+                self._drain(streams.init.nodeid)
+
+    def _welcome(self, node: int, connection: socket.socket, streams: SrunStreams) -> None:
+        if node not in self._nodes:
+            connection.settimeout(None)
+            with self._arrived:
+                self._nodes[node] = connection, streams
+                self._arrived.notify_all()
+
+    def _drain(self, node: int) -> None:
+        self.drained.add(node)
+        self._inbox.put("drained")
+
+    def _show(self, said: list[Output]) -> None:
+        with self._writing:
+            for stream, pieces in groupby(said, lambda each: each.stream):
+                if (end := self._ends.get(stream)) is None:
+                    continue
+                try:
+                    _write(
+                        end.handle,
+                        b"".join(self._shown(each) for each in pieces if end.task in (ALL_TASKS, each.gtaskid)),
+                    )
+                except OSError as error:
+                    del self._ends[stream]
+                    self._inbox.put(
+                        signal.SIGPIPE if isinstance(error, BrokenPipeError) else Unwritable(str(error.strerror))
+                    )
+
+    def _shown(self, piece: Output) -> bytes:
+        if not self._width:
+            return piece.data
+        lines = piece.data.removesuffix(b"\n").split(b"\n")
+        return b"".join(b"%*d: %s\n" % (self._width, piece.gtaskid, line) for line in lines)
+
+
+def _write(handle: int, data: bytes) -> None:
+    while data:
+        try:
+            data = data[os.write(handle, data) :]
+        except BlockingIOError:
+            select.select([], [handle], [])

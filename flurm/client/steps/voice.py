@@ -1,0 +1,38 @@
+"""What a command says of itself, between the output of its tasks."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from typing import NamedTuple
+
+from flurm.client.errors import CommandError
+from flurm.console.visible import visible
+
+__all__ = ["Voice"]
+
+
+class Voice(NamedTuple):
+    """The program's name, and whether it is to say errors alone."""
+
+    name: str
+    is_quiet: bool = False
+
+    def tell(self, text: str | None) -> None:
+        """Say what goes on."""
+        if not self.is_quiet:
+            self._say(text, "")
+
+    def complain(self, text: str | None) -> None:
+        """Say what has gone wrong."""
+        self._say(text, "error: ")
+
+    def failure(self, text: str, status: int = 1) -> CommandError:
+        """What ends the command with a complaint."""
+        return CommandError(f"{self.name}: error: {text}", status)
+
+    def _say(self, text: str | None, kind: str) -> None:
+        end = "\r\n" if os.isatty(2) else "\n"  # a terminal may be raw
+        with contextlib.suppress(OSError):
+            for line in (text or "").splitlines():
+                os.write(2, os.fsencode(f"{self.name}: {kind}{visible(line)}{end}"))

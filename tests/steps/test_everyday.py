@@ -1,0 +1,101 @@
+"""`flurm run`, `submit`, `queue`, `show`, `logs`, `wait` and `cancel`, where nodes have disks of their own."""
+
+import pytest
+
+from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
+from tests.slurm.sandbox import Outcome
+from tests.slurm.test_clients import why_not
+from tests.steps.site import LOCAL
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+
+
+def batch(site, options):
+    return site.does(f"sbatch --parsable {options}").strip()
+
+
+def test_run_gives_output_that_only_the_node_has_and_the_exit_status(site):
+    done = site.tries(f"flurm run -w n2 -D {LOCAL} -e err sh -c 'hostname; seq 400000; echo $0 >&2; exit 3' 'a; b'")
+    assert done == Outcome("n2\n" + "".join(f"{n + 1}\n" for n in range(400000)), "a; b\n", 3)
+    assert site.does(f"ls {LOCAL}") == ""
+
+
+def test_run_shows_output_as_it_comes_and_ctrl_c_cancels(site):
+    begun = "set -m; flurm run -J long 'echo begun; sleep 60' > out & until [ -s out ]; do sleep 0.05; done"
+    assert site.tries(f"{begun}; kill -INT $!; wait $!").exit == 130
+    site.until("squeue -h -t cancelled -n long | grep -q .")
+
+
+def test_a_job_from_submit_to_cancel(site):
+    job = site.does('flurm submit --cpus 2 --mem 4GB --hold "python train.py"').removeprefix("Submitted job ").strip()
+    assert site.does("flurm queue -h -o '%i %j %C %m'") == f"{job} python 2 4G\n"
+    assert "JobState=PENDING" in site.does(f"flurm show {job}")
+    assert site.tries(f"flurm logs {job}") == Outcome("", f"flurm: job {job} waits: JobHeldUser\n", 0)
+    assert site.tries(f"flurm cancel {job}; flurm wait {job}") == Outcome(f"{job} CANCELLED 1\n", "", 1)
+
+
+def test_an_array_is_waited_for_whole_and_read_by_task(site):
+    job = batch(site, "-a 0-2%1 --wrap 'echo task $SLURM_ARRAY_TASK_ID; exit $SLURM_ARRAY_TASK_ID'")
+    assert site.does(f"flurm logs -f {job}_2") == "task 2\n"
+    assert site.tries(f"flurm wait {job}") == Outcome(
+        f"{job}_0 COMPLETED 0\n{job}_1 FAILED 1\n{job}_2 FAILED 2\n", "", 2
+    )
+    assert "is an array" in site.tries(f"flurm logs {job}").stderr
+
+
+def test_output_is_its_owners_and_is_read_with_his_rights(site):
+    job = batch(site, f"-o {LOCAL}/mine --wrap 'echo secret'")
+    assert site.does(f"flurm logs -f {job}", "root") == "secret\n"
+    done = site.tries(f"flurm logs {job}", "bob")
+    assert (done.stdout, done.exit) == ("", 1) and "Invalid user id" in done.stderr
+    done = site.tries(f"flurm run -o {LOCAL}/link ln -sf /mnt/cluster/munge.key {LOCAL}/link")
+    assert (done.stdout, done.exit) == ("", 1) and "Permission denied" in done.stderr
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("command", "status", "said"),
+    [
+        ("run", 2, "Missing argument"),
+        ("run --nonsense true", 2, "unrecognized option '--nonsense'"),
+        ("run -a 1-2 true", 2, "flurm submit"),
+        ("submit --mem lots true", 1, "Error: Invalid --mem specification"),
+        ("submit -p nowhere true", 1, "invalid partition specified: nowhere"),
+        ("logs 99999", 1, "Invalid job id"),
+        ("wait x", 1, "Invalid job id"),
+        ("run 'scancel $SLURM_JOB_ID; sleep 60'", 143, "CANCELLED"),
+        ("srun -n x true", 1, 'srun: error: Invalid numeric value "x" for --ntasks.'),
+        ("srun --cpu-bind=odd true", 1, 'unrecognized --cpu-bind argument "odd"'),
+        ("srun --mpi=odd true", 1, "Invalid MPI type 'odd'"),
+        ("srun -o /no/where true", 1, "Could not open stdout file: No such file"),
+        ("srun -o /dev/full seq 100000", 1, "No space left on device"),
+        ("srun --multi-prog nothing", 1, "No such file"),
+        ("srun -i no.%t true", 181, "task 0 launch failed"),
+        ("srun true : true", 1, "heterogeneous"),
+        ("salloc -Kodd true", 255, "Invalid --kill-command"),
+        ("sattach 7", 1, "JOB.STEP"),
+        ("sbcast a b", 1, "Need a job id"),
+    ],
+)
+def test_what_goes_wrong_is_said_and_leaves_no_job(site, command, status, said):
+    done = site.tries(f"flurm {command}")
+    assert done.exit == status and said in done.stderr and "Traceback" not in done.stderr, done
+    site.until('[ -z "$(squeue -h)" ]')
+
+
+@thorough_only
+@pytest.mark.parametrize("release", ["22.05", pytest.param("24.11", marks=pytest.mark.trixie)])
+def test_our_commands_on_nodes_with_slurms_slurmd(release):
+    if reason := why_not(release):
+        pytest.skip(reason)
+    script = """
+        flurm run echo batch
+        flurm salloc -Q -N2 sh -c 'echo sent > a; flurm sbcast -f a b; flurm srun --mpi=pmi2 -l cat b | sort
+            flurm srun -n1 sh -c "echo early; touch up; until [ -s seen ]; do sleep 0.1; done; sleep 1" > /dev/null &
+            until [ -e up ]; do sleep 0.1; done; flurm sattach $SLURM_JOB_ID.1 > seen; cat seen; wait'
+    """
+    with FlurmCluster(release, slurmd=True) as cluster:
+        assert cluster.sandbox.run(
+            f"export FLURM_CONF=/mnt/cluster/flurm.toml PATH={PROGRAMS}:$PATH; {script}"
+        ) == Outcome("batch\n0: sent\n1: sent\nearly\n", "", 0)

@@ -1,0 +1,59 @@
+"""Debian's Open MPI and MPICH, unmodified, over two machines."""
+
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.thorough import thorough_only
+
+pytestmark = [
+    pytest.mark.slurm,
+    pytest.mark.skipif(
+        not all(map(shutil.which, ("mpicc.openmpi", "mpicc.mpich"))), reason="`make slurm` installs MPI"
+    ),
+]
+SUMS = "0 n1 6\n1 n1 6\n2 n2 6\n3 n2 6\n"
+
+
+def build(site, library):
+    site.does(f"mpicc.{library} -o sum {Path(__file__).with_name('sum.c')}")
+
+
+def test_open_mpi_by_pmix(site, srun):
+    build(site, "openmpi")
+    assert site.does(f"{srun} --mpi=pmix -N2 -n4 ./sum | sort") == SUMS
+
+
+def test_mpich_by_pmi2(site, srun):
+    build(site, "mpich")
+    assert site.does(f"{srun} --mpi=pmi2 -N2 -n4 ./sum | sort") == SUMS
+
+
+@thorough_only
+@pytest.mark.parametrize("library", ["openmpi", "mpich"])
+def test_mpirun_starts_its_daemons_through_srun(site, library):
+    build(site, library)
+    assert site.does(f"sbatch -Q -W -N2 -n4 -o out --wrap 'mpirun.{library} ./sum'; sort out") == SUMS
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("options", "sums"), [("-w n2 -n2", "0 n2 1\n1 n2 1\n"), ("-N2 -n3 -m cyclic", "0 n1 3\n1 n2 3\n2 n1 3\n")]
+)
+def test_pmix_wherever_the_tasks_lie(site, options, sums):
+    build(site, "openmpi")
+    assert site.does(f"srun --mpi=pmix {options} ./sum | sort") == sums
+
+
+@thorough_only
+def test_a_task_that_aborts_ends_all_of_them(site):
+    build(site, "openmpi")
+    done = site.tries("srun --mpi=pmix -N2 -n4 ./sum abort")
+    assert done.exit == 137 and "task 3 has aborted the step with status 7" in done.stderr, done
+
+
+def test_the_pmix_server_is_the_users_and_leaves_nothing_behind(site):
+    folder, *users = site.does("srun --mpi=pmix sh -c 'echo $PMIX_SERVER_TMPDIR; ps -o user= --ppid $PPID'").split()
+    assert users == ["alice", "alice"]
+    assert folder.startswith("/tmp/flurm-step-") and not Path(folder).exists()
