@@ -133,8 +133,8 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _keep_blobs(self, command: commands.AnyCommand) -> None:
         """Scripts and environments come with the command that needs them first. They are durable in the log; the
         store syncs them before a snapshot lets the log go. Raises StorageError."""
-        if isinstance(command, commands.SubmitJob) and command.blobs:
-            self.system.env.store.blobs.keep(command.blobs)
+        if blobs := commands.blobs_in(command):
+            self.system.env.store.blobs.keep(blobs)
 
     def _follow_configuration(self, state: State, again: bool = False) -> None:
         """The cluster may have been configured otherwise than this controller is, by another one; `again`: even if not,

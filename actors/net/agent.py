@@ -18,7 +18,7 @@ from actors.net.agent_tasks import Asking, Kind, Question, Sent, Steps, Task, is
 from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
-from flurm.bridge.nodes import launch
+from flurm.bridge.nodes import launch, step_launch
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.records.cluster import Cluster
@@ -213,6 +213,23 @@ def _signal(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     return Sent(task, attempt, reached=True, done=True)
 
 
+def _launch_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
+    job, signer = cluster.jobs[task.job_id], env.authority.launch_signer
+    step = cluster.steps[job.id].find(task.step_id or 0)
+    assert step is not None and signer is not None
+    record = step_launch.launch(
+        job, step, cluster, version=_version(node), blobs=env.store.blobs, signer=signer, now_s=_now_s(env)
+    )
+    answer = yield from _call(node, MessageType.REQUEST_LAUNCH_TASKS, record, env)
+    number = getattr(answer.body, "return_code", None)
+    if number in step_launch.AGAIN:
+        return Sent(task, attempt, reached=True, done=False, error="busy")
+    if is_refused := number not in step_launch.TAKEN:
+        log.warning("step refused", job=job.id, step=step.id, node=node.name, reason=repr(answer.body))
+    told = c.StepLaunched(job.id, job.restarts, step.id, node.name, is_refused, now_s=_now_s(env))
+    return Sent(task, attempt, reached=True, done=True, commands=(told,))
+
+
 def _expire_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     """Have a node end a step in its own way: it is warned first, and its output says why."""
     job = cluster.jobs.get(task.job_id)
@@ -324,6 +341,7 @@ _DO = {
     Kind.LAUNCH: _launch,
     Kind.TERMINATE: _terminate,
     Kind.SIGNAL: _signal,
+    Kind.LAUNCH_STEP: _launch_step,
     Kind.EXPIRE_STEP: _expire_step,
     Kind.NOTIFY: _notify,
     Kind.PING: _ping,

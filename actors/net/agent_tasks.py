@@ -18,6 +18,7 @@ from flurm.core.effects import (
     Effect,
     ExpireStep,
     LaunchBatch,
+    LaunchStep,
     News,
     NotifyJob,
     PingNodes,
@@ -40,6 +41,7 @@ class Kind(enum.Enum):
     LAUNCH = "launch"
     TERMINATE = "terminate"
     SIGNAL = "signal"
+    LAUNCH_STEP = "launch step"
     EXPIRE_STEP = "expire step"
     NOTIFY = "notify"
     PING = "ping"
@@ -94,6 +96,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             return [Task(Kind.TERMINATE, name, job_id, restarts) for name in nodes]
         case SignalJob(job_id, nodes):
             return [Task(Kind.SIGNAL, name, job_id, signal=effect) for name in nodes]
+        case LaunchStep(job_id, step_id, nodes):
+            return [Task(Kind.LAUNCH_STEP, name, job_id, step_id=step_id) for name in nodes]
         case ExpireStep(job_id, step_id, nodes):
             return [Task(Kind.EXPIRE_STEP, name, job_id, step_id=step_id) for name in nodes]
         case CallSruns(job_id, sruns, news, text):
@@ -136,6 +140,9 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
             return job is not None and job.state is JobState.RUNNING
         case Kind.SIGNAL:
             return job is not None and job.state in (JobState.RUNNING, JobState.SUSPENDED)
+        case Kind.LAUNCH_STEP:
+            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
+            return step is not None and task.node in step.unlaunched
         case Kind.EXPIRE_STEP:
             return cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0) is not None
         case Kind.REBOOT:

@@ -279,7 +279,7 @@ class Service:
                 raise Overloaded(call.manager, len(self.door))
             return self._return_code(frame, _errno_of(reply))
         if isinstance(reply, StepCreated):  # its place stands in the state as it is now
-            return self._reply(frame, *steps.created(reply, self._context(exchange)))
+            return self._reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
         if isinstance(reply, Submitted) and request.form is Form.ALLOCATION:
             self._await_decision(reply.job_id, system)
             context = self._context(exchange)

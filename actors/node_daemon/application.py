@@ -20,6 +20,7 @@ from actors.net.munge_service import MungeService
 from actors.net.replays import SharedReplayCache
 from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import Controllers
+from actors.node_daemon.displays import Displays
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.lingering import LAUNCHES, LAUNCHES_OF_ONE_USER, Lingering
 from actors.node_daemon.registrar import REGISTER
@@ -153,6 +154,7 @@ class NodeDaemon:
             controllers=Controllers(
                 settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
             ),
+            displays=Displays(authority.signer),
             core_cpus=inventory.core_cpus() if settings.bind_cpus else (),
             started_s=int(time.time()),
             shutdown=self.request_stop,

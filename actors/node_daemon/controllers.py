@@ -67,10 +67,10 @@ class Controllers:
         """A controller has shown that it is there."""
         self.heard_s = time.time()
 
-    def call(self, msg_type: int, record: Record | None) -> rpc.Answer:
+    def call(self, msg_type: int, record: Record | None, version: int = 0) -> rpc.Answer:
         """Ask the controllers in turn until one answers. Raises Unreachable; NoAnswer when one took the request but
         closed without a word, as they do with messages that want no answer."""
-        return self._in_turn(lambda address: self._ask(address, msg_type, record, self.version_of(address)))
+        return self._in_turn(lambda address: self._ask(address, msg_type, record, version or self.version_of(address)))
 
     def register(self, make: Callable[[int], Record]) -> rpc.Answer:
         """As `call`, finding out which version each controller takes; `make(version)` gives the registration."""

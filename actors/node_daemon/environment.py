@@ -7,6 +7,7 @@ from typing import TypeAlias
 
 from actors.net.listener import Listener
 from actors.node_daemon.controllers import Controllers
+from actors.node_daemon.displays import Displays
 from actors.node_daemon.lingering import Lingering
 from actors.node_daemon.settings import Settings
 from actors.node_daemon.upkeep import Upkeep
@@ -31,6 +32,7 @@ class NodeEnvironment(Environment):
     launching: Lingering
     """Those of them in which srun has tasks started."""
     controllers: Controllers
+    displays: Displays
     upkeep: Upkeep
     """The site's health check, and what reboots the node."""
     core_cpus: tuple[tuple[int, ...], ...]

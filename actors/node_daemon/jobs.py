@@ -22,6 +22,8 @@ class Job(msgspec.Struct):
     waiting: set[StepKey] = msgspec.field(default_factory=set)
     end: m.Terminate | None = None
     epilog_rc: int | None = None
+    is_announced: bool = False
+    """Whether a controller has said that it has this node, whatever runs here."""
 
     @property
     def ending(self) -> bool:

@@ -14,13 +14,15 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from actors.node_daemon import attaching, bcast, job_output, mpi, registration, reports, srun_launch, usage
+from actors.node_daemon import attaching, bcast, displays, job_output, mpi, registration, reports, srun_launch, usage
 from actors.node_daemon import messages as m
+from actors.node_daemon.controllers import return_code
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response, code
 from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.rights import Who, refusal
 from actors.node_daemon.settings import VERSIONS, Settings
+from flurm.net import rpc
 from flurm.node import from_wire, inventory
 from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
 from flurm.node.spec import SignalTarget
@@ -28,6 +30,7 @@ from protocol.auth import CredentialError, ForgedCredential, MalformedCredential
 from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
+from protocol.errors import ProtocolError
 from protocol.hostlist import expand
 from protocol.job_output import OutputPiece
 from protocol.messages.common import StepId
@@ -114,13 +117,13 @@ def _launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
     if credential is None:
         return code(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
     job_id = credential.step_id.job_id
-    if not settings.programs.prolog:
-        system.cast(m.REPORTER, reports.prolog_complete(job_id, settings.node_name))
-        return code(0)
     facts = from_wire.job_facts(credential, work_dir=record.work_dir)
     allocated_s = credential.ctime or int(time.time())
     request = m.Prepare(job_id, facts.restart_count, facts.uid, _prolog(facts, settings), allocated_s)
-    return code(system.call(m.STEPS, request, CALL_TIMEOUT_S))
+    number = system.call(m.STEPS, request, CALL_TIMEOUT_S)
+    if not number and displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
+        system.env.displays.open(job_id, facts.uid, record)
+    return code(number)
 
 
 def _prolog(facts: JobFacts, settings: Settings) -> dict[str, str]:
@@ -214,6 +217,7 @@ def _terminate(exchange: Exchange, system: NodeSystem) -> Response:
         system.call(m.STEPS, m.EndStep(record.step_id.job_id, record.step_id.step_id, grace_s, reason), CALL_TIMEOUT_S)
         return code(0)
     request = _with_epilog(m.Terminate(record.step_id.job_id, grace_s, reason, record.time), exchange, system)
+    system.env.displays.close(request.job_id)
     fate = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return code(Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE if fate is m.Fate.GONE else 0)
 
@@ -257,6 +261,16 @@ def _notify(exchange: Exchange, system: NodeSystem) -> Response:
     text = (record.message or "")[:LONGEST_NOTICE].encode(errors="surrogateescape").decode(errors="replace")
     reached = system.call(m.STEPS, m.Notify(record.step_id.job_id, text), CALL_TIMEOUT_S)
     return code(0 if reached else Errno.ESLURM_INVALID_JOB_ID)
+
+
+def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
+    """swait comes to a job's first node, where Slurm manages its steps. Here the controller does, and will call it."""
+    record = msgspec.structs.replace(exchange.record, host=exchange.peer)
+    try:
+        number = return_code(system.env.controllers.call(exchange.frame.msg_type, record, exchange.frame.version))
+    except (rpc.Unreachable, ProtocolError):
+        number = None
+    return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
 
 
 def _status(exchange: Exchange, system: NodeSystem) -> Response:
@@ -336,6 +350,7 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_ABORT_JOB: Served(_terminate, Who.CONTROLLER),
     MessageType.REQUEST_SUSPEND_INT: Served(_suspend, Who.CONTROLLER),
     MessageType.REQUEST_JOB_NOTIFY: Served(_notify, Who.OWNER),
+    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.OWNER, lasts=True),
     MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
     MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
     MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import time
 
+import msgspec
 import structlog
 
+from actors.node_daemon import displays
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
@@ -42,7 +44,8 @@ def holder(exchange: Exchange, system: NodeSystem) -> int | None:
 
 def launch_tasks(exchange: Exchange, system: NodeSystem) -> Response | Later:
     """Start the tasks that a step has on this node. srun wants to hear by the answer what becomes of the prolog."""
-    if system.env.settings.programs.prolog:
+    credential = _proven(exchange, system)
+    if system.env.settings.programs.prolog or (credential is not None and credential.job_x11):
         return Later(lambda: _launch(exchange, system, waits=True), lambda: _launch(exchange, system))
     return _launch(exchange, system)
 
@@ -80,6 +83,8 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         return Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
     if len(spec.task_ids) > settings.most_tasks:
         return Errno.ESLURM_BAD_TASK_COUNT
+    if displays.is_wanted(credential.job_x11, credential.job_hostlist, settings.node_name):
+        spec = msgspec.structs.replace(spec, display=system.env.displays.of(spec.job_id, waits=waits))
     facts = from_wire.job_facts(credential, work_dir=record.cwd)
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(spec, credential.ctime, prolog, waits)

@@ -175,6 +175,8 @@ def _tell(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -
 
 
 def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -> Outcome:
+    if not srun.get("resp_port"):
+        return Outcome.GONE
     settings = system.env.settings
     msg_type, record = _message(told, settings.node_name)
     try:

@@ -264,8 +264,11 @@ class Steps(GenServer[NodeEnvironment]):
     def _prepare(self, request: m.Prepare, state: State) -> int:
         if request.allocated_s < state.revoked.get(request.job_id, 0):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
-        state.jobs.setdefault(request.job_id, Job(request.uid))
-        state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
+        state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
+        if self._programs().prolog:
+            state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
+        else:
+            self.cast(m.REPORTER, reports.prolog_complete(request.job_id, state.settings.node_name))
         return 0
 
     def _prolog_ran(self, ran: PrologRan, state: State) -> None:
@@ -409,7 +412,9 @@ class Steps(GenServer[NodeEnvironment]):
     def _sweep(self, state: State) -> None:
         """Forget what was acknowledged long ago and never ended by a controller."""
         for job_id, job in list(state.jobs.items()):
-            if not job.running and not job.unacknowledged and not job.ending and self._is_old(job_id, state):
+            if not (job.running or job.unacknowledged or job.ending or job.is_announced) and self._is_old(
+                job_id, state
+            ):
                 self._forget(job_id, state)
 
     def _is_old(self, job_id: int, state: State) -> bool:

@@ -152,6 +152,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_COMPLETE_PROLOG: Request(DAEMONS, reports.prolog_complete, By.IN_CHARGE),
     MessageType.REQUEST_COMPLETE_BATCH_SCRIPT: Request(DAEMONS, reports.batch_complete, By.IN_CHARGE, Form.UNLESS_BUSY),
     MessageType.REQUEST_STEP_COMPLETE: Request(OWNER, reports.step_complete, By.IN_CHARGE),
+    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Request(DAEMONS, steps.watch, By.IN_CHARGE),
     MessageType.MESSAGE_EPILOG_COMPLETE: Request(DAEMONS, reports.epilog_complete, By.IN_CHARGE, Form.NONE),
     # triggers
     MessageType.REQUEST_TRIGGER_SET: Request(ALLOWED, triggers.set_trigger, By.IN_CHARGE),

@@ -61,6 +61,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     config_overrides: bool = False
     enable_configless: bool = False
     enable_ipv6: bool = False
+    enable_stepmgr: bool = False
     enable_user_top: bool = False
     kill_invalid_depend: bool = False
     max_switch_wait: int = 300

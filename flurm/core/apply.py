@@ -39,6 +39,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RequeueJob: control.requeue,
     c.TopJobs: control.top,
     c.CreateStep: steps.create,
+    c.StepLaunched: steps.launched,
+    c.WatchSteps: steps.watch,
     c.StepEnded: steps.ended,
     c.KillStep: steps.kill,
     c.UpdateStep: step_times.update,

@@ -17,7 +17,7 @@ from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
-from flurm.core.records.steps import StepSpec
+from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
 
 
@@ -112,6 +112,25 @@ class CreateStep(Command, frozen=True):
     user_id: int
     job_id: int
     spec: StepSpec
+    blobs: dict[str, bytes] = {}
+    """As of a job, for the spec's `orders`."""
+
+
+class StepLaunched(Command, frozen=True):
+    """A node has taken a step from the controller, or has refused it. Reply: Done."""
+
+    job_id: int
+    restarts: int
+    step_id: int
+    node: str
+    is_refused: bool = False
+
+
+class WatchSteps(Command, frozen=True):
+    """Have somebody called when a job has no step any more. Reply: Done, or Rejected where it has none now."""
+
+    job_id: int
+    watcher: Srun
 
 
 class StepEnded(Command, frozen=True):
@@ -434,6 +453,7 @@ class Configure(Command, frozen=True):
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | ExpireJobs
+    | StepLaunched | WatchSteps
     | SubmitterGone | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken
@@ -444,6 +464,11 @@ AnyCommand = (
 
 _encoder = encoding.encoder()
 _decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.decoder(AnyCommand)
+
+
+def blobs_in(command: AnyCommand) -> dict[str, bytes]:
+    """The contents that a command brings along, by digest."""
+    return command.blobs if isinstance(command, SubmitJob | CreateStep) else {}
 
 
 def encode(command: AnyCommand) -> bytes:

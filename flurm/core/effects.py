@@ -40,6 +40,14 @@ class SignalJob(msgspec.Struct, frozen=True):
     """Where given, to this step alone."""
 
 
+class LaunchStep(msgspec.Struct, frozen=True):
+    """Have these nodes start their tasks of a step that no srun attends."""
+
+    job_id: int
+    step_id: int
+    nodes: tuple[str, ...]
+
+
 class ExpireStep(msgspec.Struct, frozen=True):
     """Have a node end a step whose time is up."""
 
@@ -54,6 +62,7 @@ class News(enum.Enum):
     OVER = "what it runs or waits for is over"
     TIME_UP = "the same, for its time limit"
     NODE_LOST = "the node that the text names has failed"
+    DRAINED = "the job has no step any more"
     MESSAGE = "somebody has a text for its user"
 
 
@@ -120,6 +129,7 @@ Effect = (
     LaunchBatch
     | TerminateJob
     | SignalJob
+    | LaunchStep
     | ExpireStep
     | CallSruns
     | NotifyJob

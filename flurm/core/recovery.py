@@ -2,6 +2,7 @@
 
 from flurm.core.effects import Effect, LaunchBatch, RebootNode, TerminateJob
 from flurm.core.jobs.step_ends import called
+from flurm.core.jobs.step_queue import drained, launches
 from flurm.core.jobs.step_times import end_in_time
 from flurm.core.nodes.reboots import must_be_told
 from flurm.core.records.cluster import Cluster
@@ -20,6 +21,8 @@ def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(LaunchBatch(job_id))
     for job_id, steps in cluster.steps.items():
         effects += called(job_id, steps.waiting)
+        effects += drained(job_id, steps)
+        effects += [launch for step in steps.running for launch in launches(job_id, step)]
         effects += [end_in_time(job_id, step) for step in steps.running if step.expired]
     effects += [RebootNode(name) for name in cluster.rebooting if must_be_told(cluster.nodes[name])]
     return tuple(effects)

@@ -1,13 +1,15 @@
-"""Listening on one of several ports. Standard library only."""
+"""Listening on one of several ports, and who connects from this host. Standard library only."""
 
 from __future__ import annotations
 
 import contextlib
 import errno
 import socket
+import sys
 from collections.abc import Sequence
+from pathlib import Path
 
-__all__ = ["first_free"]
+__all__ = ["first_free", "local_user_of"]
 
 
 def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
@@ -18,3 +20,13 @@ def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
         with contextlib.suppress(OSError):
             return socket.create_server((host, port), family=family, backlog=4096, dualstack_ipv6=both)
     raise OSError(errno.EADDRINUSE, f"none of the ports {ports} is free")
+
+
+def local_user_of(connection: socket.socket) -> int | None:
+    """Whose the other end of a connection over IPv4 is, by the kernel's table; None where it is not on this host."""
+    with contextlib.suppress(OSError):
+        ends = (connection.getpeername(), connection.getsockname())
+        wanted = [f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}" for host, port in ends]
+        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
+        return next((int(row[7]) for row in rows if row[1:4] == [*wanted, "01"]), None)
+    return None

@@ -1,5 +1,5 @@
-"""A folder that lasts as long as a step, for bundles of containers and the files of PMIx. It is the user's, and only
-his processes touch it. Standard library only."""
+"""A folder that lasts as long as a step, for bundles of containers, the files of PMIx and the cookie of a display. It
+is the user's, and only his processes touch it. Standard library only."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from typing import Any
 
 from flurm.node import containers
 
-__all__ = ["make", "new_name", "sweep"]
+__all__ = ["make", "new_name", "sweep", "variables_for_display"]
 
 
 def new_name() -> str:
@@ -25,6 +25,15 @@ def make(plan: dict[str, Any]) -> None:
     folder.mkdir(0o700, exist_ok=True)
     if folder.lstat().st_uid != os.getuid():
         raise OSError(errno.EPERM, f"{folder} is somebody else's")
+
+
+def variables_for_display(plan: dict[str, Any], task_id: int) -> dict[str, str]:
+    """Writes a task's Xauthority: one entry, for the display's number on any host. Raises OSError, ValueError."""
+    make(plan)
+    number, path = plan["display"]["number"], Path(plan["scratch"], f"Xauthority.{task_id}")
+    fields = (b"", b"%d" % number, b"MIT-MAGIC-COOKIE-1", bytes.fromhex(plan["display"]["cookie"]))
+    path.write_bytes(b"\xff\xff" + b"".join(len(each).to_bytes(2, "big") + each for each in fields))
+    return {"DISPLAY": f"localhost:{number}.0", "XAUTHORITY": str(path)}
 
 
 def sweep(plan: dict[str, Any]) -> None:

@@ -46,6 +46,8 @@ def srun_spec(
     CpuBindError where its tasks cannot be bound as it wants."""
     named = message.complete_nodelist or credential.step_hostlist or ""
     nodes = expand(named) if count(named) == len(message.node_tasks) else []
+    if is_unattended := bool(message.flags & LaunchFlag.LOCAL_IO):
+        message.io_port = message.resp_port = [0]
     if node_name not in nodes or not (message.io_port and message.resp_port):
         raise DecodeError("LaunchTasks", "complete_nodelist", None, f"no tasks for {node_name}")
     node_id = nodes.index(node_name)
@@ -101,6 +103,7 @@ def srun_spec(
         pmi=_pmi(message),
         pmix=_pmix(message, nodes, addresses) if mpi_of(message) == "pmix" else None,
         mem_bind=_mem_bind(message) if binds and message.mem_bind_type else None,
+        kills_on_bad_exit=is_unattended and bool(message.flags & LaunchFlag.KILL_ON_BAD_EXIT),
         container=message.container or "",
         label_width=len(str(message.ntasks - 1)) if message.flags & LaunchFlag.LABEL_IO else 0,
         terminal=_terminal(message) if message.flags & LaunchFlag.PTY else None,

@@ -60,7 +60,8 @@ def make_srun_plan(
         "task_epilog": spec.task_epilog,
         "tasks": [_task(spec, names, local, host, node_name) for local in range(len(spec.task_ids))],
         "mem_bind": spec.mem_bind and msgspec.structs.asdict(spec.mem_bind),
-        "scratch": spec.pmix and scratch.new_name(),
+        "scratch": (spec.pmix or spec.display) and scratch.new_name(),
+        "display": spec.display and msgspec.structs.asdict(spec.display),
         **container_of(spec.container, programs),
         "srun": {
             "host": srun.host,
@@ -72,6 +73,7 @@ def make_srun_plan(
             "pmi": spec.pmi and _pmi(spec, spec.pmi, node_name),
             "pmix": spec.pmix and msgspec.structs.asdict(spec.pmix),
             "terminal": spec.terminal and msgspec.structs.asdict(spec.terminal),
+            "kills_on_bad_exit": spec.kills_on_bad_exit,
             "grace_s": spec.kill_wait_s,
         },
     }

@@ -7,12 +7,12 @@ import msgspec
 from flurm.node.cpu_bind import CpuBinding
 from flurm.node.spec import OpenMode, StepKey
 
-__all__ = ["MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
+__all__ = ["Display", "MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
 
 
 class SrunAddress(msgspec.Struct, frozen=True, kw_only=True):
     """The srun that has started a step: where it takes input and output, where messages, in which version, and the
-    opening of the connection for input and output."""
+    opening of the connection for input and output. Ports are 0 where none attends it (--async)."""
 
     host: str
     io_port: int
@@ -44,6 +44,13 @@ class PmixPlace(msgspec.Struct, frozen=True, kw_only=True):
     ranks: list[list[int]]
     hub: str
     secret: str
+
+
+class Display(msgspec.Struct, frozen=True):
+    """An X display on this node, and what lets programs in."""
+
+    number: int
+    cookie: str
 
 
 class MemoryWish(msgspec.Struct, frozen=True, kw_only=True):
@@ -95,6 +102,9 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     pmi: PmiAddress | None = None
     pmix: PmixPlace | None = None
     mem_bind: MemoryWish | None = None
+    display: Display | None = None
+    kills_on_bad_exit: bool = False
+    """Where no srun does that."""
     container: str = ""
     label_width: int = 0
     """Digits of the task's number before each line in its files; 0: none."""

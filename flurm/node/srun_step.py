@@ -60,9 +60,7 @@ class SrunStep(StepManager):
 
     def _start(self) -> None:
         """Connects to srun, starts the tasks, and lets them go once all of them are ready."""
-        self.streams.srun.connect((self.srun["host"], self.srun["io_port"]), base64.b64decode(self.srun["opening"]))
-        while not (self.streams.srun.is_connected or self._is_off()):
-            self._serve()
+        self._connect()
         self._make_room()
         if self.srun.get("pmix") and not self._is_off():
             self._start_pmix()
@@ -75,6 +73,15 @@ class SrunStep(StepManager):
         self.ending.uncounted.update(child.labeller for child in self.tasks)
         self.launch_rc = self._launch_error()
         self._tell_launched()
+
+    def _connect(self) -> None:
+        link = self.streams.srun
+        if self.srun["io_port"]:
+            link.connect((self.srun["host"], self.srun["io_port"]), base64.b64decode(self.srun["opening"]))
+        else:
+            link.lose()
+        while not (link.is_connected or link.is_lost or self.ending.has_begun):
+            self._serve()
 
     def _start_pmix(self) -> None:
         """Has the server ready that the tasks will look for."""
@@ -89,7 +96,7 @@ class SrunStep(StepManager):
 
     def _is_off(self) -> bool:
         """Whether the step is to end before it has begun."""
-        return self.streams.srun.is_lost or self.ending.has_begun
+        return bool(self.streams.srun.is_lost and self.srun["io_port"]) or self.ending.has_begun
 
     def _launch_error(self) -> int:
         """Why no task is to begin, 0 where all are ready."""
@@ -162,6 +169,8 @@ class SrunStep(StepManager):
 
     def _has_ended(self, child: Child) -> None:
         """The last are told of at the step's end (see actors.node_daemon.untold)."""
+        if child.wait_status and self.srun.get("kills_on_bad_exit") and not self.ending.has_begun:
+            self._give_up(f"task {child.plan['id']} has failed, and the step with it")
         if not self.launch_rc:
             self.untold.append(child)
             others = any(other.lives for other in self.tasks)

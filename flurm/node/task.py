@@ -109,8 +109,7 @@ def _be_the_task(
             os._exit(status)
         if own.get("notice"):
             os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
-        if plan.get("mem_bind"):
-            _bind_memory(plan, own)
+        environment |= _grant_wishes(plan, own)
         stage = "login"
         if plan["login"]:
             environment = _login(plan, manager) | environment
@@ -141,13 +140,16 @@ def _be_the_task(
         os._exit(status)
 
 
-def _bind_memory(plan: dict[str, Any], own: dict[str, Any]) -> None:
+def _grant_wishes(plan: dict[str, Any], own: dict[str, Any]) -> dict[str, str]:
+    """Binds the task's memory and lets it into its display, where srun wants that; the variables that tell of it."""
     try:
-        notice = bind_memory(plan["mem_bind"], plan["node"], own["id"], int(own["environment"]["SLURM_LOCALID"]))
+        if wish := plan.get("mem_bind"):
+            notice = bind_memory(wish, plan["node"], own["id"], int(own["environment"]["SLURM_LOCALID"]))
+            if wish["is_verbose"]:
+                os.write(2, f"{notice}\n".encode())
+        return scratch.variables_for_display(plan, own["id"]) if plan.get("display") else {}
     except ValueError as error:
-        _refuse(plan, f"--mem-bind: {error}")
-    if plan["mem_bind"]["is_verbose"]:
-        os.write(2, f"{notice}\n".encode())
+        _refuse(plan, str(error))
 
 
 def _in_container(

@@ -76,6 +76,6 @@ def described(entry: Entry) -> dict[str, Any]:
 
 def _command(command: commands.AnyCommand) -> dict[str, Any]:
     shown: dict[str, Any] = encoding.plain(command)
-    if isinstance(command, commands.SubmitJob) and command.blobs:
-        shown["blobs"] = {digest: f"{len(content)} bytes" for digest, content in command.blobs.items()}
+    if blobs := commands.blobs_in(command):
+        shown["blobs"] = {digest: f"{len(content)} bytes" for digest, content in blobs.items()}
     return shown

@@ -47,8 +47,8 @@ def replay(newest: Snapshot | None, entries: Iterable[Entry], keep: Callable[[Ma
         index, term = entry.index, entry.term
         if entry.kind is EntryKind.COMMAND:
             command = commands.decode(entry.payload)
-            if isinstance(command, commands.SubmitJob) and command.blobs:
-                keep(command.blobs)
+            if blobs := commands.blobs_in(command):
+                keep(blobs)
             cluster = apply(cluster, command).cluster
         elif entry.kind is EntryKind.MACHINE_VERSION:
             cluster = machine.switch(cluster, log_machine.decode(entry.payload))
@@ -57,7 +57,9 @@ def replay(newest: Snapshot | None, entries: Iterable[Entry], keep: Callable[[Ma
 
 def blobs_of(cluster: Cluster) -> set[str]:
     """The digests of the scripts and environments that ``cluster`` refers to."""
-    return {digest for job in cluster.jobs.values() for digest in blobs_of_job(job)}
+    steps = (step for each in cluster.steps.values() for step in (*each.running, *each.queued))
+    of_steps = {digest for step in steps for digest in step.spec.orders}
+    return of_steps | {digest for job in cluster.jobs.values() for digest in blobs_of_job(job)}
 
 
 def blobs_of_job(job: Job) -> set[str]:

@@ -38,7 +38,7 @@ class OnSlurmd(Controllers):
         self.daemons[name] = start_real_slurmd(self.sandbox, name, conf)
 
 
-def test_a_step_ends_under_another_leader_and_one_that_waits_is_called():
+def test_a_step_ends_under_another_leader_and_those_who_wait_for_a_step_or_a_job_are_called():
     if reason := why_not() or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)
     with OnSlurmd() as cluster:
@@ -48,6 +48,9 @@ def test_a_step_ends_under_another_leader_and_one_that_waits_is_called():
         cluster.await_that("the step runs", lambda: cluster.command("ls /mnt/alice/begun[01] | wc -l") == "2")
         later = cluster.sandbox.spawn(["bash", "-c", f"cd; exec {waiting} >later 2>&1"], "/dev/null", "alice")
         cluster.await_that("another waits", lambda: "PENDING" in cluster.command(f"scontrol show step {job}"))
+        outside = ["bash", "-c", "cd; exec srun -Q -N2 --exclusive echo granted >outside 2>&1"]
+        queued = cluster.sandbox.spawn(outside, "/dev/null", "alice")
+        cluster.await_that("an allocation waits", lambda: cluster.command("squeue -h -t pending"))
 
         leader = cluster.await_leader()
         cluster.kill(leader)
@@ -63,3 +66,4 @@ def test_a_step_ends_under_another_leader_and_one_that_waits_is_called():
         cluster.await_that("the job has ended", lambda: not cluster.command(f"squeue -h -j {job}"))
         said = cluster.sandbox.read("/mnt/alice/out").splitlines()
         assert "exit 3" in said and "after" in said, said
+        assert (queued.wait(30), cluster.sandbox.read("/mnt/alice/outside")) == (0, "granted\ngranted\n")

@@ -11,7 +11,7 @@ from actors.node_daemon.rights import Who, refusal
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.codec import body_class
-from protocol.constants import MessageType
+from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.exchange import make_request
 from protocol.messages.common import StepId
@@ -53,7 +53,8 @@ def about_the_job(msg_type):
 
 def answered(cluster, signer, msg_type):
     """The number that a request is answered with; None where it is served."""
-    body = Node(cluster.node.address, signer).ask(msg_type, about_the_job(msg_type)).body
+    version = max(Version.V24_11, MESSAGE_BOUNDS.get(msg_type, (0, 0))[0])
+    body = Node(cluster.node.address, signer, version).ask(msg_type, about_the_job(msg_type)).body
     return getattr(body, "return_code", None)
 
 

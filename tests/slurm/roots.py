@@ -75,8 +75,17 @@ class Root(NamedTuple):
 TRIXIE = Root(
     "trixie",
     "24.11",
-    ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins", "slurm-wlm-jwt-plugin", "sackd", "munge"),
-    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd"),
+    (
+        "slurm-client",
+        "slurmctld",
+        "slurmd",
+        "slurm-wlm-basic-plugins",
+        "slurm-wlm-jwt-plugin",
+        "sackd",
+        "munge",
+        "xauth",
+    ),
+    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth"),
 )
 SID = Root(
     "sid",

@@ -14,7 +14,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.places.placement import NODES_UNAVAILABLE
 from flurm.core.records.enums import JobState, Reason, Refusal
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import X11, Job
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
@@ -37,12 +37,16 @@ def allocate(record: wire.JobDescription, context: Context) -> Mapped:
         return request
     if record.array_inx:
         return Rejected(Refusal.INVALID_ARRAY)
-    if record.x11:
+    if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
     dependencies = dependencies_of(record)
     if isinstance(dependencies, Rejected):
         return dependencies
     spec, script = request
+    if record.x11:
+        spec = spec.with_(
+            x11=X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
+        )
     return for_jobs(
         SubmitJob(
             now_s=context.now_s,

@@ -142,7 +142,8 @@ def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
     if job.state.is_finished:
         return Rejected(Refusal.ALREADY_DONE)
     if step != BATCH_STEP:
-        if context.cluster.steps.get(job.id, NO_STEPS).find(step) is None:
+        steps = context.cluster.steps.get(job.id, NO_STEPS)
+        if all(each.id != step for each in (*steps.running, *steps.queued)):
             return Rejected(Refusal.INVALID_JOB_ID)
         command = KillStep(
             now_s=context.now_s, user_id=context.uid, job_id=job.id, step_id=step, signal=record.signal

@@ -10,7 +10,7 @@ from protocol.schema import Record
 __all__ = ["messages_of"]
 
 
-def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: int) -> list[tuple[int, Record]]:
+def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: int) -> list[tuple[int, Record | None]]:
     """What is sent, in its order, about a step or (None) about its job."""
     step = wire.StepId(job_id=job_id, step_id=NO_VAL if step_id is None else step_id, step_het_comp=NO_VAL)
     match news:
@@ -23,5 +23,7 @@ def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: 
             ]
         case News.NODE_LOST:
             return [(MessageType.SRUN_NODE_FAIL, wire.SrunNodeFail(step, text))]
+        case News.DRAINED:
+            return [(MessageType.SRUN_STEPS_DRAINED, None)]
         case News.MESSAGE:
             return [(MessageType.SRUN_USER_MSG, wire.SrunUserMessage(job_id, step, text))]

@@ -4,10 +4,13 @@ from __future__ import annotations
 
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.asked import PATH
+from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
+from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
-from flurm.core.commands import CreateStep, UpdateStep
+from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -18,9 +21,10 @@ from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, SELECT_CONS_TRES, MessageType, StepFlag
 from protocol.credential import launch_credential
 from protocol.errno import Errno
+from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["create", "created", "update"]
+__all__ = ["create", "created", "update", "watch"]
 
 _INFINITE16 = 0xFFFF
 _NO_SWITCH = 100
@@ -40,7 +44,30 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     spec = _spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive(spec, job)
-    return for_jobs(CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec))
+    command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec)
+    return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
+
+
+def _unattended(command: CreateStep, record: wire.StepCreateRequest, job: Job, context: Context) -> Mapped:
+    """srun --async: the command with what the step is to run. Its lists stay in the state while it is queued."""
+    if job.spec.user_id != context.uid:
+        return Rejected(Refusal.ACCESS_DENIED)
+    nodes = (context.cluster.nodes.get(name) for name in job.node_names)
+    if command.spec.interactive or not all(node and step_launch.can_run(node) for node in nodes):
+        return Rejected(Refusal.NOT_SUPPORTED)
+    orders, lists = step_launch.orders_of(record), (record.node_list, record.exc_nodes, record.features)
+    if sum(map(len, orders)) > MAX_SCRIPT_BYTES or any(len(text or "") > PATH for text in lists):
+        return Rejected(Refusal.PATHNAME_TOO_LONG)
+    digests, new = context.introduce_blobs(orders)
+    return for_jobs(command.with_(spec=command.spec.with_(orders=tuple(digests)), blobs=new))
+
+
+def watch(record: wire.StepsDrainedSub, context: Context) -> Mapped:
+    """REQUEST_STEPS_DRAINED_SUBSCRIBE: swait, as the job's first node passes it on."""
+    if record.step_id.job_id not in context.cluster.steps:
+        return Rejected(Refusal.STEPS_DRAINED)
+    watcher = Srun(address=_shown(record.host) or "", port=record.port, protocol_version=context.version)
+    return for_jobs(WatchSteps(now_s=context.now_s, job_id=record.step_id.job_id, watcher=watcher))
 
 
 def _interactive(asked: StepSpec, job: Job) -> StepSpec:
@@ -80,12 +107,11 @@ def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | No
     if _other_resources(record):
         return Refusal.INVALID_GRES
     asks_for_more = (
-        record.flags & StepFlag.ASYNC
-        or record.step_id.step_id != NO_VAL
+        record.step_id.step_id != NO_VAL
         or record.container_id
         or record.step_het_grps
         or record.resv_port_cnt != NO_VAL16
-        or record.launch_params.has_argv
+        or record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC)
     )
     return Refusal.NOT_SUPPORTED if asks_for_more else None
 
@@ -161,8 +187,11 @@ def update(record: wire.StepUpdate, context: Context) -> Mapped:
     )  # fmt: skip
 
 
-def created(reply: StepCreated, context: Context) -> Answer:
+def created(reply: StepCreated, context: Context, asked: Record | None = None) -> Answer:
     """What srun launches its step with: where its tasks run, and the credential that proves it to the nodes."""
+    if isinstance(asked, wire.StepCreateRequest) and asked.flags & StepFlag.ASYNC:
+        own = wire.StepId(asked.step_id.sluid, reply.job_id, reply.step_id, NO_VAL)
+        return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(step_id=own)
     cluster, version = context.cluster, context.version
     job, steps = cluster.jobs.get(reply.job_id), cluster.steps.get(reply.job_id, NO_STEPS)
     step = steps.find(reply.step_id)

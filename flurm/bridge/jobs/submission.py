@@ -28,6 +28,7 @@ __all__ = ["MAX_SCRIPT_BYTES", "request_of", "submit"]
 MAX_SCRIPT_BYTES = 4 << 20
 """max_script_size of slurm.conf(5)."""
 _KILL, _KEEP = int(JobFlag.KILL_INV_DEP), int(JobFlag.NO_KILL_INV_DEP)
+_STEPMGR = int(JobFlag.STEPMGR_ENABLED)
 
 
 def submit(record: JobDescription, context: Context) -> Mapped:
@@ -105,7 +106,7 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         submit_host=host_of_client(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
         spank_environment=tuple(item for item in record.spank_job_env if item is not None),
-        bit_flags=record.bitflags,
+        bit_flags=record.bitflags | _STEPMGR if context.config.enable_stepmgr else record.bitflags,
         kill_invalid_dependency=_kill_invalid_dependency(record.bitflags),
         response_host=record.resp_host,
         response_port=record.alloc_resp_port,

@@ -93,6 +93,7 @@ def _body(
     body.job_extra = script.extra
     body.job_licenses = spec.licenses
     body.job_reservation = spec.reservation
+    body.job_x11 = spec.x11.nodes if spec.x11 else 0
     body.job_qos = spec.qos
     body.job_core_spec = spec.core_spec or NO_VAL16
     if version >= Version.V26_05:

@@ -132,7 +132,7 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
     """The record of REQUEST_LAUNCH_PROLOG: run the job's prolog now, before anything of it is launched."""
     spec, script, nodes = job.spec, job.script, fold(job.node_names)
     body = credential_of(job, cluster, now_s, version=version, step_id=EXTERN_STEP, step_nodes=nodes)
-    return wire.PrologLaunch(
+    record = wire.PrologLaunch(
         job_id=job.id,
         uid=spec.user_id,
         gid=spec.group_id,
@@ -144,6 +144,10 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
         spank_job_env=list(spec.spank_environment),
         slurm_cred=unsigned_or_token(body, version, signer, now_s),
     )
+    if (x11 := spec.x11) is not None:
+        record.x11, record.x11_alloc_host, record.x11_alloc_port = x11.nodes, spec.response_host, spec.notice_port
+        record.x11_magic_cookie, record.x11_target, record.x11_target_port = x11.cookie, x11.target, x11.port
+    return record
 
 
 _APPEND = 1

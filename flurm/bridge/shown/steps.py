@@ -86,6 +86,10 @@ def _steps_of(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[
         yield _batch_step(cluster, job, version, now_s)
     for step in steps.running:
         yield _running_step(cluster, job, step, now_s)
+    for step in steps.queued:
+        info = _waiting_step(cluster, job, WaitingStep(step.spec.srun, 0, step.spec.num_tasks, step.spec.cpus), version)
+        info.step_id.step_id, info.name = step.id, step.spec.name
+        yield info
     for waiting in steps.waiting:
         yield _waiting_step(cluster, job, waiting, version)
 

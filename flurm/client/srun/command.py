@@ -32,6 +32,7 @@ from flurm.client.steps.streams import Streams
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import user_name
 from flurm.node.filenames import names_in
+from flurm.node.launch_tasks import step_variables
 from flurm.threads import helper
 from protocol import messages as wire
 from protocol.constants import MessageType, OpenMode
@@ -147,7 +148,8 @@ class _Srun:
         if "jobid" in self._options:
             self._heir.leave(own)
         request = launch.launch_request(own, made, self._job, self._options)
-        environment = self._environment(got) | launch.variables_of(own, layout, self._options, self._inbox.port)
+        environment = self._environment(got)
+        environment |= step_variables(own.step_id, layout, self._inbox.port, "preserve_env" in self._options)
         try:
             request.argv = list(self._sent(program, own) if "bcast" in self._options else program)
             files = self._files(own, layout.task_cnt, environment)

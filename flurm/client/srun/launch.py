@@ -1,4 +1,4 @@
-"""What srun tells the nodes of its step: the tasks' program, environment and CPUs."""
+"""What srun tells the nodes of its step: the tasks' program and CPUs."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from pathlib import Path
 
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.voice import Voice
-from flurm.node.environment import compress_counts
+from flurm.node.launch_tasks import launch_tasks
 from flurm.node.multi_prog import command_of
 from protocol import messages as wire
-from protocol.constants import NO_VAL, NO_VAL16, CpuBindType, LaunchFlag, TaskDistribution
+from protocol.constants import NO_VAL16, CpuBindType, LaunchFlag
 
-__all__ = ["cpu_bind_of", "launch_request", "program_of", "variables_of"]
+__all__ = ["cpu_bind_of", "launch_request", "program_of"]
 
 _BINDS = {
     "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
@@ -67,42 +67,16 @@ def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -
     return command
 
 
-def variables_of(step: wire.StepId, layout: wire.StepLayout, options: Options, port: int) -> dict[str, str]:
-    """What tasks are told of their step."""
-    per_node = compress_counts([len(tasks) for tasks in layout.tids])
-    told: dict[str, object] = {
-        "STEP_ID": step.step_id, "STEPID": step.step_id, "STEP_NODELIST": layout.node_list,
-        "STEP_NUM_NODES": layout.node_cnt, "STEP_NUM_TASKS": layout.task_cnt, "STEP_TASKS_PER_NODE": per_node,
-        "STEP_LAUNCHER_PORT": port, "SRUN_COMM_PORT": port,
-    }  # fmt: skip
-    sizes = {
-        "NTASKS": layout.task_cnt,
-        "NPROCS": layout.task_cnt,
-        "NNODES": layout.node_cnt,
-        "TASKS_PER_NODE": per_node,
-    }
-    if "preserve_env" not in options:
-        told |= sizes
-        if layout.task_dist == TaskDistribution.CYCLIC:
-            told["DISTRIBUTION"] = "cyclic"
-    return {f"SLURM_{name}": str(value) for name, value in told.items()}
-
-
 def launch_request(
     step: wire.StepId, made: wire.StepCreateResponse, job: wire.JobDescription, options: Options
 ) -> wire.LaunchTasks:
     """The request, as far as the step and the options decide it."""
-    layout = made.step_layout
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
-    return wire.LaunchTasks(
-        step_id=step, uid=os.getuid(), gid=os.getgid(), cred=made.slurm_cred,
-        het_job_node_offset=NO_VAL, het_job_id=NO_VAL, het_job_offset=NO_VAL, het_job_task_offset=NO_VAL,
-        het_job_step_cnt=1, ntasks=layout.task_cnt, nnodes=layout.node_cnt, task_dist=layout.task_dist,
-        node_tasks=[wire.NodeTasks(len(tasks), tasks) for tasks in layout.tids], complete_nodelist=layout.node_list,
-        cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task, ntasks_per_core=0xFFFF,
-        ntasks_per_socket=0xFFFF, cpt_compact_array=layout.cpt_compact_array, cpt_compact_reps=layout.cpt_compact_reps,
+    return launch_tasks(
+        step, made.step_layout, uid=os.getuid(), gid=os.getgid(), cred=made.slurm_cred,
+        cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task,
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
-        switch_job=made.switch_step, select_jobinfo=made.select_jobinfo, options=wire.JobOptions("job_options"),
+        switch_job=made.switch_step, select_jobinfo=made.select_jobinfo,
         **{name: getattr(job, name) for name in _AS_THE_JOBS},
     )  # fmt: skip

@@ -6,11 +6,13 @@ import contextlib
 import signal
 import time
 from collections.abc import Callable
+from functools import partial
 
 import msgspec
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.steps import x11
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.voice import Voice
 from flurm.node.environment import compress_counts, expand_counts
@@ -40,6 +42,7 @@ def obtain(
     Raises Refused, and CommandError at a signal: then there is no job any more.
     """
     inbox.catch(*ENDING)
+    inbox.display = partial(x11.connect, job) if job.x11 else None
     asked = msgspec.structs.replace(job, environment=[], alloc_resp_port=inbox.port, immediate=int(patience_s == 1))
     got = controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked)
     voice.tell(got.job_submit_user_msg)

@@ -9,6 +9,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import Option, flag, maybe, takes
 from flurm.client.sbatch.request import Options, Script, describe
+from flurm.client.steps import x11
 from flurm.client.steps.voice import Voice
 from protocol.messages import JobDescription
 
@@ -20,6 +21,7 @@ _OF_BOTH = (
     flag("quiet", "Q"),
     flag("verbose", "v"),
     takes("tres_per_task"),
+    maybe("x11"),
 )
 
 
@@ -59,4 +61,6 @@ def described(options: Options, name: str, words: list[str], voice: Voice) -> Jo
     except CommandError as error:
         raise CommandError(str(error).replace("sbatch: ", f"{voice.name}: "), error.status) from None
     job.script = job.std_in = job.std_out = job.std_err = None
+    if "x11" in options and "jobid" not in options:
+        x11.ask_for(job, options["x11"] or "all", voice)
     return job

@@ -9,6 +9,7 @@ import queue
 import signal
 import socket
 import time
+from collections.abc import Callable
 from typing import Any
 
 from flurm.bridge.users import uid_of
@@ -17,15 +18,17 @@ from flurm.client.credentials import sender_of
 from flurm.client.errors import NotSetUp
 from flurm.client.steps.ports import listen
 from flurm.net.rpc import receive
+from flurm.net.splice import splice
 from protocol.auth import CredentialError, JwtSigner
 from protocol.codec import decode_body
 from protocol.constants import MessageType
 from protocol.exchange import make_reply
 from protocol.frame import decode_frame
-from protocol.messages import ReturnCode
+from protocol.messages import NetForward, ReturnCode
 
 __all__ = ["Inbox"]
 
+_WINDOWS = 256
 _LONGEST = 1 << 22
 
 
@@ -40,7 +43,9 @@ class Inbox:
         self._believed = {0, os.getuid(), uid_of(config.slurm_user), uid_of(config.slurmd_user)}
         self._events: queue.SimpleQueue[Any] = queue.SimpleQueue()
         self.put = self._events.put
-        self.port = listen(config, self._hear)
+        self.display: Callable[[], socket.socket] | None = None
+        """Connects to where nodes may have windows shown."""
+        self.port = listen(config, self._hear, lasting=_WINDOWS)
 
     def catch(self, *signals: signal.Signals) -> None:
         """Have these come here, but for a hangup under nohup."""
@@ -67,5 +72,8 @@ class Inbox:
             )
             with contextlib.suppress(OSError):  # first, as this may be what the command ends at
                 connection.sendall(done)
-            if record is not None:
+            if isinstance(record, NetForward) and self.display is not None:
+                with self.display() as server:
+                    splice(connection, server)
+            elif record is not None:
                 self.put(record)

@@ -6,6 +6,7 @@ for nothing. One that was called and did not come has gone meanwhile.
 """
 
 from flurm.core.effects import CallSruns, Effect, News
+from flurm.core.jobs.step_queue import drained
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import NO_STEPS, JobSteps, WaitingStep
 
@@ -53,4 +54,7 @@ def with_job(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]
     ids = [(step.spec.srun, step.id) for step in steps.running]
     sruns = [each for each in (*ids, *((each.srun, None) for each in steps.waiting)) if each[0].port]
     effects = (CallSruns(job_id, tuple(sruns)),) if sruns else ()
-    return cluster.with_(steps=cluster.steps.delete(job_id)), effects
+    return cluster.with_(steps=cluster.steps.delete(job_id)), (
+        *effects,
+        *drained(job_id, JobSteps(watchers=steps.watchers)),
+    )

@@ -90,6 +90,12 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
     return _shares(chosen, spec, wish.listed) if chosen else _why_not(free, required, spec)
 
 
+def kept(spec: StepSpec) -> StepSpec:
+    """What is kept of a step that has its place."""
+    one_by_one = way_of(spec.distribution) == ARBITRARY
+    return spec.with_(required_nodes=spec.required_nodes if one_by_one else None, excluded_nodes=None, features=None)
+
+
 def _read(cluster: Cluster, spec: StepSpec) -> Wish | Refusal:
     """The wish, or why it makes no sense."""
     try:

@@ -28,8 +28,7 @@ def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:
         step = steps.find(step_id)
         if step is None or not _is_due(step, command.now_s):
             continue
-        running = tuple(each.with_(expired=True) if each is step else each for each in steps.running)
-        cluster = cluster.with_(steps=cluster.steps.set(job_id, steps.with_(running=running)))
+        cluster = cluster.with_(steps=cluster.steps.set(job_id, steps.with_step(step.with_(expired=True))))
         effects.append(end_in_time(job_id, step))
     return Outcome(cluster, effects=tuple(effects))
 

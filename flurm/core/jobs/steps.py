@@ -6,11 +6,10 @@
 Steps are numbered from 0 in each run of a job. What they may have is decided in `flurm.core.jobs.step_places`.
 """
 
-from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded
+from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
 from flurm.core.effects import CallSruns, Effect, Rejected, SignalJob, StepCreated
-from flurm.core.jobs import step_ends
-from flurm.core.jobs.step_places import place
-from flurm.core.jobs.step_tasks import ARBITRARY, way_of
+from flurm.core.jobs import step_ends, step_queue
+from flurm.core.jobs.step_places import kept, place
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -23,6 +22,7 @@ MOST_WAITING = 10_000
 """In one job; those beyond it ask again without being called."""
 LOST_AFTER_S = 600
 SIGKILL = 9
+NOT_LAUNCHED = 1 << 8
 
 
 def create(cluster: Cluster, command: CreateStep) -> Outcome:
@@ -39,22 +39,56 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     configuring = job.launch == "prolog"
     shares = Refusal.PROLOG_RUNNING if configuring else place(cluster, job, steps.running, command.spec)
+    steps = steps.with_(watchers=()) if steps.are_drained else steps
+    if command.spec.orders and (shares is Refusal.NODES_BUSY or not isinstance(shares, Refusal)):
+        return _enqueue(cluster, job, steps, command)
     asked_before = _waiting_of(steps, command.spec.srun)
     steps = steps.with_(waiting=tuple(each for each in steps.waiting if each is not asked_before))
     if isinstance(shares, Refusal):
         if shares in (Refusal.NODES_BUSY, Refusal.PROLOG_RUNNING) and not command.spec.immediate:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
-        kept = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
-        return Outcome(kept, Rejected(shares))
-    step = Step(INTERACTIVE if command.spec.interactive else steps.next_id, _kept(command.spec), shares, command.now_s)
+        after = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
+        return Outcome(after, Rejected(shares))
+    step = Step(INTERACTIVE if command.spec.interactive else steps.next_id, kept(command.spec), shares, command.now_s)
     steps = steps.with_(next_id=steps.next_id + (step.id != INTERACTIVE), running=(*steps.running, step))
     return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id))
 
 
-def _kept(spec: StepSpec) -> StepSpec:
-    """What is kept of a step that has its place."""
-    one_by_one = way_of(spec.distribution) == ARBITRARY
-    return spec.with_(required_nodes=spec.required_nodes if one_by_one else None, excluded_nodes=None, features=None)
+def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -> Outcome:
+    if len(steps.queued) >= step_queue.MOST_QUEUED:
+        return rejected(cluster, Refusal.STEP_LIMIT)
+    step = Step(steps.next_id, command.spec, ())
+    steps = steps.with_(next_id=step.id + 1, queued=(*steps.queued, step))
+    steps, effects = step_queue.go_on(cluster, job, steps, command.now_s)
+    return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id), effects)
+
+
+def launched(cluster: Cluster, command: StepLaunched) -> Outcome:
+    """Note that a node has taken a step; where it has refused it, the step has failed on all."""
+    steps = cluster.steps.get(command.job_id, NO_STEPS)
+    step = steps.find(command.step_id)
+    if step is None or cluster.jobs[command.job_id].restarts != command.restarts or command.node not in step.unlaunched:
+        return Outcome(cluster)
+    at = [share.node for share in step.shares].index(command.node)
+    step = step.with_(launched=step.launched | 1 << at, is_killed=step.is_killed or command.is_refused)
+    cluster = _put(cluster, command.job_id, steps.with_step(step), command.now_s)
+    outcome = Outcome(cluster)
+    if command.is_refused:
+        outcome = ended(cluster, StepEnded(command.job_id, step.id, at, at, NOT_LAUNCHED, now_s=command.now_s))
+    kills = signalled(command.job_id, step, SIGKILL) if step.is_killed and not step.unlaunched else ()
+    return outcome._replace(effects=(*kills, *outcome.effects))
+
+
+def watch(cluster: Cluster, command: WatchSteps) -> Outcome:
+    """Note who waits for the end of a job's steps."""
+    steps = cluster.steps.get(command.job_id, NO_STEPS)
+    if steps.are_drained:
+        return rejected(cluster, Refusal.STEPS_DRAINED)
+    if len(steps.watchers) >= step_queue.MOST_WATCHERS:
+        return rejected(cluster, Refusal.MAX_JOBS)
+    return Outcome(
+        _put(cluster, command.job_id, steps.with_(watchers=(*steps.watchers, command.watcher)), command.now_s)
+    )
 
 
 def _waiting_of(steps: JobSteps, srun: Srun) -> WaitingStep | None:
@@ -90,12 +124,12 @@ def ended(cluster: Cluster, command: StepEnded) -> Outcome:
     told = (1 << last + 1) - (1 << command.first) if 0 <= command.first <= last else 0
     step = step.with_(ended=step.ended | told, exit_status=max(step.exit_status, command.exit_status))
     if step.ended.bit_count() < len(step.shares):
-        running = tuple(step if each.id == step.id else each for each in steps.running)
-        return Outcome(_put(cluster, job.id, steps.with_(running=running), command.now_s))
+        return Outcome(_put(cluster, job.id, steps.with_step(step), command.now_s))
     steps = steps.with_(running=tuple(each for each in steps.running if each.id != step.id))
+    steps, begun = step_queue.go_on(cluster, job, steps, command.now_s)
     steps, calls = step_ends.call_waiting(job.id, steps, command.now_s)
     cluster = _with_exit_status(cluster, job, step.exit_status)
-    return Outcome(_put(cluster, job.id, steps, command.now_s), effects=calls)
+    return Outcome(_put(cluster, job.id, steps, command.now_s), effects=(*begun, *calls))
 
 
 def ends_with_job(job: Job) -> bool:
@@ -129,15 +163,22 @@ def _with_exit_status(cluster: Cluster, job: Job, exit_status: int) -> Cluster:
 
 
 def kill(cluster: Cluster, command: KillStep) -> Outcome:
-    """Send a signal to a step."""
+    """Send a signal to a step; one that is queued can only be cancelled."""
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.spec.user_id != command.user_id and not is_operator(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    step = cluster.steps.get(job.id, NO_STEPS).find(command.step_id)
+    steps = cluster.steps.get(job.id, NO_STEPS)
+    others = tuple(each for each in steps.queued if each.id != command.step_id)
+    if len(others) < len(steps.queued) and command.signal == SIGKILL:
+        steps, effects = step_queue.go_on(cluster, job, steps.with_(queued=others), command.now_s)
+        return Outcome(_put(cluster, job.id, steps, command.now_s), effects=effects)
+    step = steps.find(command.step_id)
     if step is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
+    if step.unlaunched and command.signal == SIGKILL:
+        cluster = _put(cluster, job.id, steps.with_step(step.with_(is_killed=True)), command.now_s)
     return Outcome(cluster, effects=signalled(job.id, step, command.signal))
 
 

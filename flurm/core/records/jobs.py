@@ -27,6 +27,15 @@ class Script(Record, frozen=True):
     std_err: str | None = None
 
 
+class X11(Record, frozen=True):
+    """The display of whoever has asked for an allocation, and on which nodes it is to be had (--x11)."""
+
+    nodes: int
+    cookie: str
+    target: str
+    port: int = 0
+
+
 class JobSpec(Record, frozen=True):
     """What a user asked for, after defaults: nothing here changes but by an update.
 
@@ -133,6 +142,7 @@ class JobSpec(Record, frozen=True):
     """Where somebody waits for the allocation of a job without a script."""
     notice_port: int = 0
     """Where he hears of its end."""
+    x11: X11 | None = None
     protocol_version: int = 0
     """Wire version of the submission; callbacks to the submitter use it."""
     kill_invalid_dependency: bool | None = None

@@ -71,6 +71,8 @@ class StepSpec(Record, frozen=True):
     cpu_freq_min: int | None = None
     cpu_freq_max: int | None = None
     cpu_freq_governor: int | None = None
+    orders: tuple[str, ...] = ()
+    """Of a step that no srun attends: the digests under which is kept what it runs."""
 
 
 class StepShare(Record, frozen=True):
@@ -101,10 +103,23 @@ class Step(Record, frozen=True):
     """The highest that a node has told."""
     expired: bool = False
     """Whether its time is up: its nodes are told to end it."""
+    launched: Mask = EMPTY
+    """Of a step with `orders`: the nodes that have taken it."""
+    is_killed: bool = False
+    """Whether it was killed before all of them had: then it is once more after the last."""
 
     def __post_init__(self) -> None:
         if type(self.ended) is not Mask:
             keep_mask(self, "ended")
+        if type(self.launched) is not Mask:
+            keep_mask(self, "launched")
+
+    @property
+    def unlaunched(self) -> tuple[str, ...]:
+        """The nodes to which the controller is still to bring it."""
+        done = self.launched | self.ended
+        shares = self.shares if self.spec.orders else ()
+        return tuple(share.node for place, share in enumerate(shares) if not done >> place & 1)
 
 
 class WaitingStep(Record, frozen=True):
@@ -127,6 +142,19 @@ class JobSteps(Record, frozen=True):
     """In the order in which they began."""
     waiting: tuple[WaitingStep, ...] = ()
     """In the order in which they first asked."""
+    queued: tuple[Step, ...] = ()
+    """Steps with `orders` that have no shares yet."""
+    watchers: tuple[Srun, ...] = ()
+    """Who waits until they are drained."""
+
+    @property
+    def are_drained(self) -> bool:
+        """Whether none runs or is queued, but for salloc's shell."""
+        return not self.queued and all(step.id == INTERACTIVE for step in self.running)
+
+    def with_step(self, step: Step) -> "JobSteps":
+        """The same, where one that runs has changed."""
+        return self.with_(running=tuple(step if each.id == step.id else each for each in self.running))
 
     def find(self, step_id: int) -> Step | None:
         """The step of this id, where it runs."""

@@ -98,3 +98,17 @@ alice: grep 'Node failure' log | uniq
 A = alice: salloc --no-shell --no-kill -w n[3-4] 2>&1 | grep Granted
 root: scontrol update nodename=n4 state=down reason=test
 alice: squeue -h -j $A -o '%T %D %N'; srun --jobid=$A printenv SLURMD_NODENAME
+
+## no_display_where_the_site_forwards_none [22.05]
+alice: xauth -q add localhost:7 . 00112233445566778899aabbccddeeff 2>/dev/null; DISPLAY=localhost:7 srun --x11 true
+
+## in_a_terminal [thorough]
+file alice inner
+    #!/bin/sh
+    stty size > sizes; until stty size | grep 50 >> sizes; do sleep 0.05; done; exec sleep 60
+alice: w() { until grep -qs $1 sizes; do sleep 0.05; done; }; (w 33; sleep 1; stty -F $(cat tty) rows 50; w 50; sleep 0.5; printf '\3'; w is) | script -qec 'tty > tty; stty cols 90 rows 33; srun --pty ./inner; echo is $? >> sizes' /dev/null >/dev/null; cat sizes
+
+## in_a_container [thorough fresh]
+root: printf '%s\n' 'RunTimeRun="echo %u %j.%s.%t %r %@"' RunTimeQuery=true RunTimeKill=true RunTimeDelete=true > /etc/slurm/oci.conf; scontrol reconfigure; sleep 3
+alice: mkdir box; echo '{"root": {"path": "root"}, "process": {"env": []}}' > box/config.json
+alice: srun --container=$PWD/box /bin/true with this

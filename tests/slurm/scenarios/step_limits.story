@@ -1,6 +1,7 @@
-# How many steps a job may have, and how many tasks a node.
+# How many steps a job may have, and how many tasks a node, and to how many nodes each talks.
 conf MaxStepCount=3
 conf MaxTasksPerNode=4
+conf TreeWidth=1
 nodes slurmd flurmd
 
 ## of_steps_and_tasks
@@ -16,3 +17,6 @@ file alice job.sh
 A = alice: sbatch -n2 -o out job.sh
 wait $A COMPLETED
 alice: cat out
+
+## a_launch_is_handed_on_from_node_to_node
+alice: srun -N4 -l --mpi=pmi2 sh -c 'echo $SLURMD_NODENAME $PMI_RANK $PMI_SIZE' | sort
