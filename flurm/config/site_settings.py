@@ -43,6 +43,13 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     resume_timeout: int = 60
     task_plugin: str | None = None
 
+    interactive_step_options: str = "--interactive --preserve-env --pty $SHELL"
+    launch_parameters: str | None = None
+    mpi_default: str | None = None
+    srun_prolog: str | None = None
+    srun_epilog: str | None = None
+    srun_port_range: str | None = None
+
     requeue_exit: tuple[int, ...] = ()
     requeue_exit_hold: tuple[int, ...] = ()
 

@@ -4,10 +4,12 @@
         plan              what to execute, as JSON (written before the directory gets its name)
         slurm_script      the script, for the user to read and execute, and for no other; a step of srun has none
         waits             there while the job's prolog runs: what that needs to run again after a crash
-    lock              locked (flock) by the step's manager for as long as it lives
+        lock              locked (flock) by the step's manager for as long as it lives
         control           unix socket of the manager, for a daemon that comes back
         started           manager's and script's process, their start times, the boot they belong to
         status            how it ended; of a batch script durable before anybody is told
+        heard, attached   of a step of srun: what that has been told, and where each sattach listens
+    outputs/              where the last jobs have written (see `outputs`)
 
 A directory gets its final name by one rename when its content is complete, so what has a name was accepted. No
 `started` means: may be handed to a manager. `started`, no `status` and no lock means: the manager died or the machine

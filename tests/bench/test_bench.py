@@ -165,7 +165,7 @@ def test_a_short_run_measures_both_sides(tmp_path):
     assert bench.main(["--quick", "--json", str(file)]) == 0
     said = json.loads(file.read_text())
     measured = {row["what"]: row for row in said["rows"]}
-    assert len(measured) == 8 and not said["failures"]
+    assert len(measured) == 12 and not said["failures"]
     for what, row in measured.items():
         assert row["verdict"] is None, f"a short run judges nothing: {what}"
         if not what.startswith("memory"):

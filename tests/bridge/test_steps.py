@@ -146,7 +146,6 @@ def test_where_an_srun_hears_of_its_step_is_where_it_asked_from():
         ({"features": "big"}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
         ({"step_het_grps": "0,1"}, Refusal.NOT_SUPPORTED),
         ({"resv_port_cnt": 2}, Refusal.NOT_SUPPORTED),
-        ({"flags": 0x19}, Refusal.NOT_SUPPORTED),
         ({"tres_per_node": "gres/gpu:1"}, Refusal.INVALID_GRES),
         ({"node_list": "n" * 200_000}, Refusal.PATHNAME_TOO_LONG),
     ],

@@ -60,7 +60,12 @@ class PlayedBack(Controller):
         self.asked: list[tuple[int, Record | None]] = []
 
     def ask(
-        self, msg_type: MessageType, record: Record | None = None, *, address: tuple[str, int] | None = None
+        self,
+        msg_type: MessageType,
+        record: Record | None = None,
+        *,
+        address: tuple[str, int] | None = None,
+        version=None,
     ) -> Record:
         """The recorded answer; a ping is answered by the first controller alone."""
         self.asked.append((msg_type, record))

@@ -44,7 +44,12 @@ class Submissions(Controller):
         self.refusal = refusal
 
     def ask(
-        self, msg_type: MessageType, record: Record | None = None, *, address: tuple[str, int] | None = None
+        self,
+        msg_type: MessageType,
+        record: Record | None = None,
+        *,
+        address: tuple[str, int] | None = None,
+        version=None,
     ) -> Record:
         """Keep the record and answer."""
         if self.refusal is not None:
@@ -131,7 +136,7 @@ class Holder(Submissions):
         self.jobs = [JobInfo(job_id=number, user_id=5, array_task_id=NO_VAL) for number in range(1, count + 1)]
         self.knows = knows
 
-    def ask(self, msg_type, record=None, *, address=None):
+    def ask(self, msg_type, record=None, *, address=None, version=None):
         """Jobs are listed; whatever else is asked is kept."""
         if isinstance(record, JobInfoRequest):
             return JobInfoResponse(jobs=self.jobs)

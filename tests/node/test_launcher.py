@@ -179,17 +179,17 @@ def test_a_requeued_job_runs_again(node):
     assert node.output(1) == "first\n1\n"
 
 
-def test_a_forgotten_job_leaves_nothing_in_the_spool(node):
+def test_a_forgotten_job_leaves_nothing_in_the_spool_but_where_its_output_is(node):
     node.run(1, "true")
     node.launcher.forget(1)
-    assert list(node.spool.iterdir()) == []
+    assert [entry.name for entry in node.spool.iterdir()] == ["outputs"]
 
 
 def test_a_running_job_is_not_forgotten(node):
     node.launcher.launch(batch(1, "sleep 1000", node.work))
     node.wait_for(StepStarted, 1)
     node.launcher.forget(1)
-    assert [entry.name for entry in node.spool.iterdir()] == ["job00001.0.batch"]
+    assert [entry.name for entry in node.spool.glob("job*")] == ["job00001.0.batch"]
 
 
 def test_processes_that_a_script_leaves_behind_are_killed_even_daemons(node):

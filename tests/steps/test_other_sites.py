@@ -12,9 +12,11 @@ from tests.thorough import thorough_only
 pytestmark = [pytest.mark.slurm, thorough_only]
 BINDS = ("TaskPlugin=task/affinity", "SlurmdParameters=shutdown_on_reboot")
 WISHES = (
-    "--cpu-bind=v,map_cpu:1,0", "--cpu-bind=v,mask_cpu:0x3,0x1", "--cpu-bind=none", "--mem-bind=v,local",
+    "--cpu-bind=v,map_cpu:1,0", "--cpu-bind=v,mask_cpu:0x3,0x1", "--cpu-bind=none",
     "--mem-bind=v,map_mem:0", "--mem-bind=v,prefer,mask_mem:0x1",
 )  # fmt: skip
+ALSO = {"22.05": ("--mem-bind=v,local",)}
+"""slurmd 24.11 fails at it on some machines."""
 
 
 def need(release):
@@ -22,20 +24,25 @@ def need(release):
         pytest.skip(reason)
 
 
-def bound(cluster):
+def bound(cluster, release):
+    """What tasks say, but for the label and the host name of the line about a binding (see docs/flurmd.md)."""
+    wishes = WISHES + ALSO.get(release, ())
     look = "sh -c 'grep Cpus_allowed_list /proc/self/status; head -n1 /proc/self/numa_maps | cut -d\" \" -f2'"
     with cluster:
-        said = {wish: cluster.client(f"srun -Q -w n1 -n2 -l {wish} {look} 2>&1 | sort", "alice") for wish in WISHES}
-    return {wish: re.sub(r"\[\d+\]", "[pid]", each.stdout) for wish, each in said.items()}
+        said = {wish: cluster.client(f"srun -Q -w n1 -n2 -l {wish} {look} 2>&1", "alice") for wish in wishes}
+    return {
+        wish: sorted(re.sub(r"\[\d+\]|\d: (?=cpu-bind)|- \w+,", "", each.stdout).splitlines())
+        for wish, each in said.items()
+    }
 
 
 @pytest.mark.parametrize("release", RELEASES)
 def test_cpus_and_memory_are_bound_as_under_slurmctld(release):
     need(release)
-    expected = bound(RealCluster(release, BINDS))
-    assert all("Cpus_allowed" in said for said in expected.values())
+    expected = bound(RealCluster(release, BINDS), release)
+    assert all("Cpus_allowed" in str(said) for said in expected.values())
     for slurmd in (False, True):
-        assert bound(FlurmCluster(release, BINDS, slurmd)) == expected
+        assert bound(FlurmCluster(release, BINDS, slurmd), release) == expected
 
 
 def test_swait_waits_for_steps_that_run_or_are_queued_also_off_the_first_node():
@@ -52,7 +59,7 @@ def test_swait_waits_for_steps_that_run_or_are_queued_also_off_the_first_node():
 
 def test_a_display_is_its_users_alone_and_ends_with_its_job():
     need("22.05")
-    with FlurmCluster("22.05", ("PrologFlags=X11",)) as cluster:
+    with FlurmCluster("22.05", ("PrologFlags=X11", "ProctrackType=proctrack/pgid")) as cluster:
         server = "import socket; s = socket.create_server(('127.0.0.1', 6007))\n"
         server += "while c := s.accept()[0]: c.sendall(c.recv(9)); c.close()"
         cluster.sandbox.spawn(["python3", "-c", server], "/dev/null")

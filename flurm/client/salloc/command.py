@@ -22,7 +22,6 @@ from flurm.client.steps.ends import exit_status
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.voice import Voice
 from flurm.config import Config
-from flurm.config.slurmconf import SLURM_CONF
 from flurm.node.environment import compress_counts, tasks_per_node
 from flurm.threads import helper
 from protocol import messages as wire
@@ -141,13 +140,7 @@ def _signal_at_end(options: Options, voice: Voice) -> int:
 
 def _shell(config: Config) -> list[str]:
     """The user's shell: here, or on the job's first node where the site wants that."""
-    if "use_interactive_step" not in config.slurm.get("LaunchParameters", "").lower():
+    if "use_interactive_step" not in (config.launch_parameters or "").lower():
         return [os.environ.get("SHELL") or pwd.getpwuid(os.getuid()).pw_shell]
-    key = SLURM_CONF.key("InteractiveStepOptions")
-    assert key is not None
-    return [
-        "/bin/sh",
-        "-c",
-        f'exec "$0" -P -m flurm.client.main srun {config.slurm.get(key.name, key.default)}',
-        sys.executable,
-    ]
+    line = f'exec "$0" -P -m flurm.client.main srun {config.interactive_step_options}'
+    return ["/bin/sh", "-c", line, sys.executable]

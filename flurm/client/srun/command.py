@@ -99,7 +99,7 @@ class _Srun:
             voice,
         )
         self._config = config = controller.config
-        self._mpi = (options.get("mpi") or config.slurm.get("MpiDefault", "none")).partition("_v")[0]
+        self._mpi = (options.get("mpi") or config.mpi_default or "none").partition("_v")[0]
         if self._mpi not in mpi.PLUGINS:
             raise voice.failure(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
         self._cpu_bind, self._patience_s = launch.cpu_bind_of(options, voice), number(options, "immediate", voice)
@@ -217,7 +217,8 @@ class _Srun:
 
     def _around(self, which: str, environment: dict[str, str]) -> None:
         """Run --prolog or --epilog here, else the site's, with the tasks' command line."""
-        path = self._options.get(which) or self._config.slurm.get(f"Srun{which.title()}", "none")
+        of_site = self._config.srun_prolog if which == "prolog" else self._config.srun_epilog
+        path = self._options.get(which) or of_site or "none"
         try:
             if path.lower() != "none":
                 subprocess.run([path, *self._command], env=os.environ | environment, check=False)

@@ -47,7 +47,7 @@ def listen(config: Config, serve: Callable[[socket.socket], None], lasting: int 
 
 
 def _bound(config: Config) -> socket.socket:
-    allowed = config.slurm.get("SrunPortRange", "0")
+    allowed = config.srun_port_range or "0"
     first, _, last = allowed.strip("[]").partition("-")
     try:
         return first_free(range(int(first), int(last or first) + 1))

@@ -22,6 +22,7 @@ from collections import defaultdict, deque
 from collections.abc import Callable, Iterator
 
 from flurm.net.ports import first_free
+from flurm.threads import helper
 
 __all__ = ["Hub", "Line", "ports_of"]
 
@@ -155,4 +156,4 @@ def _read(peer: socket.socket, length: int) -> bytes:
 
 
 def _beside(work: Callable[..., None], *arguments: object) -> None:
-    threading.Thread(target=work, args=arguments, daemon=True).start()
+    helper("carries fences of PMIx", lambda: work(*arguments)).start()

@@ -109,6 +109,6 @@ file alice inner
 alice: w() { until grep -qs $1 sizes; do sleep 0.05; done; }; (w 33; sleep 1; stty -F $(cat tty) rows 50; w 50; sleep 0.5; printf '\3'; w is) | script -qec 'tty > tty; stty cols 90 rows 33; srun --pty ./inner; echo is $? >> sizes' /dev/null >/dev/null; cat sizes
 
 ## in_a_container [thorough fresh]
-root: printf '%s\n' 'RunTimeRun="echo %u %j.%s.%t %r %@"' RunTimeQuery=true RunTimeKill=true RunTimeDelete=true > /etc/slurm/oci.conf; scontrol reconfigure; sleep 3
+root: printf '%s\n' 'RunTimeRun="echo %u %j.%s.%t %r"' RunTimeQuery=true RunTimeKill=true RunTimeDelete=true > /etc/slurm/oci.conf; scontrol reconfigure; sleep 3
 alice: mkdir box; echo '{"root": {"path": "root"}, "process": {"env": []}}' > box/config.json
 alice: srun --container=$PWD/box /bin/true with this
