@@ -52,14 +52,16 @@ def delete(plan: dict[str, Any], task_id: int) -> None:
 
 
 def _config(bundle: Path, argv: list[str], variables: list[str], *, is_script: bool) -> dict[str, Any]:
-    config: dict[str, Any] = json.loads((bundle / "config.json").read_bytes())
     try:
+        config: dict[str, Any] = json.loads((bundle / "config.json").read_bytes())
         config["root"]["path"] = str(bundle / config["root"]["path"])
         if is_script:
             script = {"destination": SCRIPT, "type": "none", "source": argv[0], "options": ["bind"]}
             config["mounts"], argv = [*config.get("mounts", ()), script], [SCRIPT, *argv[1:]]
         by_name = {each.partition("=")[0]: each for each in (*config["process"].get("env", ()), *variables)}
         config["process"] |= {"args": argv, "env": list(by_name.values()), "terminal": os.isatty(0)}
+    except ValueError as error:
+        raise ValueError(f"its config.json is no JSON: {error}") from None
     except (KeyError, TypeError, AttributeError):
         raise ValueError("its config.json needs root.path and process") from None
     return config

@@ -20,7 +20,7 @@ _QUOTED = re.compile(r"""\\(.)|"([^"]*)"|'([^']*)'""", re.DOTALL)
 
 def command_of(text: str, task_id: int) -> list[str]:
     """The program of a task and its arguments; empty where no line names it."""
-    for line in re.sub(r"\\\n", " ", text).splitlines():
+    for line in re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff")).splitlines():
         tasks, *words = _WORD.findall(line) or ["#"]
         place = _place(tasks, task_id)
         if place is not None:

@@ -24,6 +24,8 @@ TEXT = """\
 )
 def test_a_task_goes_by_the_first_line_that_names_it(task_id, command):
     assert command_of(TEXT, task_id) == command
+    from_windows = "\ufeff" + TEXT.partition("\n")[2].replace("\n", "\r\n")
+    assert command_of(from_windows, task_id) == command
 
 
 @pytest.mark.parametrize("text", ["", "# 1 ./a", "0 ./a", "x ./a", "1-", "\\", "'"])
