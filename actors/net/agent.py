@@ -262,7 +262,7 @@ def _register(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surro
         try:
             yield from _call(node, MessageType.REQUEST_NODE_REGISTRATION_STATUS, None, env, versions.pop(0))
             return Sent(task, attempt, reached=True, done=True)
-        except rpc.NoAnswer:
+        except (rpc.NoAnswer, ProtocolError):  # 26.05 answers in HTTP to what it does not know
             if not versions:
                 raise
 

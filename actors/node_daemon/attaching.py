@@ -34,7 +34,8 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
     settings, step, version = system.env.settings, record.step_id, exchange.frame.version
     known: tuple[StepKey, ...] = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     key = max((key for key in known if (key.job_id, key.step_id) == (step.job_id, step.step_id)), default=StepKey(0))
-    directory, secret = Path(settings.spool_dir) / key.name, record.io_key or io_key(record.slurm_cred)
+    directory = Path(settings.spool_dir) / key.name
+    secret = io_key(record.slurm_cred) if record.io_key is None else record.io_key  # that of 24.11 is empty
     plan = spool.read_record(directory, spool.PLAN) or {}
     pids: dict[int, int] = {}
     if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT:

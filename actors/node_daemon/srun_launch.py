@@ -114,7 +114,8 @@ def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:
 
 def _is_meant(record: LaunchTasks, credential: CredentialBody, version: int, node_name: str) -> bool:
     """Whether a request is about the step that its credential is for, and that has this node."""
-    meant = record.step_id == credential.step_id and node_name in expand(credential.step_hostlist or "")
+    asked = msgspec.structs.replace(record.step_id, sluid=credential.step_id.sluid)  # srun need not know that
+    meant = asked == credential.step_id and node_name in expand(credential.step_hostlist or "")
     if not meant or from_wire.contradicts_credential(record, version):
         log.error("launch credential is for another step", job=credential.step_id.job_id, asked=record.step_id.job_id)
         return False

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from protocol.versions import Version
 
-__all__ = ["refuses_what_never_fits"]
+__all__ = ["default_output", "refuses_what_never_fits"]
 
 
 def refuses_what_never_fits(version: int) -> bool:
@@ -18,3 +18,10 @@ def refuses_what_never_fits(version: int) -> bool:
     22.05 takes both and lets them wait (PartitionConfig, PartitionNodeLimit, Dependency).
     """
     return version >= Version.V23_02
+
+
+def default_output(version: int, *, is_array_task: bool) -> str | None:
+    """What a launch names where the job names no file. Older nodes choose it; slurmstepd 26.05 dies without one."""
+    if version <= Version.V24_11:
+        return None
+    return "slurm-%A_%a.out" if is_array_task else "slurm-%j.out"

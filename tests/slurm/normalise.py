@@ -20,6 +20,7 @@ _RULES: tuple[tuple[re.Pattern[str], str], ...] = tuple(
     for pattern, text in (
         (r"(?<![\d:-])00:00:[0-5]\d(?![\d:])", "00:00:00"),
         (r"(?<![\d:.=-])0:[0-5]\d(?![\d:])", "0:00"),
+        (r"\[<time>\.\d{3}\]", "[<time>]"),
         (r"(?<!\d)429490\d{4}(?!\d)", "<priority>"),
         (r"(AllocNode:Sid=\S+?):\d+", r"\1:<sid>"),
         (r"\bScheduler=(Main|Backfill)(:\*)?", "Scheduler=<scheduler>"),

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple, Protocol
 
-from flurm.bridge import users
+from flurm.bridge import releases, users
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
@@ -105,7 +105,7 @@ def batch_launch(
         script=_text(blobs.get(script.digest)),
         work_dir=script.work_dir,
         std_in=script.std_in,
-        std_out=script.std_out,
+        std_out=script.std_out or releases.default_output(version, is_array_task=array is not None),
         std_err=script.std_err,
         argc=len(script.argv),
         argv=list(script.argv),

@@ -6,7 +6,8 @@ alice: srun hostname
 alice: srun -w n[1-2] -l sh -c 'echo $SLURMD_NODENAME $SLURM_JOB_NUM_NODES' | sort
 alice: srun -n 1 sh -c 'exit 3'
 alice: srun -p no-such-partition true
-alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@22.05 alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@24.11 alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
 alice: srun -n 1 -w n1 -J named sh -c 'squeue -h -o "%j|%T|%N|%C" -j $SLURM_JOB_ID'
 alice: srun -Q -n 1 sh -c 'scontrol show job $SLURM_JOB_ID | grep -oE "(BatchFlag|Requeue|JobState|Command|WorkDir)=[^ ]*"'
 
@@ -18,7 +19,8 @@ alice: squeue -h -o "%T|%N" -j $A
 alice: srun --jobid=$A hostname
 alice: scancel $A
 wait $A CANCELLED
-alice: timeout -s INT 2 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@22.05 alice: timeout -s INT 2 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@24.11 alice: timeout -s INT 2 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
 
 ## who_waits_is_told
 A = alice: sbatch -N 4 --exclusive --wrap 'sleep 3'

@@ -12,7 +12,7 @@ file alice ended
 alice: srun -J three sh -c 'exit 3' 2>/dev/null; ./ended three
 alice: salloc -Q -J five sh -c 'exit 5'; ./ended five
 alice: srun -J killed sh -c 'kill -9 $$' 2>/dev/null; ./ended killed
-alice: salloc -Q -J hung sh -c 'kill -HUP $PPID; sleep 1' 2>/dev/null; ./ended hung
+alice: salloc -Q -J hung sh -c 'trap "" HUP; kill -HUP $PPID; sleep 1' 2>/dev/null; ./ended hung
 alice: salloc -Q -J missing no-such-program; ./ended missing
 
 ## attached

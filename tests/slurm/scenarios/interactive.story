@@ -12,7 +12,7 @@ file alice shell
     echo $SLURMD_NODENAME $SLURM_STEP_ID $SLURM_NTASKS
     squeue -h -s -o '%i %j %N'
     srun -l sh -c 'echo $SLURMD_NODENAME $SLURM_STEP_ID' | sort
-    srun --interactive true
+    srun --interactive true 2>&1
     exit 3
 alice: salloc -Q -w n[2-3] -n4
 

@@ -1,4 +1,5 @@
 # --x11, as far as the display's socket: a server here greets whoever writes to it.
+# One connection for each job: srun 24.11 loses or mixes up later ones, under slurmctld too.
 conf PrologFlags=X11
 conf ProctrackType=proctrack/pgid
 nodes flurmd slurmd
@@ -15,6 +16,7 @@ file alice program
     number=${DISPLAY#*:}; exec 3<>/dev/tcp/127.0.0.1/$((6000 + ${number%.*}))
     echo $SLURMD_NODENAME >&3; read greeting <&3; echo $greeting $(xauth list | grep -o 'MIT.*')
 alice: ./server >/dev/null 2>&1; xauth -q add localhost:7 . 00112233445566778899aabbccddeeff 2>/dev/null
-alice: DISPLAY=localhost:7 srun -w n[1-2] --x11 ./program 2>/dev/null | sort
+alice: for i in 0 1; do DISPLAY=localhost:7 salloc -Q -w n[1-2] --x11 srun -N1 -r$i ./program 2>/dev/null; done
+alice: DISPLAY=localhost:7 srun -w n2 --x11 ./program 2>/dev/null
 alice: DISPLAY=localhost:7 salloc -Q -w n[3-4] --x11=last srun ./program 2>/dev/null
 alice: srun --x11 true
