@@ -25,7 +25,10 @@ OURS_DIFFERS = {
     "scontrol-reservations_licenses_and_more_that_are_empty": "and again",
     "squeue-steps_of_a_job": "22.05 finds no step named .batch, we do",
 }
-UNSAID = re.compile(r"_fork_command: |srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n")
+UNSAID = re.compile(
+    r"_fork_command: |.*Job step aborted.*\n"
+    r"|srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n"
+)
 """Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for."""
 IN_THE_DEFAULT_RUN = {
     "alloc-salloc",

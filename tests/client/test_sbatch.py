@@ -152,6 +152,17 @@ class Holder(Submissions):
         return ReturnCode()
 
 
+@pytest.mark.parametrize(
+    "words,meant",
+    [("1_7.0", [(2, 0)]), ("-u 5 3.1", [(3, 1)]), ("-u 6 3.1", []), ("3.extern", [(3, 0xFFFFFFFC)])],
+)
+def test_scancel_of_a_step_hits_neither_another_job_nor_all_of_its_own(words, meant):
+    controller = Holder(17, knows=True)
+    controller.jobs[1].array_job_id, controller.jobs[1].array_task_id = 1, 7
+    assert scancel.run(words.split(), lambda: controller) == 0
+    assert [(each.step_id.job_id, each.step_id.step_id) for each in controller.kept] == meant
+
+
 def test_scancel_picks_many_jobs_and_cancels_a_thousand_at_once(capsys):
     controller = Holder(2500, knows=True)
     assert scancel.run(["-u", "5", "-s", "TERM"], lambda: controller) == Errno.ESLURM_ACCESS_DENIED & 0xFF

@@ -17,7 +17,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import job_id_text, on_node
 from flurm.client.options import flag, parse, takes
 from flurm.client.states import job_state_named
-from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag
+from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.messages import (
@@ -85,6 +85,25 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Cancel or signal and return the exit status."""
     request = understand(argv)
     clusters.check("scancel", request.options.get("clusters"), controller)
+    steps = [target for target in request.targets if "." in target]
+    worst = max([_step(request, target, controller()) for target in steps], default=0)
+    request.targets = [target for target in request.targets if "." not in target]
+    return worst if steps and not request.targets else max(worst, _jobs(request, controller))
+
+
+def _step(request: Request, target: str, controller: Controller) -> int:
+    """Cancel a step. The controller knows it by its job's own number, which is looked up for a task of an array."""
+    job, _, step = target.partition(".")
+    if not request.filters and (job.isdecimal() or step == "batch"):
+        return _one(request, target, controller)
+    found = _matching(msgspec.structs.replace(request, targets=[job]), controller)
+    if not (found or request.filters):
+        raise CommandError(f"scancel: error: Invalid job id {target}")
+    chosen = [each for each in found if "interactive" not in request.options or _confirmed(each)]
+    return max([_one(request, f"{each.job_id}.{step}", controller) for each in chosen], default=0)
+
+
+def _jobs(request: Request, controller: Callable[[], Controller]) -> int:
     if not request.filters:
         return max([_one(request, target, controller()) for target in request.targets], default=0)
     chosen = _matching(request, controller())
@@ -187,7 +206,7 @@ def _names(target: str, job: JobInfo) -> bool:
     ids = {str(job.job_id), job_id_text(job)}
     if job.array_job_id:
         ids.add(str(job.array_job_id))
-    return target.partition(".")[0] in ids
+    return target in ids
 
 
 def _target_of(job: JobInfo) -> str:
@@ -211,7 +230,8 @@ def _one(request: Request, target: str, controller: Controller) -> int:
     nothing = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
         if dot and step != "batch":
-            at = StepId(job_id=int(job), step_id=int(step), step_het_comp=NO_VAL)
+            number = int(SpecialStep.EXTERN if step == "extern" else step)
+            at = StepId(job_id=int(job), step_id=number, step_het_comp=NO_VAL)
             record = KillStep(step_id=at, signal=request.signal, flags=request.flags)
             controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, record)
         else:
@@ -250,7 +270,10 @@ def _announce(request: Request, target: str) -> None:
 
 
 def _refused(error: Refused, target: str, request: Request) -> int:
-    already_over = error.number in _OVER
+    job, _, step = target.partition(".")
+    is_step = step not in ("", "batch")
+    already_over = error.number in _OVER and not (is_step and error.number == Errno.ESLURM_INVALID_JOB_ID)
     if not ("quiet" in request.options or (already_over and "verbose" not in request.options)):
-        print(f"scancel: error: Kill job error on job id {target}: {error}", file=sys.stderr)
+        what = f"job step id {job}" if is_step else f"job id {target}"
+        print(f"scancel: error: Kill job error on {what}: {error}", file=sys.stderr)
     return 0 if already_over else error.number & 0xFF

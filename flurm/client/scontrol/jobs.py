@@ -1,4 +1,4 @@
-"""The commands of scontrol that act on jobs: hold, release, requeue, suspend, top, wait_job, write batch_script."""
+"""The commands of scontrol that act on jobs: hold, release, requeue, suspend, top, notify, wait_job, write."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ from protocol.messages import (
     JobIdRequest,
     JobInfoRequest,
     JobInfoResponse,
+    JobNotify,
     RequeueJob,
     ReturnCode,
     StepId,
@@ -213,6 +214,15 @@ def _job_number(word: str) -> int:
     return int(digits)
 
 
+def _notify(words: list[str], controller: Controller) -> int:
+    job = StepId(job_id=_job_number(words[0]), step_id=NO_VAL, step_het_comp=NO_VAL)
+    try:
+        controller.ask(MessageType.REQUEST_JOB_NOTIFY, JobNotify(job, " ".join(words[1:])))
+    except Refused as error:
+        raise CommandError(f"job notify failure: {error}") from error
+    return 0
+
+
 def _wait_job(words: list[str], controller: Controller) -> int:
     number = _job_number(words[0])
     record = JobIdRequest(job_id=number, step_id=StepId(job_id=number), show_flags=0)
@@ -275,6 +285,7 @@ JOB_COMMANDS: dict[str, tuple[int, Callable[[list[str], Controller], int]]] = {
     "hold": (1, _held(priority=0, alloc_sid=0)),
     "holdu": (1, _held(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
     "uhold": (1, _held(priority=0, alloc_sid=ALLOC_SID_USER_HOLD)),
+    "n[otify]": (2, _notify),
     "rel[ease]": (1, _held(priority=INFINITE)),
     "req[ueue]": (1, _requeue(0)),
     "requeuehold": (1, _requeue(int(JobStateFlag.REQUEUE_HOLD))),

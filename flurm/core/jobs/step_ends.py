@@ -54,7 +54,5 @@ def with_job(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]
     ids = [(step.spec.srun, step.id) for step in steps.running]
     sruns = [each for each in (*ids, *((each.srun, None) for each in steps.waiting)) if each[0].port]
     effects = (CallSruns(job_id, tuple(sruns)),) if sruns else ()
-    return cluster.with_(steps=cluster.steps.delete(job_id)), (
-        *effects,
-        *drained(job_id, JobSteps(watchers=steps.watchers)),
-    )
+    to_watchers = drained(job_id, JobSteps(watchers=steps.watchers))
+    return cluster.with_(steps=cluster.steps.delete(job_id)), (*effects, *to_watchers)
