@@ -412,9 +412,8 @@ class Steps(GenServer[NodeEnvironment]):
     def _sweep(self, state: State) -> None:
         """Forget what was acknowledged long ago and never ended by a controller."""
         for job_id, job in list(state.jobs.items()):
-            if not (job.running or job.unacknowledged or job.ending or job.is_announced) and self._is_old(
-                job_id, state
-            ):
+            is_needed = job.running or job.unacknowledged or job.ending or job.is_announced
+            if not is_needed and self._is_old(job_id, state):
                 self._forget(job_id, state)
 
     def _is_old(self, job_id: int, state: State) -> bool:

@@ -1,0 +1,24 @@
+"""A node daemon that has never registered is of any release."""
+
+import time
+from types import SimpleNamespace
+
+import pytest
+
+from actors.net.agent import Course, Kind, Task
+from flurm.config import Config
+from flurm.net import rpc
+from protocol.errors import DecodeError
+from protocol.versions import Version
+from tests.bridge.test_steps import a_job_of_two_nodes
+
+
+@pytest.mark.parametrize("came", [rpc.NoAnswer("hung up"), DecodeError("frame", "length", 0, "HTTP, from 26.05")])
+def test_it_is_asked_in_the_next_version_whether_it_hangs_up_or_speaks_another_language(came):
+    cluster, _ = a_job_of_two_nodes()
+    cluster = cluster.with_(nodes=cluster.nodes.set("n1", cluster.nodes["n1"].with_(facts=None)))
+    env, told = SimpleNamespace(clock=time, config=Config(), node_uids={}), []
+    course = Course(Task(Kind.PING, "n1"), 0, cluster, env, told.append)
+    asked = [course.go_on(each).version for each in (None, came, came)]
+    assert asked == [Version.V22_05, Version.V23_02, Version.V24_11]
+    assert course.go_on(came) is None and not told[0].done
