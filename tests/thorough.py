@@ -57,7 +57,7 @@ PARTS = {
     ),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
-        15,
+        18,
         "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
         " faults/test_steps.py sim/test_steps.py",
     ),

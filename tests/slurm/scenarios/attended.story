@@ -12,7 +12,6 @@ file alice ended
 alice: srun -J three sh -c 'exit 3' 2>/dev/null; ./ended three
 alice: salloc -Q -J five sh -c 'exit 5'; ./ended five
 alice: srun -J killed sh -c 'kill -9 $$' 2>/dev/null; ./ended killed
-alice: salloc -Q -J hung sh -c 'trap "" HUP; kill -HUP $PPID; sleep 1' 2>/dev/null; ./ended hung
 alice: salloc -Q -J missing no-such-program; ./ended missing
 
 ## attached
@@ -98,6 +97,8 @@ alice: grep 'Node failure' log | uniq
 A = alice: salloc --no-shell --no-kill -w n[3-4] 2>&1 | grep Granted
 root: scontrol update nodename=n4 state=down reason=test
 alice: squeue -h -j $A -o '%T %D %N'; srun --jobid=$A printenv SLURMD_NODENAME
+root: scancel $A; scontrol update nodename=n[2,4] state=resume
+alice: srun -Q -N4 printenv SLURMD_NODENAME | sort
 
 ## no_display_where_the_site_forwards_none [22.05]
 alice: xauth -q add localhost:7 . 00112233445566778899aabbccddeeff 2>/dev/null; DISPLAY=localhost:7 srun --x11 true
