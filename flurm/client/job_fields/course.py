@@ -55,6 +55,7 @@ def _change_limit(change: Change, value: str) -> None:
 
 
 def _exit_text(status: int) -> str:
+    status &= 0xFFFF  # slurmctld has NO_VAL for an allocation that was given up
     if os.WIFSIGNALED(status):
         return f"0:{os.WTERMSIG(status)}"
     return f"{os.WEXITSTATUS(status)}:0" if os.WIFEXITED(status) else "0:0"

@@ -191,6 +191,7 @@ def _wait(job_id: int, controller: Controller) -> int:
 
 
 def _status(job: JobInfo) -> int:
-    if os.WIFEXITED(job.exit_code) and (code := os.WEXITSTATUS(job.exit_code)):
+    status = job.exit_code & 0xFFFF
+    if os.WIFEXITED(status) and (code := os.WEXITSTATUS(status)):
         return code
     return int(job.exit_code != 0 or job.job_state & 0xFF != JobState.COMPLETE)
