@@ -92,9 +92,23 @@ def cluster_with() -> Iterator[Callable[[tuple[str, ...]], OwnCommands]]:
     close()
 
 
-@pytest.mark.slurm
-@pytest.mark.parametrize("story", CASES, ids=lambda story: story.name)
-def test_our_commands_say_what_slurms_say(story: Story, cluster_with: Callable[[tuple[str, ...]], OwnCommands]) -> None:
-    expected, seen = golden.load("22.05", story), run(story, cluster_with(story.conf))
+def play(story: Story, cluster: OwnCommands) -> None:
+    """Fail where our commands say anything else than was recorded."""
+    expected, seen = golden.load("22.05", story), run(story, cluster)
     if diff := difference([*map(compared, expected)], [*map(compared, seen)]):
         pytest.fail(f"{story.name}:\n{diff}", pytrace=False)
+
+
+@pytest.mark.slurm
+@pytest.mark.parametrize("story", [story for story in CASES if len(story.nodes) == 1], ids=lambda story: story.name)
+def test_our_commands_say_what_slurms_say(story, cluster_with):
+    play(story, cluster_with(story.conf))
+
+
+@pytest.mark.slurm
+class TestSteps:
+    """Apart from the others, for another worker to take them."""
+
+    @pytest.mark.parametrize("story", [story for story in CASES if len(story.nodes) > 1], ids=lambda story: story.name)
+    def test_our_commands_say_what_slurms_say(self, story, cluster_with):
+        play(story, cluster_with(story.conf))

@@ -35,6 +35,11 @@ def test_clients_print_what_they_print_under_slurmctld(clients, name):
 def test_the_recorded_texts_are_what_clients_still_print(clients):
     for name, recorded in texts.recorded(clients.release).items():
         again = clients.under_slurmctld(name)
-        assert {each: texts.settled(text) for each, text in again.items()} == {
-            each: texts.settled(text) for each, text in recorded.items()
+        assert {each: on_any_machine(text) for each, text in again.items()} == {
+            each: on_any_machine(text) for each, text in recorded.items()
         }, name
+
+
+def on_any_machine(text):
+    """The lines of a text, but for those that it has only where libpmix is installed."""
+    return [line for line in texts.settled(text) if line and not line.startswith(("PMIx", "MPI Plugins"))]

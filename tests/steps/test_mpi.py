@@ -20,6 +20,10 @@ def build(site, library):
     site.does(f"mpicc.{library} -o sum {Path(__file__).with_name('sum.c')}")
 
 
+def test_both_kinds_are_listed(site, srun):
+    assert {"none", "pmi2", "pmix"} <= set(site.does(f"{srun} --mpi=list 2>&1").split())
+
+
 def test_open_mpi_by_pmix(site, srun):
     build(site, "openmpi")
     assert site.does(f"{srun} --mpi=pmix -N2 -n4 ./sum | sort") == SUMS
