@@ -70,7 +70,8 @@ class Hub:
         node.settimeout(PROOF_S)
         node.sendall(ours := os.urandom(_DIGEST))
         theirs = _read(node, _DIGEST)
-        _expect(node, _proof(self._secret, b"node" + ours))
+        port = node.getsockname()[1]  # or who holds another of the ports could pass a proof on
+        _expect(node, _proof(self._secret, b"node %d " % port + ours))
         node.sendall(_proof(self._secret, b"hub" + theirs))
 
     def _arrive(self, node: socket.socket, name: bytes, nodes: int, data: bytes) -> None:
@@ -121,7 +122,7 @@ class Line:
             for port in ports:
                 with contextlib.suppress(OSError), socket.create_connection((self._host, port), PROOF_S) as hub:
                     ours = os.urandom(_DIGEST)
-                    hub.sendall(ours + _proof(self._secret, b"node" + _read(hub, _DIGEST)))
+                    hub.sendall(ours + _proof(self._secret, b"node %d " % port + _read(hub, _DIGEST)))
                     _expect(hub, _proof(self._secret, b"hub" + ours))
                     return hub.dup()
             time.sleep(0.1)
