@@ -68,6 +68,7 @@ class SrunStep(StepManager):
             if not self._is_off():
                 self._spawn(child, self._streams_of(child, local))
                 self._serve(0)
+        self.streams.take_input()
         while any(child.is_opening for child in self.tasks):
             self._serve()
         self.ending.uncounted.update(child.labeller for child in self.tasks)

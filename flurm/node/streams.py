@@ -48,6 +48,7 @@ class Streams:
         self._full: set[int] = set()
         """Inputs that have enough to be read."""
         self._has_room = True
+        self._takes_input = False
 
     @property
     def is_done(self) -> bool:
@@ -89,6 +90,11 @@ class Streams:
         os.set_blocking(handle, False)
         self._inputs[handle] = _Input(gtaskid)
 
+    def take_input(self) -> None:
+        """Begins to read what srun sends. Not before every task has its pipe: what is for all comes only once."""
+        self._takes_input = True
+        self._watch()
+
     def say(self, text: str, gtaskid: int, ltaskid: int) -> None:
         """Tells srun something in a task's error output; at once, as it may be about to end."""
         data = bytearray(text.encode(errors="replace") + b"\n")
@@ -129,7 +135,7 @@ class Streams:
                 self._loop.watch(handle, select.POLLIN if has_room else 0, partial(self._read, handle))
         self._attached = [link for link in self._attached if not link.is_lost]
         for link in (self.srun, *self._attached):
-            link.watch(reads=not self._full)
+            link.watch(reads=self._takes_input and not self._full)
 
     def _take(self, gtaskid: int, payload: bytes) -> None:
         for handle, each in list(self._inputs.items()):

@@ -101,3 +101,7 @@ def test_ten_thousand_steps_in_a_row_leave_nothing_behind(site):
     site.does(steps.format(9_800), timeout_s=1400)
     assert len(before) == 9
     assert all(now <= then + 25 for then, now in zip(before, held(), strict=True)), "files, threads and MiB"
+
+
+def test_input_that_comes_while_tasks_are_being_started_reaches_the_last_of_them(site, srun):
+    assert site.does(f"echo in | {srun} -N1 -O -n40 cat", timeout_s=20) == "in\n" * 40
