@@ -4,6 +4,7 @@ to the log, of which there is one for each process, ends with it. Each belongs t
 CI repeats itself, so that what it says is about the change; everywhere else properties look at new examples.
 """
 
+import gc
 import os
 from collections.abc import Iterator
 
@@ -21,6 +22,11 @@ settings.load_profile("flurm")
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Fail the collection of a test that belongs to no part."""
     part_of(metafunc.definition.path)
+
+
+def pytest_collection_finish() -> None:
+    """The cycle collector need not look through thousands of tests again and again."""
+    gc.freeze()
 
 
 @pytest.fixture(autouse=True)

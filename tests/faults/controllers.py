@@ -5,6 +5,8 @@ The controllers are c1, c2, c3 at 127.0.0.1-3, all at port 6817, as DESIGN has i
 
 from __future__ import annotations
 
+import contextlib
+import http.client
 import json
 import os
 import re
@@ -17,6 +19,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any, ClassVar, NamedTuple
 
+from tests.faults.daemons import Control
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Sandbox
 
 PROGRAMS = Path(sys.executable).parent
@@ -206,10 +209,11 @@ class Controllers:
 
     def status(self, name: str) -> dict[str, Any]:
         """What a controller says of itself and the others; empty where it does not answer."""
-        done = self.sandbox.run(
-            f"{PROGRAMS / 'flurm'} cluster status --json --config {CLUSTER_DIR}/{name}.toml", timeout_s=10
-        )
-        return json.loads(done.stdout) if done.exit == 0 else {}
+        door = Control(self.sandbox.outside(f"{CLUSTER_DIR}/{name}/state/flurm.sock"))
+        with contextlib.closing(door), contextlib.suppress(OSError, ValueError, http.client.HTTPException):
+            door.request("POST", "/control/eval", json.dumps({"source": "consensus.cluster_status()", "json": True}))
+            return json.load(door.getresponse()).get("value") or {}
+        return {}
 
     def await_leader(self, among: tuple[str, ...] | None = None, but: str = "none") -> str:
         """Wait until all of these agree on a leader (`but` no more on that one), and return it."""

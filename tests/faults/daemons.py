@@ -28,6 +28,7 @@ from protocol.constants import JobState, MessageType
 from protocol.messages import JobDescription, JobInfo, JobInfoRequest, ReturnCode, SubmitResponse
 from protocol.schema import Record
 from protocol.versions import Version
+from tests.ports import free_ports
 
 PATIENCE_S = 30.0
 ENDED = frozenset(range(JobState.COMPLETE, JobState.OOM + 1))
@@ -227,7 +228,7 @@ class Daemons:
         """The text that the HTTP application answers with."""
         connection: http.client.HTTPConnection
         if path.startswith("/control/"):
-            connection = _Control(self.state_dir / "flurm.sock")
+            connection = Control(self.state_dir / "flurm.sock")
         else:
             connection = http.client.HTTPConnection("127.0.0.1", self.http_port, timeout=5)
         with contextlib.closing(connection):
@@ -274,7 +275,7 @@ class Daemons:
         return found
 
 
-class _Control(http.client.HTTPConnection):
+class Control(http.client.HTTPConnection):
     """HTTP over the control socket."""
 
     def __init__(self, path: Path) -> None:
@@ -285,13 +286,6 @@ class _Control(http.client.HTTPConnection):
         self.sock = socket.socket(socket.AF_UNIX)
         self.sock.settimeout(PATIENCE_S)
         self.sock.connect(str(self._path))
-
-
-def free_ports(count: int) -> list[int]:
-    """Ports of the loopback address that nobody uses."""
-    with contextlib.ExitStack() as held:
-        sockets = [held.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(count)]
-        return [each.getsockname()[1] for each in sockets]
 
 
 def is_running(pid: int) -> bool:

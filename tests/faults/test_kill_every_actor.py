@@ -13,6 +13,7 @@ import pytest
 from tests.faults import tree
 from tests.faults.daemons import Daemons
 from tests.faults.load import Load
+from tests.thorough import thorough_only
 
 HANDLERS = 8
 EVERY_S = 1.0
@@ -97,7 +98,7 @@ class Killer:
             return None
 
 
-@pytest.mark.parametrize("how", ["kill", "crash"])
+@pytest.mark.parametrize("how", ["kill", pytest.param("crash", marks=thorough_only)])
 def test_every_actor_dies_in_turn_and_no_acknowledged_job_is_lost_or_run_twice(how):
     with Daemons() as cluster:
         cluster.await_node()

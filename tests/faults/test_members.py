@@ -11,6 +11,7 @@ import pytest
 
 from tests.faults.controllers import PROGRAMS, Controllers, why_not
 from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(why_not() is not None, reason=str(why_not()))]
 
@@ -105,6 +106,7 @@ def test_a_single_controller_with_a_certificate_is_a_cluster_of_one_that_others_
         assert alone.await_end({job})[job].exit_code == 4 << 8
 
 
+@thorough_only
 def test_members_are_added_and_removed_under_load_the_leader_too(cluster):
     cluster.begin_submitting(1, 300)  # one after the other, as fast as they are taken
     for name in ("c4", "c5"):

@@ -17,6 +17,7 @@ import pytest
 from flurm.net import rpc
 from protocol.constants import JobState
 from tests.faults.daemons import BASE_STATE, Client, Daemons, Refused, is_running
+from tests.thorough import thorough_only
 
 TMPFS = "4m"
 
@@ -179,7 +180,7 @@ def written(segment: Path) -> int:
     return len(segment.read_bytes().rstrip(b"\0"))
 
 
-@pytest.mark.parametrize("cut", [1, 30, 1000])
+@pytest.mark.parametrize("cut", [30, *(pytest.param(each, marks=thorough_only) for each in (1, 1000))])
 def test_a_torn_log_loses_nothing_that_was_acknowledged_before_the_tear(cut):
     with Daemons() as cluster:
         acknowledged: list[tuple[int, int]] = []

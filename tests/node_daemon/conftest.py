@@ -3,7 +3,6 @@ import pwd
 import secrets
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import tempfile
@@ -16,6 +15,7 @@ from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from tests.node_daemon.controller import PATIENCE_S, FakeController, Node, kill, launch
+from tests.ports import free_ports
 
 USER = pwd.getpwnam("daemon") if os.geteuid() == 0 else pwd.getpwuid(os.geteuid())
 
@@ -115,8 +115,7 @@ class Cluster:
 
 
 def free_port() -> int:
-    with socket.create_server(("127.0.0.1", 0)) as probe:
-        return probe.getsockname()[1]
+    return free_ports(1)[0]
 
 
 @pytest.fixture

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from pathlib import Path
 from typing import Any
 
@@ -74,6 +75,7 @@ def run(directory: Path, kind: Kind | None) -> SickLeader:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(programs, "FAILS", 0)
         world = SickLeader(directory, kind)
+        random.seed(world.plan.seed)
         try:
             with handlers(world.choose), _quiet(world):
                 world.run()

@@ -9,7 +9,7 @@ from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from tests.thorough import THOROUGH
 
-SEEDS, MINUTES = (50, 5) if THOROUGH else (4, 1)
+SEEDS, MINUTES = (50, 5) if THOROUGH else (2, 1)
 
 
 @pytest.mark.timeout(3600 if THOROUGH else 300)

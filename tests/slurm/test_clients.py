@@ -18,6 +18,7 @@ from tests.slurm.accepted import as_flurm_answers
 from tests.slurm.cluster import ALL_RELEASES, Cluster
 from tests.slurm.record import difference
 from tests.slurm.story import Story, StoryStuck, run, stories
+from tests.thorough import THOROUGH
 
 
 def why_not(release: str) -> str | None:
@@ -80,9 +81,14 @@ def played_with(release: str) -> pytest.MarkDecorator:
 
 
 def _is_daily(story: Story, release: str) -> bool:
-    """Stories of steps take long, and tests/steps plays them in all ways: here one release does for each daemon."""
+    """Stories of steps take long, and tests/steps plays them in all ways: here one release does for each daemon.
+    So it does, unless tests are thorough, for a story that has a cluster started for it."""
     if len(story.nodes) == 1:
-        return True
+        return (
+            THOROUGH
+            or release == "22.05"
+            or not (story.belongs_to("22.05") and (story.conf or "fresh" in story.options))
+        )
     return "thorough" not in story.options and release == ("24.11" if story.slurmd else "22.05")
 
 

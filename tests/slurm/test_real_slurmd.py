@@ -17,6 +17,7 @@ from tests.slurm.real_slurmd import await_job, await_node, await_text, field, st
 from tests.slurm.sandbox import MUNGE_KEY, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -75,6 +76,7 @@ def test_a_job_under_real_slurmd_is_cancelled(sandbox: Sandbox) -> None:
     assert "CANCELLED" in sandbox.read(f"/mnt/alice/slurm-{job}.out")
 
 
+@thorough_only
 def test_real_slurmd_answers_pings(sandbox: Sandbox) -> None:
     # SlurmdTimeout is 15 s: a node that did not answer would be down by the end of three ping intervals
     registered = sandbox.run("scontrol show node n3").stdout

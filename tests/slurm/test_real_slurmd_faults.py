@@ -23,6 +23,7 @@ from tests.slurm.real_slurmd import (
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -163,6 +164,7 @@ def test_a_job_is_requeued_when_its_real_slurmd_goes_away_and_the_node_comes_bac
     await_node(site.sandbox, "n3")
 
 
+@thorough_only
 def test_a_job_under_real_slurmd_ends_when_its_time_is_up(site: Site) -> None:
     await_job(site.sandbox, site.limited, "TIMEOUT", deadline_s=site.limited_since + 75 - time.monotonic())
     await_node(site.sandbox, "n4")
