@@ -16,6 +16,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from actors.accounting.session import admit
 from actors.environment import ControllerEnvironment
 from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival, Listener, send_all
@@ -24,6 +25,7 @@ from actors.tracer import TRACER, Span, Spans
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Overloaded, Stop
 from flurm.storage.errors import StorageError
 from protocol.errors import DecodeError
+from protocol.persist import Form, form_of
 
 SERVE = "serve"
 WAIT_S = 0.5
@@ -98,6 +100,9 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         began_s = time.monotonic()
         connection = arrival.connection
         try:
+            if (form := self._opens(arrival)) is not None:
+                admit(arrival, form, self.system)
+                return
             exchange = state.service.open(arrival.data, arrival.peer, arrival.forwarded)
             reply = self._answer(exchange, state)
             self.ensure_alive()
@@ -122,6 +127,11 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             state.served += 1
             state.listener.served(arrival)
             connection.close()
+
+    def _opens(self, arrival: Arrival) -> Form | None:
+        """The persistent connection that a frame asks for, where that is accounting's to answer."""
+        form, keeper = form_of(arrival.data), self.system.env.accounts
+        return form if form is Form.ACCOUNTING or (keeper is not None and form is keeper.form) else None
 
     def _count(self, exchange: Exchange, duration_s: float, state: State) -> None:
         state.service.count(exchange, duration_s)

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from functools import cached_property
 from typing import Any, TypeAlias
 
+from actors.accounting.completions import Completions
 from actors.backlog import Overloads
 from actors.checkpoints import Checkpoints
 from actors.net.agents import Agents
@@ -60,6 +61,11 @@ class ControllerEnvironment(Surroundings):
     """Somebody has set another log level than the configuration's."""
     console: Any = None
     """The console's sessions (flurm.web.console): they outlive the HTTP servers."""
+
+    @cached_property
+    def completions(self) -> Completions:
+        """Tells whom JobCompType names of jobs that have ended."""
+        return Completions(lambda: self.config, self.failures)
 
     @cached_property
     def service(self) -> Service:

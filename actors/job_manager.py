@@ -115,6 +115,8 @@ class JobManager(GenServer[ControllerEnvironment]):
                 for effect in effects:
                     if isinstance(effect, JobEnded):
                         self._count_end(effect.state, state)
+                        with self._failures.of("job completion"):
+                            self.system.env.completions.tell(self._cluster(), effect.job_id)
                 if ProgramsChanged() in effects:
                     with self._failures.of("programs around jobs"):
                         self._follow_programs()
@@ -231,7 +233,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             return
         config = self.system.env.config if reading is None else reading.config
         command = configure.command(config, now_s=int(self.now_s()), keep_changes=True)
-        if command.fingerprint != cluster.fingerprint:
+        if (command.fingerprint, command.accounting) != (cluster.fingerprint, cluster.accounting):
             self._execute(command)
 
     def _pass_on(self, request: m.NodeRequest) -> None:

@@ -16,7 +16,7 @@ from actors.environment import ControllerEnvironment
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.nodes import partitions
-from flurm.core.outcome import is_operator
+from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -49,7 +49,7 @@ class PartitionManager(GenServer[ControllerEnvironment]):
         """Have a command carried out; the answer where it is not. What no rule has foreseen is refused as well."""
         cluster = self.system.env.published.cluster
         try:
-            if not is_operator(cluster, command.user_id):
+            if not is_administrator(cluster, command.user_id):
                 return Rejected(Refusal.USER_ID_MISSING)
             nodes = _node_list(command)
             if nodes is not None and partitions.resolve_nodes(cluster, nodes) is None:

@@ -3,7 +3,7 @@
 Calls    Request(command), proposed as it is: from the scheduler engine and the application
 Casts    Committed, Refused, LeadershipChanged, Restored and TakeSnapshot from consensus
 Effects  publishes every applied state as `Published.cluster`; answers proposers; while this controller is in charge,
-         hands effects to their owners
+         hands effects to their owners; on every controller, puts reports into accounting's outbox
 Errors   none of its own: rules that fail are answered and logged, the state stays whole
 
 Who reads takes `system.env.published.cluster`: an immutable value, no lock, no message.
@@ -20,10 +20,14 @@ import structlog
 from actors import messages as m
 from actors.environment import ControllerEnvironment
 from actors.net.routing import LEADERSHIP
+from flurm.accounting.chronicle import reports_of
+from flurm.accounting.outbox import Outbox
 from flurm.core import commands, machine, snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import Effect, JobEnded, ProgramsChanged, Reply, RuleFailed, ScheduleSoon
+from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
+from flurm.core.watching import watched
 from flurm.otp import GenServer, NoReply, Ok, Sender
 from flurm.raft import machine as log_machine
 from flurm.raft.effects import TakeSnapshot
@@ -82,6 +86,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             configuration=recovered.configuration,
             leading_term=recovered.leading_term,
         )
+        self._report_from(state)
         self._replay(state, recovered.entries)
         self._publish(state)
         self._bring_blobs()
@@ -97,11 +102,32 @@ class StateManager(GenServer[ControllerEnvironment]):
             if entry.kind is EntryKind.COMMAND:
                 command = self._decoded(entry)
                 self._keep_blobs(command)
-                state.cluster = apply(state.cluster, command).cluster
+                state.cluster = self._applied(state.cluster, command, entry.index).cluster
             elif entry.kind is EntryKind.CONFIGURATION:
                 state.configuration = Configuration.decode(entry.payload)
             elif entry.kind is EntryKind.MACHINE_VERSION:
                 state.cluster = self._switched(state.cluster, entry)
+
+    def _applied(self, cluster: Cluster, command: commands.AnyCommand, index: int) -> Outcome:
+        """Apply a command, and leave what it has changed to whoever keeps accounts."""
+        env = self.system.env
+        if env.accounts is None:
+            return apply(cluster, command)
+        change = watched(cluster, command)
+        try:
+            env.accounts.note(index, command.now_s, list(reports_of(change, env.store.blobs.get)))
+        except Exception as error:  # every controller would die of it, again and again
+            log.exception("a change is missing from the history", index=index)
+            env.failures.tell("reports for accounting", repr(error))
+        return change.outcome
+
+    def _outboxes(self) -> Sequence[Outbox]:
+        return self.system.env.accounts.outboxes if self.system.env.accounts else ()
+
+    def _report_from(self, state: State) -> None:
+        """Of what led up to a snapshot nothing is reported here; where nobody kept accounts, nothing is missed."""
+        for outbox in self._outboxes() if state.cluster.accounting.keeper != "nobody" else ():
+            outbox.go_on_behind(state.index)
 
     def _switched(self, cluster: Cluster, entry: Entry) -> Cluster:
         """The cluster from here on, with another version of the state machine. Raises Unsupported."""
@@ -224,7 +250,7 @@ class StateManager(GenServer[ControllerEnvironment]):
                 continue
             command = token.command if isinstance(token, m.Proposal) else self._decoded(entry)
             self._keep_blobs(command)
-            outcome = apply(cluster, command)
+            outcome = self._applied(cluster, command, entry.index)
             cluster = outcome.cluster
             configured = configured or isinstance(command, commands.Configure)
             if state.in_charge and entry.index > published_index:
@@ -251,6 +277,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         state.cluster = self._known(lambda: snapshot.load(newest.content))
         state.index, state.term, state.snapshot_index = newest.index, newest.term, newest.index
         state.configuration = newest.configuration or restored.configuration
+        self._report_from(state)
         self._publish(state)
         log.info("state taken over from a snapshot", index=state.index, jobs=len(state.cluster.jobs))
         self._bring_blobs()
@@ -308,6 +335,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             writer = self.system.env.published.log_writer
             if writer is None:
                 raise StorageError("the log is being opened anew")
+            for outbox in self._outboxes():
+                outbox.save(index)
             content = snapshot.parts(cluster)
             self.system.env.store.take_snapshot(index, term, content, writer, configuration)
         except (StorageError, OSError) as problem:

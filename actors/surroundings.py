@@ -15,6 +15,7 @@ from actors.failures import Failures
 from actors.net.forwarding import Forwarder
 from actors.net.peers import Peers
 from actors.published import Published
+from flurm.accounting.keeper import Keeper
 from flurm.bridge.configure import Reading
 from flurm.bridge.orders import Order
 from flurm.bridge.sackds import Sackds
@@ -97,6 +98,8 @@ class Surroundings(Environment):
     """For requests that may be forwarded."""
     call_node: Callable[..., rpc.Answer] = staticmethod(rpc.call)
     """Asks a node's daemon."""
+    accounts: Keeper | None = None
+    """Keeps them, or reports to who does."""
     node_uids: dict[str, int]
     """Node -> the user that its daemon was found to run as."""
 

@@ -22,6 +22,8 @@ import structlog
 
 import flurm.bridge.configure as configure
 from actors import messages as m
+from actors.accounting.courier import Courier
+from actors.accounting.embedded import Embedded
 from actors.checkpoints import Checkpoints
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net.forwarding import RequestIds
@@ -33,6 +35,7 @@ from flurm import __version__, client_conf, orders, preparing
 from flurm.bridge.orders import Order
 from flurm.bridge.users import ids_of
 from flurm.config import Config, authority_of, load
+from flurm.config.accounting import keeper_of
 from flurm.config.nearby import CONTROL_SOCKET
 from flurm.core import machine
 from flurm.core.effects import Rejected, Reply
@@ -168,6 +171,8 @@ class Application:
             request_ids=RequestIds(self.config.member_name) if self.peering is not None else None,
         )
         env.reading, env.munge, env.checkpoints = reading, self.munge, Checkpoints(env)
+        if (keeper := keeper_of(self.config)) != "nobody":
+            env.accounts = Courier(system) if keeper == "daemon" else Embedded(system)
         env.scheduler_plugins = preparing.site_plugins(self.config)
         self._loader = preparing.loader_of(env.scheduler_plugins)
         env.upgrader = Upgrader(system, self._loader, __version__, accept=self._check_machine)
@@ -235,6 +240,8 @@ class Application:
             if self.listener.is_open and self.system.whereis("flurm_sup") is not None:
                 leave(self.config, Members(self.system), self.listener)
             self.system.stop()
+            if self.system.env.accounts is not None:
+                self.system.env.accounts.close()
             with contextlib.suppress(OSError):
                 Path(self.config.state_dir, CONTROL_SOCKET).unlink()
         if self.join_door is not None:

@@ -8,7 +8,17 @@ from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.net import agent, members
 from actors.net.members import Members
-from flurm.bridge.orders import Notify, Order, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
+from flurm.bridge.orders import (
+    Notify,
+    Order,
+    ReadAccounts,
+    Reconfigure,
+    SetDebugFlags,
+    SetLogLevel,
+    Show,
+    Shutdown,
+    TakeOver,
+)
 from flurm.config.debug_levels import LOUDEST
 from flurm.config.texts import with_debug_flags, with_text
 from flurm.console.log_levels import LEVELS
@@ -26,6 +36,8 @@ def carry_out(order: Order, system: ControllerSystem) -> Reply:
     match order:
         case Reconfigure():
             return env.control.reconfigure()
+        case ReadAccounts() if env.accounts is not None:
+            env.accounts.hear_of_changes()
         case TakeOver():
             return _take_over(system)
         case Shutdown():

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import structlog
 
+from actors.accounting import embedded
 from actors.environment import ControllerSystem
 from actors.net import blob_exchange, configurations, forwarding, introductions, members
 from actors.net.configurations import Configurations
@@ -115,6 +116,8 @@ class Peering:
                 Members(self._system).serve(payload, answer)
             case configurations.FINGERPRINT_CALL | configurations.RECONFIGURE_CALL:
                 Configurations(self._system.env).serve(kind, answer)
+            case _ if kind in embedded.CALLS and isinstance(keeper := self._system.env.accounts, embedded.Embedded):
+                keeper.serve(kind, payload, answer)
             case fleet.CALL:
                 Fleet(self._system).serve(payload, answer)
             case _:

@@ -36,7 +36,7 @@ from struct import Struct
 import msgspec
 
 from protocol import versions
-from protocol.auth.identity import Signer
+from protocol.auth.identity import FrameSigner
 from protocol.auth.munge import ANY
 from protocol.codec import decode_body, encode_body, message_name
 from protocol.constants import MAX_MESSAGE_SIZE, DbdMessageType, HeaderFlag, MessageType
@@ -75,6 +75,7 @@ __all__ = [
     "Refused",
     "Request",
     "State",
+    "form_of",
     "negotiate",
 ]
 
@@ -84,9 +85,17 @@ INIT_LIMIT = 1 << 16
 _U16 = Struct(">H")
 _PREFIX = Struct(">IH")
 _INITS = frozenset({MessageType.REQUEST_PERSIST_INIT, MessageType.REQUEST_PERSIST_INIT_TLS})
+_INIT_BYTES = tuple(map(_U16.pack, _INITS))
 _DBD_NUMBERS = frozenset(map(int, DbdMessageType)) | {int(MessageType.PERSIST_RC)}
 _FLAGS = int(HeaderFlag.GLOBAL_AUTH_KEY)
 _DBD_FLAGS = _FLAGS | int(HeaderFlag.CONNECTION)
+
+
+def form_of(data: bytes) -> Form | None:
+    """What a first frame opens, told by its first bytes; None for an ordinary request."""
+    if data[:2] in _INIT_BYTES:
+        return Form.ACCOUNTING
+    return Form.CONTROLLER if data[4:6] in _INIT_BYTES else None
 
 
 class PersistError(ProtocolError):
@@ -150,8 +159,8 @@ class _Connection:
                 raise DecodeError("persist", "number", 0, f"{message_name(number)} is no accounting message")
             return number, data[2:]
 
-    def _packed(self, number: int, record: Record | None, version: int) -> bytes:
-        body = encode_body(number, record, version)
+    def _packed(self, number: int, record: Record | bytearray | None, version: int) -> bytes:
+        body = record if isinstance(record, bytearray) else encode_body(number, record, version)
         return _PREFIX.pack(len(body) + 2, number) + body
 
 
@@ -170,7 +179,7 @@ class PersistClient(_Connection):
     def initiate(
         self,
         init: PersistInit,
-        signer: Signer,
+        signer: FrameSigner,
         now_s: float,
         *,
         header_version: int | None = None,
@@ -285,8 +294,8 @@ class PersistServer(_Connection):
         self.state = State.CLOSED
         return self._reply(PersistReply(comment, flags, rc, self._init_number))
 
-    def answer(self, number: int, record: Record | None = None) -> bytes:
-        """The answer to the oldest request without one. Raises EncodeError."""
+    def answer(self, number: int, record: Record | bytearray | None = None) -> bytes:
+        """The answer to the oldest request without one: a record, or its bytes. Raises EncodeError."""
         self._need(State.OPEN, State.CLOSED)
         if not self.waiting or self.version is None:
             raise PersistError(f"{message_name(number)} answers nothing")

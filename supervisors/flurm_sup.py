@@ -11,5 +11,6 @@ SPEC = Supervisor(
         Child("flurm_core_sup", "supervisors.flurm_core_sup:SPEC"),
         Child("flurm_scheduler_sup", "supervisors.flurm_scheduler_sup:SPEC"),
         Child("flurm_metrics_sup", "supervisors.flurm_metrics_sup:SPEC"),
+        Child("flurm_accounting_sup", "supervisors.flurm_accounting_sup:SPEC"),
     ),
 )

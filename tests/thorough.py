@@ -61,6 +61,11 @@ PARTS = {
         "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
         " faults/test_steps.py sim/test_steps.py",
     ),
+    "accounting": Part(
+        "sacct, sacctmgr, sreport and sshare beside slurmdbd, on three databases; flurmdbd; taking a database over",
+        10,
+        "accounting",
+    ),
     "controller": Part(
         "a controller from its start to its end: commands, console, pages, readers, the benchmark",
         4,

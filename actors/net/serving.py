@@ -26,6 +26,7 @@ from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, 
 from actors.net.handler_pool import HandlerPool
 from actors.net.job_submit import Chain
 from actors.surroundings import Clock, Surroundings
+from flurm.accounting.chronicle.deeds import ACTIONS
 from flurm.bridge import replies
 from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
@@ -33,11 +34,12 @@ from flurm.bridge.jobs import allocations, steps
 from flurm.bridge.jobs.control import job_to_change
 from flurm.bridge.jobs.hooks import Verdict
 from flurm.bridge.jobs.owner import owner_of
-from flurm.bridge.orders import Order
+from flurm.bridge.orders import Notify, Order, ReadAccounts
 from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
 from flurm.bridge.requests import By, Refused, find, refusal
 from flurm.bridge.shown.nodes import Load
+from flurm.core.commands import Ordered
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.otp import NoProcess, Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
@@ -260,11 +262,15 @@ class Service:
         if isinstance(exchange.record, NodeRegistration):
             self._loads[exchange.record.node_name or ""] = Load(exchange.record.cpu_load, exchange.record.free_mem)
         if isinstance(call, Order):
+            if not isinstance(call, Notify | ReadAccounts):
+                self._leave_trace(call, context, system)
             outcome = self.env.control.carry_out(call)
             return self._reply(frame, *replies.to_wire(request.form, outcome, context))
         command = call.command
         if exchange.request_id:
             command = msgspec.structs.replace(command, request_id=exchange.request_id)
+        if type(command) in ACTIONS:
+            command = msgspec.structs.replace(command, origin=exchange.peer[0])
         if request.form is Form.NONE:
             _await_process(call.manager, system, self._clock)
             backlog.check(system, call.manager)
@@ -291,6 +297,13 @@ class Service:
         if isinstance(reply, Submitted) and verdict.message:
             reply = Submitted(reply.job_id, verdict.message)
         return self._reply(frame, *replies.to_wire(request.form, reply, context))
+
+    def _leave_trace(self, order: Order, context: Context, system: SystemPort) -> None:
+        """Have an order stand in the audit trail; that takes the controller in charge."""
+        if self.env.accounts is not None and self.published.in_charge:
+            name, details = type(order).__name__, msgspec.structs.asdict(order)
+            told = Ordered(context.uid, name, details, now_s=context.now_s, origin=context.peer[0])
+            system.cast(CONFIRMS, m.Request(told))
 
     def _await_decision(self, job_id: int, system: SystemPort) -> None:
         """Wait until the scheduler has looked at a new job, for a moment."""

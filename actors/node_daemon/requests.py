@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from actors.node_daemon import attaching, bcast, displays, job_output, mpi, registration, reports, srun_launch, usage
+from actors.node_daemon import attaching, bcast, displays, job_output, mpi, registration, srun_launch, usage
 from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import return_code
 from actors.node_daemon.environment import NodeSystem
@@ -22,6 +22,8 @@ from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Respons
 from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.rights import Who, refusal
 from actors.node_daemon.settings import VERSIONS, Settings
+from flurm.accounting.registry import shown
+from flurm.core.records.registry import FIRST, STANDARD_TRES
 from flurm.net import rpc
 from flurm.node import from_wire, inventory
 from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
@@ -290,13 +292,17 @@ def _step_stat(exchange: Exchange, system: NodeSystem) -> Response:
     running = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     key = next((key for key in running if (key.job_id, key.step_id) == (step.job_id, step.step_id)), None)
     pids = usage.step_pids(settings.spool_dir, key) if key else []
-    if not pids:
+    if key is None or not pids:
         return code(Errno.ESLURM_INVALID_JOB_ID)
     where = StepPids(node_name=settings.node_name, pid=pids)
     if exchange.frame.msg_type == MessageType.REQUEST_JOB_STEP_PIDS:
         return Response(MessageType.RESPONSE_JOB_STEP_PIDS, where)
-    used = reports.accounting(usage.of_processes(pids), named=True)
-    return Response(MessageType.RESPONSE_JOB_STEP_STAT, StepStat(num_tasks=1, jobacct=used, step_pids=where))
+    so_far, node_id = usage.so_far(settings.spool_dir, key, pids)
+    used = usage.gathered(so_far, node_id)
+    used.tres_list = [shown.tres(FIRST.tres[name]) for name in STANDARD_TRES]
+    return Response(
+        MessageType.RESPONSE_JOB_STEP_STAT, StepStat(num_tasks=len(so_far.tasks), jobacct=used, step_pids=where)
+    )
 
 
 def _check_health(exchange: Exchange, system: NodeSystem) -> Response:

@@ -1,35 +1,56 @@
-"""What a running step uses, for sstat: looked up in the spool and in the system's process table when asked."""
+"""What a step uses, as Slurm gathers it. For sstat it is looked up in the spool and the process table when asked."""
 
 from __future__ import annotations
 
-import contextlib
-from collections.abc import Sequence
 from pathlib import Path
+from typing import Any
 
-import psutil
-
+from flurm.accounting.measured import to_wire
+from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, PAGES, VIRTUAL_MEMORY
+from flurm.core.records.used import Gauge, Used
 from flurm.node import processes, spool
+from flurm.node.meter import reading_of
 from flurm.node.spec import StepKey, Usage
+from protocol.messages import JobAccounting
+
+__all__ = ["gathered", "so_far", "step_pids"]
+
+_GAUGES = (
+    (CPU, "in"),
+    (MEMORY, "in"),
+    (VIRTUAL_MEMORY, "in"),
+    (PAGES, "in"),
+    (DISK, "in"),
+    (DISK, "out"),
+    (ENERGY, "in"),
+)
+"""For the fields of a Reading."""
+
+
+def _started(spool_dir: str, key: StepKey) -> dict[str, Any]:
+    return spool.read_record(Path(spool_dir) / key.name, spool.STARTED) or {}
 
 
 def step_pids(spool_dir: str, key: StepKey) -> list[int]:
     """The processes of a step; empty where it does not run."""
-    record = spool.read_record(Path(spool_dir) / key.name, spool.STARTED) or {}
+    record = _started(spool_dir, key)
     manager = record.get("manager_pid", 0)
     if not manager or processes.start_time(manager) != record.get("manager_start"):
         return []
     return processes.descendants(manager)
 
 
-def of_processes(pids: Sequence[int]) -> Usage:
-    """CPU time so far of processes and of those they have waited for, and the resident memory of all."""
-    user_s = system_s = 0.0
-    memory_kib = 0
-    for pid in pids:
-        with contextlib.suppress(psutil.Error):
-            process = psutil.Process(pid)
-            times = process.cpu_times()
-            user_s += times.user + times.children_user
-            system_s += times.system + times.children_system
-            memory_kib += process.memory_info().rss >> 10
-    return Usage(user_s=user_s, system_s=system_s, max_rss_kib=memory_kib)
+def so_far(spool_dir: str, key: StepKey, pids: list[int]) -> tuple[Usage, int]:
+    """Of those of a step's processes that are its tasks; and this node's place in the step."""
+    record = _started(spool_dir, key)
+    tasks = tuple((task, reading_of(pid)) for task, pid in record.get("tasks", [(0, pids[0])]) if pid in pids)
+    return Usage(user_s=sum(each.cpu_ms for _, each in tasks) / 1000, tasks=tasks), record.get("node_id", 0)
+
+
+def gathered(usage: Usage, node_id: int = 0) -> JobAccounting:
+    """For each thing the sum over the tasks, and which of them had most and least."""
+    gauges = []
+    for field, (tres, way) in enumerate(_GAUGES) if usage.tasks else ():
+        found = [(reading[field], node_id, task) for task, reading in usage.tasks]
+        gauges.append(Gauge(tres, way, sum(each[0] for each in found), max(found), min(found)))
+    return to_wire(Used(int(usage.user_s * 1e6), int(usage.system_s * 1e6), tuple(gauges)))

@@ -6,7 +6,7 @@ from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.features import has_active_features
-from flurm.bridge.orders import Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
+from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.config import ConfigError
 from flurm.config.debug_levels import nearest_level
 from flurm.config.from_slurm import node_line
@@ -317,3 +317,8 @@ def set_schedlog_level(record: wire.SetDebugLevel, context: Context) -> Mapped:
 def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) -> Mapped:
     """REQUEST_SET_FS_DAMPENING_FACTOR: scontrol fsdampeningfactor."""
     return Show("FairShareDampeningFactor", str(record.dampening_factor))
+
+
+def accounts_changed(record: object, context: Context) -> Mapped:
+    """ACCOUNTING_UPDATE_MSG and its kin: what a daemon says is new is not believed, but asked for."""
+    return ReadAccounts() if context.cluster.accounting.keeper == "daemon" else Rejected(Refusal.INVALID_ARGUMENT)

@@ -11,6 +11,7 @@ import msgspec
 from flurm import __version__
 from flurm.bridge import users
 from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
+from flurm.config.accounting import accounting_of
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.core.commands import Configure
 from flurm.core.records.cluster import Settings
@@ -58,6 +59,7 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
         partitions=partitions,
         fingerprint=_fingerprint(settings, config),
         keep_changes=keep_changes,
+        accounting=accounting_of(config),
     )
 
 

@@ -7,6 +7,7 @@ import msgspec
 __all__ = [
     "Notify",
     "Order",
+    "ReadAccounts",
     "Reconfigure",
     "SetDebugFlags",
     "SetLogLevel",
@@ -59,4 +60,8 @@ class Notify(msgspec.Struct, frozen=True):
     text: str
 
 
-Order = Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify
+class ReadAccounts(msgspec.Struct, frozen=True):
+    """Ask the accounting daemon for its registry again."""
+
+
+Order = ReadAccounts | Reconfigure | Shutdown | SetLogLevel | SetDebugFlags | Show | TakeOver | Notify

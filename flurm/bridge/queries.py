@@ -26,7 +26,6 @@ from protocol.hostlist import HostlistError, expand
 from protocol.schema import Record
 
 __all__ = [
-    "assoc_mgr_info",
     "build_info",
     "burst_buffer_info",
     "burst_buffer_status",
@@ -42,7 +41,6 @@ __all__ = [
     "ping",
     "priority_factors",
     "reservation_info",
-    "share_info",
     "stats_info",
     "topology_config",
     "topology_info",
@@ -123,14 +121,6 @@ def ping(request: None, context: Context) -> Answer:
     return number(Errno.SLURM_SUCCESS)
 
 
-def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answer:
-    """REQUEST_ASSOC_MGR_INFO: scontrol show assoc_mgr; there are no associations."""
-    return MessageType.RESPONSE_ASSOC_MGR_INFO, wire.AssocMgrInfoResponse(list(_STANDARD_TRES), [], [], [])
-
-
-_STANDARD_TRES = ("cpu", "mem", "energy", "node", "billing", "fs/disk", "vmem", "pages")
-
-
 def config_files(request: wire.ConfigRequest, context: Context) -> Answer:
     """The files, for anybody but those of node daemons; who only says that he is a sackd is not told of new ones."""
     if context.config_files is None:
@@ -175,4 +165,3 @@ federation_info = _empty(MessageType.RESPONSE_FED_INFO, lambda now_s: wire.DbFed
 burst_buffer_info = _empty(MessageType.RESPONSE_BURST_BUFFER_INFO, lambda now_s: wire.BurstBufferInfoResponse())
 burst_buffer_status = _empty(MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse())
 priority_factors = _empty(MessageType.RESPONSE_PRIORITY_FACTORS, lambda now_s: wire.PriorityFactorsResponse([]))
-share_info = _empty(MessageType.RESPONSE_SHARE_INFO, lambda now_s: wire.SharesResponse())

@@ -17,7 +17,7 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from flurm.bridge import administration as admin
-from flurm.bridge import queries, rights, tokens, triggers
+from flurm.bridge import queries, rights, shares, tokens, triggers
 from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import allocations, broadcast, control, steps, submission, will_run
@@ -25,6 +25,8 @@ from flurm.bridge.jobs import queries as job_queries
 from flurm.bridge.nodes import power_saving, reports
 from flurm.bridge.replies import Form, number
 from flurm.bridge.rights import (
+    ADMINS,
+    ADMINS_13,
     ALLOWED,
     ANYBODY,
     CLIENTS,
@@ -32,7 +34,6 @@ from flurm.bridge.rights import (
     JOBS_SEEN,
     NODES_SEEN,
     OPERATORS,
-    OPERATORS_13,
     OPERATORS_2002,
     OWNER,
     OWNER_ALONE,
@@ -97,7 +98,6 @@ _NOT_BUILT = Refused(Errno.ESLURM_NOT_SUPPORTED, "not built")
 _NO_RESERVATION = Refused(Errno.ESLURM_RESERVATION_INVALID, "there are no reservations, so none has that name")
 _NO_FEDERATION = Refused(Errno.ESLURM_ACCESS_DENIED, "there is no federation")
 _NO_PERSISTENCE = Refused(_EINVAL, "there is no federation, and srun keeps no connection")
-_NO_ACCOUNTING = Refused(_EINVAL, "an accounting daemon's changes are not taken")
 _NO_CRONTAB = Refused(Errno.SLURM_ERROR, "scrontab is not built")
 
 _UNKNOWN = Request(ANYBODY, Refused(_EINVAL, "unknown"), By.ASKED)
@@ -135,14 +135,14 @@ TABLE: dict[int, Request] = {
     # nodes and partitions
     MessageType.REQUEST_NODE_INFO: Request(NODES_SEEN, queries.node_info, By.SURE),
     MessageType.REQUEST_NODE_INFO_SINGLE: Request(NODES_SEEN, queries.node_info_single, By.SURE),
-    MessageType.REQUEST_UPDATE_NODE: Request(OPERATORS, admin.update_node, By.IN_CHARGE),
-    MessageType.REQUEST_REBOOT_NODES: Request(OPERATORS_13, admin.reboot_nodes, By.IN_CHARGE),
-    MessageType.REQUEST_CREATE_NODE: Request(OPERATORS, admin.create_nodes, By.IN_CHARGE),
-    MessageType.REQUEST_DELETE_NODE: Request(OPERATORS, admin.delete_nodes, By.IN_CHARGE),
+    MessageType.REQUEST_UPDATE_NODE: Request(ADMINS, admin.update_node, By.IN_CHARGE),
+    MessageType.REQUEST_REBOOT_NODES: Request(ADMINS_13, admin.reboot_nodes, By.IN_CHARGE),
+    MessageType.REQUEST_CREATE_NODE: Request(ADMINS, admin.create_nodes, By.IN_CHARGE),
+    MessageType.REQUEST_DELETE_NODE: Request(ADMINS, admin.delete_nodes, By.IN_CHARGE),
     MessageType.REQUEST_PARTITION_INFO: Request(PARTITIONS_SEEN, queries.partition_info, By.INFORMED),
-    MessageType.REQUEST_CREATE_PARTITION: Request(OPERATORS, admin.create_partition, By.IN_CHARGE),
-    MessageType.REQUEST_UPDATE_PARTITION: Request(OPERATORS, admin.update_partition, By.IN_CHARGE),
-    MessageType.REQUEST_DELETE_PARTITION: Request(OPERATORS, admin.delete_partition, By.IN_CHARGE),
+    MessageType.REQUEST_CREATE_PARTITION: Request(ADMINS, admin.create_partition, By.IN_CHARGE),
+    MessageType.REQUEST_UPDATE_PARTITION: Request(ADMINS, admin.update_partition, By.IN_CHARGE),
+    MessageType.REQUEST_DELETE_PARTITION: Request(ADMINS, admin.delete_partition, By.IN_CHARGE),
     MessageType.REQUEST_TOPO_INFO: Request(ANYBODY, queries.topology_info, By.INFORMED),
     MessageType.REQUEST_TOPO_CONFIG: Request(ANYBODY, queries.topology_config, By.INFORMED),
     MessageType.REQUEST_HOSTLIST_EXPANSION: Request(ANYBODY, queries.hostlist, By.INFORMED),
@@ -158,7 +158,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_TRIGGER_SET: Request(ALLOWED, triggers.set_trigger, By.IN_CHARGE),
     MessageType.REQUEST_TRIGGER_GET: Request(ANYBODY, triggers.trigger_get, By.INFORMED),
     MessageType.REQUEST_TRIGGER_CLEAR: Request(ANYBODY, triggers.clear_triggers, By.IN_CHARGE),
-    MessageType.REQUEST_TRIGGER_PULL: Request(OPERATORS, triggers.pull_trigger, By.IN_CHARGE),
+    MessageType.REQUEST_TRIGGER_PULL: Request(ADMINS, triggers.pull_trigger, By.IN_CHARGE),
     # the controller itself
     MessageType.REQUEST_PING: Request(ANYBODY, queries.ping, By.ASKED),
     MessageType.REQUEST_CONTROL_STATUS: Request(ANYBODY, queries.control_status, By.ASKED),
@@ -166,22 +166,22 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_CONFIG: Request(CLIENTS, queries.config_files, By.SURE),
     MessageType.REQUEST_BUILD_INFO: Request(ANYBODY, queries.build_info, By.INFORMED),
     MessageType.REQUEST_STATS_INFO: Request(ANYBODY, queries.stats_info, By.SURE),
-    MessageType.REQUEST_RECONFIGURE: Request(OPERATORS, admin.reconfigure, By.IN_CHARGE),
-    MessageType.REQUEST_SHUTDOWN: Request(OPERATORS, admin.shutdown, By.ASKED),
-    MessageType.REQUEST_CONTROL: Request(OPERATORS, admin.take_control, By.ASKED),
-    MessageType.REQUEST_TAKEOVER: Request(OPERATORS, admin.takeover, By.ASKED),
-    MessageType.REQUEST_SET_DEBUG_LEVEL: Request(OPERATORS_13, admin.set_debug_level, By.ASKED),
-    MessageType.REQUEST_SET_DEBUG_FLAGS: Request(OPERATORS_13, admin.set_debug_flags, By.ASKED),
-    MessageType.REQUEST_SET_SCHEDLOG_LEVEL: Request(OPERATORS_13, admin.set_schedlog_level, By.ASKED),
-    MessageType.REQUEST_SET_FS_DAMPENING_FACTOR: Request(OPERATORS_13, admin.set_dampening_factor, By.IN_CHARGE),
-    MessageType.REQUEST_SET_SUSPEND_EXC_NODES: Request(OPERATORS_13, power_saving.exclude_nodes, By.IN_CHARGE),
-    MessageType.REQUEST_SET_SUSPEND_EXC_PARTS: Request(OPERATORS_13, power_saving.exclude_partitions, By.IN_CHARGE),
-    MessageType.REQUEST_SET_SUSPEND_EXC_STATES: Request(OPERATORS_13, power_saving.exclude_states, By.IN_CHARGE),
+    MessageType.REQUEST_RECONFIGURE: Request(ADMINS, admin.reconfigure, By.IN_CHARGE),
+    MessageType.REQUEST_SHUTDOWN: Request(ADMINS, admin.shutdown, By.ASKED),
+    MessageType.REQUEST_CONTROL: Request(ADMINS, admin.take_control, By.ASKED),
+    MessageType.REQUEST_TAKEOVER: Request(ADMINS, admin.takeover, By.ASKED),
+    MessageType.REQUEST_SET_DEBUG_LEVEL: Request(ADMINS_13, admin.set_debug_level, By.ASKED),
+    MessageType.REQUEST_SET_DEBUG_FLAGS: Request(ADMINS_13, admin.set_debug_flags, By.ASKED),
+    MessageType.REQUEST_SET_SCHEDLOG_LEVEL: Request(ADMINS_13, admin.set_schedlog_level, By.ASKED),
+    MessageType.REQUEST_SET_FS_DAMPENING_FACTOR: Request(ADMINS_13, admin.set_dampening_factor, By.IN_CHARGE),
+    MessageType.REQUEST_SET_SUSPEND_EXC_NODES: Request(ADMINS_13, power_saving.exclude_nodes, By.IN_CHARGE),
+    MessageType.REQUEST_SET_SUSPEND_EXC_PARTS: Request(ADMINS_13, power_saving.exclude_partitions, By.IN_CHARGE),
+    MessageType.REQUEST_SET_SUSPEND_EXC_STATES: Request(ADMINS_13, power_saving.exclude_states, By.IN_CHARGE),
     # what a cluster may have besides
     MessageType.REQUEST_LICENSE_INFO: Request(ANYBODY, queries.license_info, By.INFORMED),
     MessageType.REQUEST_RESERVATION_INFO: Request(ANYBODY, queries.reservation_info, By.INFORMED),
-    MessageType.REQUEST_ASSOC_MGR_INFO: Request(ANYBODY, queries.assoc_mgr_info, By.INFORMED),
-    MessageType.REQUEST_SHARE_INFO: Request(ANYBODY, queries.share_info, By.INFORMED),
+    MessageType.REQUEST_ASSOC_MGR_INFO: Request(ANYBODY, shares.assoc_mgr_info, By.INFORMED),
+    MessageType.REQUEST_SHARE_INFO: Request(ANYBODY, shares.share_info, By.INFORMED),
     MessageType.REQUEST_FED_INFO: Request(ANYBODY, queries.federation_info, By.INFORMED),
     MessageType.REQUEST_BURST_BUFFER_INFO: Request(ANYBODY, queries.burst_buffer_info, By.INFORMED),
     MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.INFORMED),
@@ -216,9 +216,9 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_DBD_RELAY: Request(
         OPERATORS_2002, Refused(_EINVAL, "no accounting daemon is relayed to"), By.INFORMED
     ),
-    MessageType.ACCOUNTING_UPDATE_MSG: Request(OPERATORS_13, _NO_ACCOUNTING, By.INFORMED),
-    MessageType.ACCOUNTING_FIRST_REG: Request(OPERATORS_13, _NO_ACCOUNTING, By.INFORMED),
-    MessageType.ACCOUNTING_REGISTER_CTLD: Request(OPERATORS_13, _NO_ACCOUNTING, By.INFORMED),
+    MessageType.ACCOUNTING_UPDATE_MSG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
+    MessageType.ACCOUNTING_FIRST_REG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
+    MessageType.ACCOUNTING_REGISTER_CTLD: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
     MessageType.REQUEST_CTLD_MULT_MSG: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),
     MessageType.REQUEST_SIB_JOB_LOCK: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),
     MessageType.REQUEST_SIB_JOB_UNLOCK: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),

@@ -1,7 +1,7 @@
 """Who may do what and see what: the rights that requests have, PrivateData, and who may use a partition.
 
-Without an accounting database there are two kinds of users: root and SlurmUser, who may do anything, and all others,
-who may do with their own jobs what Slurm lets them. `flurm.core.outcome.admin_level` is where levels come from.
+Root and SlurmUser may do anything, all others what Slurm lets them with their own jobs; the registry makes some of them
+coordinators, operators or administrators (`flurm.core.outcome`).
 Numbers of refusals are those that slurmctld 22.05 was seen to give.
 """
 
@@ -17,7 +17,7 @@ from flurm.bridge.shown.jobs import is_hidden
 from flurm.bridge.shown.nodes import hidden_nodes
 from flurm.core.around.triggers import may_set
 from flurm.core.effects import Rejected
-from flurm.core.outcome import AdminLevel, admin_level, is_operator
+from flurm.core.outcome import is_administrator, is_coordinator, is_operator, is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
@@ -26,6 +26,8 @@ from flurm.sched.admission import has_allowed_group
 from protocol.constants import PrivateData, ShowFlag
 
 __all__ = [
+    "ADMINS",
+    "ADMINS_13",
     "ALLOWED",
     "ANYBODY",
     "CLIENTS",
@@ -33,7 +35,6 @@ __all__ = [
     "JOBS_SEEN",
     "NODES_SEEN",
     "OPERATORS",
-    "OPERATORS_13",
     "OPERATORS_2002",
     "OWNER",
     "OWNER_ALONE",
@@ -60,9 +61,10 @@ class Who(StrEnum):
     OWNER = "the job's owner, operators"
     OWNER_ALONE = "the job's owner"
     OPERATORS = "operators"
+    ADMINISTRATORS = "administrators"
     DAEMONS = "node daemons (root, SlurmUser)"
     CLIENTS = "anybody; files of node daemons, and word of new files: root, SlurmUser"
-    ALLOWED = "operators, all with allow_user_triggers"
+    ALLOWED = "root, SlurmUser, all with allow_user_triggers"
 
 
 class Right(NamedTuple):
@@ -80,7 +82,8 @@ CLIENTS = Right(Who.CLIENTS)
 ALLOWED = Right(Who.ALLOWED, Refusal.ACCESS_DENIED)
 DAEMONS = Right(Who.DAEMONS, Refusal.USER_ID_MISSING)
 OPERATORS = Right(Who.OPERATORS, Refusal.USER_ID_MISSING)
-OPERATORS_13 = Right(Who.OPERATORS, Refusal.PERMISSION)
+ADMINS = Right(Who.ADMINISTRATORS, Refusal.USER_ID_MISSING)
+ADMINS_13 = Right(Who.ADMINISTRATORS, Refusal.PERMISSION)
 OPERATORS_2002 = Right(Who.OPERATORS, Refusal.ACCESS_DENIED)
 """Slurm's controllers refuse the same with one of three numbers."""
 JOBS_SEEN = Right(Who.ANYBODY, private=PrivateData.JOBS)
@@ -98,6 +101,8 @@ def _may(right: Right, context: Context) -> bool:
     match right.who:
         case Who.OPERATORS:
             return is_operator(context.cluster, context.uid)
+        case Who.ADMINISTRATORS:
+            return is_administrator(context.cluster, context.uid)
         case Who.DAEMONS:
             return is_daemon(context)
         case Who.ALLOWED:
@@ -115,7 +120,7 @@ def in_words(right: Right) -> str:
 
 def is_daemon(context: Context) -> bool:
     """Whether whoever asks may be a daemon of the cluster: root or SlurmUser."""
-    return admin_level(context.cluster, context.uid) is AdminLevel.SUPER_USER
+    return is_super_user(context.cluster, context.uid)
 
 
 def hides(context: Context, word: PrivateData) -> bool:
@@ -125,7 +130,8 @@ def hides(context: Context, word: PrivateData) -> bool:
 
 def may_see_job(context: Context, job: Job) -> bool:
     """Whether PrivateData=jobs lets whoever asks see this job."""
-    return job.spec.user_id == context.uid or not hides(context, PrivateData.JOBS)
+    is_his = job.spec.user_id == context.uid or is_coordinator(context.cluster, context.uid, job)
+    return is_his or not hides(context, PrivateData.JOBS)
 
 
 def shown(context: Context, show_flags: int) -> int:
@@ -139,7 +145,7 @@ def listed_jobs(context: Context, jobs: Iterable[Job], show_flags: int = 0) -> I
     private, closed = hides(context, PrivateData.JOBS), closed_partitions(context)
     show_flags = shown(context, show_flags)
     for job in jobs:
-        if private and job.spec.user_id != context.uid:
+        if private and job.spec.user_id != context.uid and not is_coordinator(context.cluster, context.uid, job):
             continue
         if not is_hidden(context.cluster, job, show_flags, closed):
             yield job

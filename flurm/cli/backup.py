@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
 
+from flurm.accounting.books import Books
+from flurm.accounting.errors import Away
 from flurm.cli.common import NotRunning, alone, ask, evaluate, read_config
+from flurm.cli.daemons.daemon import DaemonError, User
 from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.storage import backup
@@ -32,7 +36,8 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
     """Write the state of the cluster, with scripts and environments of its jobs, to FILE (a .tar.gz).
 
     The controller goes on meanwhile; it is the one that writes FILE. Where none is running the state directory is read
-    instead. Configuration, keys and accounting are not in it.
+    instead. Accounts are in it, and their history unless that is in a database of its own; configuration and keys
+    are not.
     """
     config, target = read_config(config_path), file.absolute()
     if _runs(config):
@@ -43,8 +48,8 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
         _show(answer["value"], "written", as_json)
         return
     try:
-        manifest = backup.create_from(Path(config.state_dir), target, config.cluster_name)
-    except StorageError as error:
+        manifest = backup.create_from(Path(config.state_dir), target, config.cluster_name, _history(config))
+    except (StorageError, Away, DaemonError) as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(target), **manifest.summary()}, "written", as_json)
 
@@ -83,6 +88,20 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
             "Start the controller with `flurm start`. Then, one after the other: empty the state of another"
             " controller, start it, and `flurm cluster add` it."
         )
+
+
+def _history(config: Config) -> Iterator[bytes]:
+    """That of a controller which is stopped. Its files are read and made as their owner."""
+
+    def bring(*_: object) -> None:
+        raise Away("this controller misses a part of the history: start it, or take the backup on another")
+
+    owner = User(str(Path(config.state_dir).stat().st_uid), "the state's owner")
+    with owner.at_work():
+        books = Books(Path(config.state_dir), config.accounting_url)
+        books.bring = bring if len(config.all_controllers) > 1 else books.bring
+        yield from books.pages() if books.directory.exists() else ()
+        books.close()
 
 
 def _runs(config: Config) -> bool:

@@ -39,7 +39,11 @@ NEVER_TOLD = (
 
 
 @click.command("import", help="Take a running slurmctld's jobs, node states and changes over into a fresh state.")
-@click.option("--from", "source", required=True, metavar="HOST[:PORT]", help="The slurmctld to ask.")
+@click.option("--from", "source", metavar="HOST[:PORT]", help="The slurmctld to ask.")
+@click.option(
+    "--accounting", metavar="URL", envvar="FLURM_IMPORT_ACCOUNTING", show_envvar=True,
+    help="Instead: read slurmdbd's database, mariadb://USER:PASSWORD@HOST/NAME, into flurmdbd's.",
+)  # fmt: skip
 @click.option("-f", "slurm_conf", metavar="FILE", help="slurm.conf; default $SLURM_CONF or /etc/slurm/slurm.conf.")
 @click.option(
     "--state", "state_dir", type=click.Path(file_okay=False, path_type=Path),
@@ -54,7 +58,8 @@ NEVER_TOLD = (
 @click.option("--dry-run", is_flag=True, help="Ask and tell, and write nothing.")
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def command(
-    source: str,
+    source: str | None,
+    accounting: str | None,
     slurm_conf: str | None,
     state_dir: Path | None,
     spool_dir: Path | None,
@@ -64,6 +69,13 @@ def command(
     as_json: bool,
 ) -> None:
     """Ask, translate, write, and say what came of it."""
+    if accounting and not (source or state_dir or spool_dir or shutdown or force):
+        from flurm.cli import import_accounting
+
+        import_accounting.run(accounting, slurm_conf, dry_run=dry_run, as_json=as_json)
+        return
+    if accounting or source is None:
+        raise click.UsageError("give --from, or else --accounting with no more than -f, --dry-run and --json")
     if shutdown and dry_run:
         raise click.UsageError("--dry-run ends nothing: leave --shutdown out")
     try:

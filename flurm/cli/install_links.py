@@ -35,23 +35,25 @@ CHECK_TIMEOUT_S = 60.0
     "--libexec", type=click.Path(path_type=Path), help="Where the programs' own files go; default DIR/../libexec/flurm."
 )
 @click.option("--force", is_flag=True, help="Replace programs of these names that are not ours, such as Slurm's.")
+@click.option("--slurmdbd", is_flag=True, help="And slurmdbd, once its accounts are imported.")
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def command(libexec: Path | None, force: bool, directory: Path) -> None:
+def command(libexec: Path | None, force: bool, slurmdbd: bool, directory: Path) -> None:
     """Put slurmctld and slurmd into DIR, such as /usr/local/sbin. Done again after an update of Python or FLURM."""
     directory = directory.absolute()
     libexec = (libexec or directory.parent / "libexec" / "flurm").absolute()
-    for name in DAEMON_COMMANDS:
+    daemons = {name: module for name, module in DAEMON_COMMANDS.items() if slurmdbd or name != "slurmdbd"}
+    for name in daemons:
         if not force and _is_foreign(directory / name):
             raise click.ClickException(f"{directory / name} is not ours; take another DIR, or --force to replace it")
     try:
         _make_environment(libexec)
-        for name, module in DAEMON_COMMANDS.items():
+        for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
             _write(directory / name, _launcher(program, module))
             click.echo(f"{directory / name}")
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
-    _check(libexec)
+    _check(libexec, daemons)
 
 
 def _is_foreign(path: Path) -> bool:
@@ -99,9 +101,9 @@ def _write(path: Path, text: str, mode: int = 0o755) -> None:
     draft.rename(path)
 
 
-def _check(libexec: Path) -> None:
+def _check(libexec: Path, daemons: dict[str, str]) -> None:
     """Have each copy import FLURM. Raises ClickException where it cannot: some Pythons run in their own place only."""
-    for name, module in DAEMON_COMMANDS.items():
+    for name, module in daemons.items():
         argv = [str(libexec / "bin" / name), "-P", "-c", f"import {module}"]
         done = subprocess.run(argv, capture_output=True, text=True, timeout=CHECK_TIMEOUT_S, check=False)
         if done.returncode:

@@ -20,8 +20,11 @@ from flurm.os_errors import told
 
 BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
-CLIENT_COMMANDS = ("sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol")
-DAEMON_COMMANDS = {"slurmctld": "flurm.cli.slurmctld", "slurmd": "flurm.cli.slurmd"}
+CLIENT_COMMANDS = (
+    "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
+    "sacct", "sacctmgr", "sreport", "sshare",
+)  # fmt: skip
+DAEMON_COMMANDS = {name: f"flurm.cli.{name}" for name in ("slurmctld", "slurmd", "slurmdbd")}
 """Module of each daemon that takes Slurm's command line."""
 COMMANDS = {
     "start": "Start the controller in the background.",
@@ -35,6 +38,8 @@ COMMANDS = {
     "logs": "Show what a batch job has written.",
     "wait": "Wait for jobs.",
     "cancel": "Cancel jobs.",
+    "stats": "Your week: jobs, CPU time, efficiency, waiting time.",
+    "audit": "Who has cancelled, held, changed, drained or reconfigured what.",
     "tree": "Show the supervision tree of the running controller.",
     "cluster": "The controllers of this cluster, who leads, and changes to both.",
     "scheduler": "How the scheduler is, a cycle by hand, why a job waits.",

@@ -161,6 +161,10 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     spool_dir: str = ""
     checkpoint_dir: str = ""
     checkpoint_interval: int = 60000
+    accounting_url: str | None = None
+    accounting_purge: dict[str, int] = {}
+    """See flurm.config.ages."""
+    accounting_archive_dir: str | None = None
 
     scheduler_plugin: str = "flurm_sched_backfill"
     schedule_interval: int = 1000

@@ -10,6 +10,7 @@ from itertools import groupby
 
 import msgspec
 
+from flurm.config.accounting import texts_for_clients
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
 from flurm.config.slurmconf import SLURM_CONF
@@ -41,10 +42,13 @@ def render_slurm_conf(config: Config, *, for_client: bool = True) -> str:
 
 def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
     """Key and text of what is said beside controllers, nodes and partitions."""
-    own = _made_of_several(config)
+    addresses = [host.rpartition("(")[2].rstrip(")") for host in _hosts(config)]
+    own = _made_of_several(config) | texts_for_clients(config, addresses)
     usual = {} if for_client else _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
     for key in SLURM_CONF.keys:
-        if key.sets in ("controllers", "cluster_name") or (for_client and key.told is Told.NEVER):
+        if key.sets in ("controllers", "cluster_name") or (
+            for_client and key.told is Told.NEVER and key.name not in own
+        ):
             continue
         is_said = key.told is Told.ALWAYS or key.name in config.slurm
         text = own[key.name] if key.name in own else text_in_force(config, key) if is_said else usual.get(key.name)

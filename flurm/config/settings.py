@@ -8,6 +8,7 @@ there passes the parser here too.
 import msgspec
 
 import flurm.config.values as v
+from flurm.config.ages import ages
 
 BOUNDED = v.integer(0, 65535)
 POSITIVE = v.integer(1)
@@ -44,6 +45,9 @@ CLUSTER = (
     Key("spool_dir", v.text, restart=True),
     Key("checkpoint_dir", v.text, restart=True),
     Key("checkpoint_interval", POSITIVE),
+    Key("accounting_url", v.database_url, restart=True),
+    Key("accounting_purge", ages),
+    Key("accounting_archive_dir", v.text),
     Key("scheduler_plugin", v.text),
     Key("schedule_interval", POSITIVE),
     Key("scheduler_parameters", v.any_text),

@@ -10,11 +10,23 @@ import msgspec
 
 __all__ = ["SiteSettings"]
 
+DAEMON_PORT = 6819
+"""Where accounts are asked for, with AccountingStoragePort=0."""
+
 
 class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What slurm.conf, or [flurm.slurm], says. Times in seconds, 0: as long as it takes; words in lower case."""
 
     private_data: frozenset[str] = frozenset()
+    accounting_storage_type: str | None = None
+    accounting_storage_host: str = "localhost"
+    accounting_storage_backup_host: str | None = None
+    accounting_storage_port: int = 0
+    accounting_storage_enforce: str = "none"
+    accounting_store_flags: frozenset[str] = frozenset()
+    track_wckey: bool = False
+    job_comp_type: str | None = None
+    job_comp_loc: str = ""
     most_nodes: int | None = None
     """MaxNodeCount as given; see Config.max_node_count."""
     state_save_location: str | None = None

@@ -283,3 +283,10 @@ def enforce_part_limits(value: object) -> str:
     if word not in ("ALL", "ANY", "NO", "YES"):
         raise ValueError("expected ALL, ANY or NO")
     return "ALL" if word == "YES" else word
+
+
+def database_url(value: object) -> str:
+    """Where accounts are kept."""
+    if not text(value).startswith(("sqlite:////", "postgresql://", "mariadb://", "mysql://")):
+        raise ValueError("expected postgresql://USER@HOST/NAME, mariadb://USER@HOST/NAME or sqlite:////PATH")
+    return str(value)

@@ -24,14 +24,16 @@ class Backups:
         return "<Backups: check, create, restore>"
 
     def create(self, file: str) -> dict[str, object]:
-        """Back up the state with scripts and environments to FILE, a path on this host; nothing has to stop for it."""
+        """Back up the state with scripts and the history to FILE, a path on this host; nothing has to stop for it."""
         path = Path(file)
         if not path.is_absolute():
             raise Refused(
                 f"{file} is relative: give an absolute path, the controller has a working directory of its own"
             )
         config, store, published = self._system.env.config, self._system.env.store, self._system.env.published
-        return {"file": file, **backup.create(store, path, config.cluster_name, lambda: published.state).summary()}
+        history = self._system.env.accounts.books.pages() if self._system.env.accounts else ()
+        manifest = backup.create(store, path, config.cluster_name, lambda: published.state, history)
+        return {"file": file, **manifest.summary()}
 
     def check(self, file: str) -> dict[str, object]:
         """Read all of the backup FILE and say what it is of."""

@@ -17,6 +17,7 @@ from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.net import agent
 from flurm import __version__
+from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
 from flurm.console.fleet import Fleet
@@ -61,6 +62,7 @@ def namespace(system: ControllerSystem) -> dict[str, Any]:
         "consensus": Consensus(system),
         "health": Health(system),
         "log": Log(system),
+        "accounting": Accounting(system),
         "backup": Backups(system),
         "releases": Releases(system),
         "fleet": Fleet(system),
@@ -296,7 +298,9 @@ def _job_row(job: Job) -> dict[str, Any]:
 def _help(names: dict[str, Any]) -> str:
     lines = ["Python, with these names (and the documented spelling, flurm_scheduler:status().):", ""]
     for name, value in names.items():
-        if isinstance(value, _Part | Backups | Consensus | Fleet | JoinTokens | Releases | Sys | Recon | Observer):
+        if isinstance(
+            value, _Part | Accounting | Backups | Consensus | Fleet | JoinTokens | Releases | Sys | Recon | Observer
+        ):
             for method, function in inspect.getmembers(value, inspect.ismethod):
                 if not method.startswith("_"):
                     lines.append(_help_line(f"{name}.{method}", function))

@@ -18,7 +18,7 @@ from flurm.core.around import (
     triggers,  # fmt: skip
 )
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
-from flurm.core.jobs import control, dependents, lifecycle, step_times, steps, submission
+from flurm.core.jobs import accounts, control, dependents, lifecycle, step_times, steps, submission
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
@@ -74,6 +74,9 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.CloseQueue: submission.close_queue,
     c.OpenQueue: submission.open_queue,
     c.Configure: configuration.configure,
+    c.ChangeRegistry: accounts.change_registry,
+    c.Ordered: lambda cluster, command: Outcome(cluster),
+    c.Reported: accounts.reported,
     c.CreateJoinToken: join_tokens.create,
     c.UseJoinToken: join_tokens.use,
     c.RevokeJoinToken: join_tokens.revoke,

@@ -12,13 +12,15 @@ from flurm.core import first_release, machine
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
-from flurm.core.records.cluster import Settings
+from flurm.core.records.cluster import Accounting, Settings
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
+from flurm.core.records.registry import Row
 from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
+from flurm.core.records.used import NOTHING_USED, Used
 
 
 class Command(Record, frozen=True, tag=True, kw_only=True):
@@ -27,6 +29,8 @@ class Command(Record, frozen=True, tag=True, kw_only=True):
     now_s: int
     request_id: str = ""
     """Where given, a second command with it is not carried out: its sender is told what the first one's was told."""
+    origin: str = ""
+    """For the audit trail: the address from which a user has asked for it."""
 
 
 class SubmitJob(Command, frozen=True):
@@ -142,6 +146,7 @@ class StepEnded(Command, frozen=True):
     last: int = 0
     exit_status: int = 0
     """The highest of the tasks', as wait(2) gives it."""
+    used: Used = NOTHING_USED
 
 
 class KillStep(Command, frozen=True):
@@ -222,6 +227,7 @@ class BatchEnded(Command, frozen=True):
     """Where the node could not run the job: why, as the node's number; the job is put back and held."""
     drain_reason: str | None = None
     """Where the node had better run no other job either: why."""
+    used: Used = NOTHING_USED
 
 
 class EpilogDone(Command, frozen=True):
@@ -448,6 +454,31 @@ class Configure(Command, frozen=True):
     fingerprint: str = ""
     keep_changes: bool = False
     """A plain restart keeps what administrators changed at run time (states, reasons, partition states)."""
+    accounting: Accounting = Accounting()
+
+
+class ChangeRegistry(Command, frozen=True):
+    """What sacctmgr has made final, or a daemon has told. Reply: Done, or Rejected where it is to be decided anew."""
+
+    based_on: int
+    """The registry's version."""
+    rows: tuple[Row, ...] = ()
+    reports: bytes = b""
+    """What goes into the history with it (`flurm.accounting.reports`)."""
+
+
+class Ordered(Command, frozen=True):
+    """Somebody has given an order to a controller itself; this changes nothing but the audit trail. Reply: Done."""
+
+    user_id: int
+    name: str
+    details: dict[str, object] = {}
+
+
+class Reported(Command, frozen=True):
+    """The accounting daemon has what happened up to an entry of the log. Reply: Done."""
+
+    index: int
 
 
 AnyCommand = (
@@ -458,7 +489,7 @@ AnyCommand = (
     | CreateJoinToken | UseJoinToken | RevokeJoinToken
     | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | RebootNodes | LookAtReboots | RebootTold
-    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps
+    | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
 )  # fmt: skip
 
 _encoder = encoding.encoder()

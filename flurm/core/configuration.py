@@ -19,6 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.registry import with_site
 from flurm.core.records.tables import put
 from flurm.core.records.triggers import TriggerKind
 
@@ -38,7 +39,10 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         fingerprint=command.fingerprint,
         shape_version=cluster.shape_version + 1,
         configured_s=command.now_s,
+        accounting=command.accounting,
     )
+    if command.accounting.keeper == "controllers":
+        cluster = cluster.with_(own_registry=with_site(cluster.own_registry, command.settings.cluster_name.lower()))
     if fresh:
         cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
     for node in command.nodes:

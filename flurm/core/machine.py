@@ -60,6 +60,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
+- jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
 """
 

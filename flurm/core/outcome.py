@@ -6,6 +6,7 @@ from typing import NamedTuple
 from flurm.core.effects import Done, Effect, Rejected, Reply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import Job
 
 
 class Outcome(NamedTuple):
@@ -22,7 +23,7 @@ def rejected(cluster: Cluster, code: Refusal, text: str | None = None) -> Outcom
 
 
 class AdminLevel(IntEnum):
-    """What an accounting database makes of a user (sacctmgr(1)); root and SlurmUser are above it."""
+    """What the registry makes of a user (sacctmgr(1)); root and SlurmUser are above it."""
 
     NONE = 1
     OPERATOR = 2
@@ -31,11 +32,34 @@ class AdminLevel(IntEnum):
 
 
 def admin_level(cluster: Cluster, user_id: int) -> AdminLevel:
-    """The level of a user. Without an accounting database none is there but root's and SlurmUser's (slurm.conf(5));
-    where one says more, it has to be part of the cluster's state, since commands are applied by it."""
-    return AdminLevel.SUPER_USER if user_id in (0, cluster.settings.slurm_user_id) else AdminLevel.NONE
+    """The level of a user."""
+    if is_super_user(cluster, user_id):
+        return AdminLevel.SUPER_USER
+    user = cluster.registry.user_with(user_id)
+    return AdminLevel.NONE if user is None else AdminLevel(user.admin_level)
+
+
+def is_super_user(cluster: Cluster, user_id: int) -> bool:
+    """Whether he is root or SlurmUser: only they may act in the name of others, and have the cluster's key."""
+    return user_id in (0, cluster.settings.slurm_user_id)
+
+
+def is_administrator(cluster: Cluster, user_id: int) -> bool:
+    """Whether he may change nodes, partitions and the controller."""
+    return admin_level(cluster, user_id) >= AdminLevel.ADMINISTRATOR
 
 
 def is_operator(cluster: Cluster, user_id: int) -> bool:
-    """Whether the user is an operator or above."""
+    """Whether he may see everything, and change everybody's jobs."""
     return admin_level(cluster, user_id) >= AdminLevel.OPERATOR
+
+
+def is_coordinator(cluster: Cluster, user_id: int, job: Job) -> bool:
+    """Whether he looks after the account of a job."""
+    user, here = cluster.registry.user_with(user_id), cluster.settings.cluster_name.lower()
+    return user is not None and cluster.registry.coordinates(user, here, job.spec.account or "")
+
+
+def may_act_as(cluster: Cluster, user_id: int, job: Job) -> bool:
+    """Whether he may have files read and written as the job's owner."""
+    return job.spec.user_id == user_id or is_super_user(cluster, user_id)

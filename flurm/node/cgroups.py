@@ -94,13 +94,13 @@ class StepGroup:
         """Kills every process of the group at once (Linux 5.14 and later; a no-op before)."""
         self.write("cgroup.kill", "1")
 
-    def saw_oom_kill(self) -> bool:
-        """Whether the kernel killed in this group for want of memory."""
+    def count(self, file: str, name: str = "") -> int:
+        """What the kernel has counted for this group under a name, or a file's only number; 0 where it does not say."""
         try:
-            events = dict(line.split() for line in (self.path / "memory.events").read_text().splitlines())
-        except (OSError, ValueError):
-            return False
-        return int(events.get("oom_kill", 0)) > 0
+            words = (self.path / file).read_text().split()
+            return int(words[words.index(name) + 1 if name else 0])
+        except (OSError, ValueError, IndexError):
+            return 0
 
     def remove(self) -> None:
         """Takes the group away."""

@@ -24,7 +24,7 @@ class Ending:
 
     def __init__(self, plan: dict[str, Any], cgroup: StepGroup | None) -> None:
         self.killed_s: float | None = None
-        self.out_of_memory = False
+        self._oom_kills = 0
         self.uncounted: set[int] = set()
         """Processes of ours among the user's, whose memory is mostly this one's."""
         self._cgroup = cgroup
@@ -49,6 +49,12 @@ class Ending:
     def has_begun(self) -> bool:
         """Whether somebody wants the step ended."""
         return self._kill_at_s is not None
+
+    def oom_kills(self) -> int:
+        """How often something was killed for its memory: by the kernel's count, or once by this process."""
+        if self._cgroup:
+            self._oom_kills = max(self._oom_kills, self._cgroup.count("memory.events", "oom_kill"))
+        return self._oom_kills
 
     def begin(self, grace_s: float) -> None:
         """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner."""
@@ -95,6 +101,6 @@ class Ending:
         if self._memory_check_s is not None and now_s >= self._memory_check_s:
             counted = [pid for pid in processes.descendants(os.getpid()) if pid not in self.uncounted]
             if processes.resident_mib(counted) > self._memory_mib:
-                self.out_of_memory = True
+                self._oom_kills = 1
                 self.kill_all()
             self._memory_check_s = now_s + MEMORY_CHECK_S

@@ -10,6 +10,7 @@ import msgspec
 import structlog
 
 from flurm.node import processes, spool
+from flurm.node.meter import Reading
 from flurm.node.spec import ESLURMD_FORK_FAILED, StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
 
 __all__ = ["give_up", "story", "tasks_told", "told", "write_down"]
@@ -29,6 +30,7 @@ def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepE
         user_s=status["user_s"],
         system_s=status["system_s"],
         max_rss_kib=status["max_rss_kib"],
+        tasks=tuple((task, Reading(*used)) for task, used in status.get("used", ())),
         started_s=status["started_s"],
         ended_s=status["ended_s"],
     )

@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from flurm.node.meter import Reading
+
 BATCH_STEP = 0xFFFFFFFB
 """Step number of a batch script, as on the wire."""
 
@@ -148,6 +150,8 @@ class Usage(msgspec.Struct, frozen=True, kw_only=True):
     user_s: float = 0.0
     system_s: float = 0.0
     max_rss_kib: int = 0
+    tasks: tuple[tuple[int, Reading], ...] = ()
+    """By their ids."""
     started_s: float = 0.0
     ended_s: float = 0.0
 

@@ -219,7 +219,7 @@ class SrunStep(StepManager):
         return {"wait_status": self.launch_rc or (signals or [max(statuses)])[0], "tasks": self.told + last}
 
     def _status_of(self, child: Child) -> int:
-        if self.ending.out_of_memory and child.wait_status == signal.SIGKILL:
+        if child.wait_status == signal.SIGKILL and self.ending.oom_kills():
             return OUT_OF_MEMORY
         return child.wait_status or 0
 

@@ -32,6 +32,7 @@ from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.ending import Ending
 from flurm.node.loop import Loop
+from flurm.node.meter import Meter
 
 WRITE_AGAIN_MS = 1000
 START_PATIENCE_S = 0.5
@@ -58,6 +59,7 @@ class StepManager:
         self.mute_until_s = 0.0
         self.cgroup = cgroups.step_group(plan)
         self.ending = Ending(plan, self.cgroup)
+        self.meter = Meter()
         self.announced = self.unkillable = False
         self.started_s = time.time()
         if channel is not None:
@@ -95,6 +97,8 @@ class StepManager:
             "script_pid": first,
             "script_start": processes.start_time(first) if first else None,
             "started_s": self.started_s,
+            "node_id": self.plan.get("node_id", 0),
+            "tasks": [(child.plan.get("id", 0), child.pid) for child in self.tasks],
         }
         spool.write_record(Path(), spool.STARTED, record)
 
@@ -139,8 +143,8 @@ class StepManager:
 
     def _serve(self, most_ms: int | None = None) -> None:
         """Waits for whatever comes next, and does what is due."""
-        due_ms = self.ending.next_ms()
-        self.loop.serve(min((each for each in (due_ms, most_ms) if each is not None), default=None))
+        self.loop.serve(min(ms for ms in (self.ending.next_ms(), self.meter.next_ms(), most_ms) if ms is not None))
+        self.meter.keep_time(child.pid for child in self.tasks if child.lives and child.has_begun)
         self.ending.keep_time()
 
     def _reap(self, events: int = 0) -> None:
@@ -151,18 +155,18 @@ class StepManager:
     def _has_children(self) -> bool:
         """Takes note of who has ended; whether anybody is left."""
         try:
-            while True:
-                pid, status = os.waitpid(-1, os.WNOHANG)
-                if pid == 0:
-                    return True
+            while (ended := self.meter.reap()) is not None:
+                pid, status, used = ended
                 if pid == self.epilog_pid:
                     self.epilog_pid = 0
                 for child in self.tasks:
                     if child.pid == pid and child.wait_status is None:
                         child.wait_status = status
+                        self.meter.note(pid, used)
                         self._has_ended(child)
         except ChildProcessError:
             return False
+        return True
 
     def _obey(self, command: dict[str, Any]) -> None:
         match command:
@@ -225,11 +229,12 @@ class StepManager:
             self.unkillable = True
             if programs.get("unkillable"):
                 task.spawn_detached(programs["unkillable"], self.plan)
+        self.meter.finish([child.pid for child in self.tasks], self.cgroup)
+        if kills := self.ending.oom_kills():
+            step = f"StepId={self.plan['job_id']}.{self.plan['step']}"
+            self._log(f"Detected {kills} oom_kill event{'s' * (kills > 1)} in {step}.")
         if self.cgroup:
-            self.ending.out_of_memory |= self.cgroup.saw_oom_kill()
             self.cgroup.remove()
-        if self.ending.out_of_memory:
-            self._log(f"Detected 1 oom-kill event in StepId={self.plan['job_id']}.{self.plan['step']}.")
 
     def _kill_the_rest(self) -> None:
         give_up_s = self.ending.give_up_s
@@ -255,6 +260,7 @@ class StepManager:
             "user_s": usage.ru_utime,
             "system_s": usage.ru_stime,
             "max_rss_kib": usage.ru_maxrss,
+            "used": [(child.plan.get("id", 0), self.meter.most.get(child.pid, ())) for child in self.tasks],
             "started_s": self.started_s,
             "ended_s": time.time(),
             "unkillable": self.unkillable,
@@ -264,7 +270,7 @@ class StepManager:
     def _outcome(self) -> dict[str, Any]:
         """How the step ended: the wait status of its script, and what kept that from running, if anything did."""
         wait_status = self.tasks[0].wait_status
-        if self.ending.out_of_memory:
+        if self.ending.oom_kills():
             wait_status = OUT_OF_MEMORY
         elif self.unkillable and wait_status is None:
             wait_status = int(signal.SIGKILL)

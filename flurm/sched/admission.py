@@ -10,7 +10,8 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from flurm.core.commands import Outlook
-from flurm.core.outcome import is_operator
+from flurm.core.jobs.accounts import is_welcome
+from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job
@@ -26,14 +27,14 @@ def closed_to(cluster: Cluster, partition: Partition, user_id: int, groups_of: G
     """Why a user's jobs may not be in a partition; None where they may."""
     if partition.disable_root_jobs and user_id == 0:
         return Refusal.USER_ID_MISSING
-    if partition.root_only and not is_operator(cluster, user_id):
+    if partition.root_only and not is_super_user(cluster, user_id):
         return Refusal.ACCESS_DENIED
     return None if has_allowed_group(cluster, partition, user_id, groups_of) else Refusal.PARTITION_GROUP
 
 
 def has_allowed_group(cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupsOf) -> bool:
-    """Whether AllowGroups of a partition has one of the user's groups, primary or other; operators need none."""
-    if partition.allow_groups is None or is_operator(cluster, user_id):
+    """Whether AllowGroups of a partition has one of the user's groups, primary or other; super users need none."""
+    if partition.allow_groups is None or is_super_user(cluster, user_id):
         return True
     return not groups_of(user_id).isdisjoint(partition.allow_groups.split(","))
 
@@ -64,6 +65,7 @@ def admitted(
     restricted = {
         name for name, each in cluster.partitions.items()
         if each.root_only or each.disable_root_jobs or each.allow_groups is not None
+        or (cluster.accounting.enforced and (each.allow_accounts or each.deny_accounts))
     }  # fmt: skip
     if not restricted and not completing:
         return Admitted(cluster, order)
@@ -75,10 +77,12 @@ def admitted(
             name for name in named
             if name not in restricted or not closed_to(cluster, cluster.partitions[name], job.spec.user_id, groups_of)
         )  # fmt: skip
+        reason = Reason.ACCOUNT_NOT_ALLOWED if open_ else Reason.PARTITION_CONFIG
+        open_ = tuple(n for n in open_ if n not in restricted or is_welcome(cluster, job.spec, cluster.partitions[n]))
         if open_ and completing:
             open_ = tuple(name for name in open_ if name not in completing)
-        elif not open_ and job.reason is not Reason.PARTITION_CONFIG:
-            outlooks.append(Outlook(job_id, Reason.PARTITION_CONFIG))
+        elif not open_ and job.reason is not reason:
+            outlooks.append(Outlook(job_id, reason))
         if not open_:
             continue
         kept.append(job_id)

@@ -1,6 +1,7 @@
 """Backups: one state of a cluster with everything it refers to, in one file.
 
-A backup is a ``.tar.gz`` of ``manifest.json``, ``snapshot`` and ``blobs/<SHA-256>``, in that order. The manifest says
+A backup is a ``.tar.gz`` of ``manifest.json``, ``snapshot``, ``blobs/<SHA-256>`` and the pages of accounting's history,
+``history/<number>``, in that order. The manifest says
 what it is of and has the SHA-256 of every file. It holds no hard state and no membership: votes and addresses belong to
 the members of the old cluster, and what is restored begins as a cluster of one, to which members are added.
 
@@ -17,10 +18,12 @@ import hashlib
 import io
 import json
 import tarfile
+import tempfile
 import time
 import zlib
-from collections.abc import Callable, Generator
+from collections.abc import Callable, Generator, Iterable
 from datetime import UTC, datetime
+from itertools import chain
 from pathlib import Path
 
 import msgspec
@@ -30,16 +33,17 @@ from flurm.core import snapshot
 from flurm.raft.records import Configuration, HardState
 from flurm.storage.blobs import BlobMissing, BlobStore
 from flurm.storage.errors import CorruptBlob, CorruptFile, StorageError, from_os_error
-from flurm.storage.files import make_directory, replacing
+from flurm.storage.files import make_directory, replacing, write_atomically
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import check_empty, staged
+from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import State, blobs_of, read_back
 
 FORMAT = 1
 _MANIFEST, _SNAPSHOT, _BLOBS = "manifest.json", "snapshot", "blobs/"
+_HISTORY = "history/"
 _STAGING = "restoring.tmp"
 _MEMBER_MAX = 4 * 1024**3
 _BATCH_BYTES = 8 * 1024 * 1024
@@ -76,7 +80,9 @@ class DamagedBackup(CorruptFile):
         super().__init__(path, 0, problem, _ADVICE)
 
 
-def create(store: Store, file: Path, cluster_name: str, newest: Callable[[], State]) -> Manifest:
+def create(
+    store: Store, file: Path, cluster_name: str, newest: Callable[[], State], history: Iterable[bytes] = ()
+) -> Manifest:
     """Back up the state that ``newest`` gives, with its blobs from ``store``, to ``file``. Raises StorageError.
 
     The file appears whole or not at all, readable by its owner only. For a running controller, ``newest`` gives the
@@ -107,17 +113,27 @@ def create(store: Store, file: Path, cluster_name: str, newest: Callable[[], Sta
         missing=tuple(missing),
         files=hashes,
     )
-    _write(file, manifest, contents, store.blobs)
+    try:
+        with tempfile.TemporaryFile(dir=file.parent) as aside:  # the manifest comes first, and has their hashes
+            sizes = []
+            for number, page in enumerate(history):
+                hashes[f"{_HISTORY}{number}"] = hashlib.sha256(page).hexdigest()
+                sizes.append(aside.write(page))
+            aside.seek(0)
+            blobs = (store.blobs.get(name.removeprefix(_BLOBS)) for name in hashes if name.startswith(_BLOBS))
+            _write(file, manifest, chain([contents], blobs, map(aside.read, sizes)))
+    except OSError as error:
+        raise from_os_error("writing", file, error) from error
     return manifest
 
 
-def create_from(directory: Path, file: Path, cluster_name: str) -> Manifest:
+def create_from(directory: Path, file: Path, cluster_name: str, history: Iterable[bytes] = ()) -> Manifest:
     """Back up the state directory of a stopped controller. Raises StateDirHeld, CorruptFile, StorageError."""
     if not (directory / "raft").is_dir():
         raise StorageError(f"{directory} holds no state of a cluster")
     store = Store(directory)
     try:
-        return create(store, file, cluster_name, lambda: read_back(store))
+        return create(store, file, cluster_name, lambda: read_back(store), history)
     finally:
         store.close()
 
@@ -159,20 +175,15 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     return manifest
 
 
-def _write(file: Path, manifest: Manifest, contents: bytes, blobs: BlobStore) -> None:
-    try:
-        with (
-            replacing(file) as raw,
-            gzip.GzipFile(filename="", mode="wb", compresslevel=6, fileobj=raw) as compressed,
-            tarfile.open(fileobj=compressed, mode="w|") as tar,
-        ):
-            _add(tar, _MANIFEST, json.dumps(msgspec.to_builtins(manifest), indent=1).encode())
-            _add(tar, _SNAPSHOT, contents)
-            for name in manifest.files:
-                if name != _SNAPSHOT:
-                    _add(tar, name, blobs.get(name.removeprefix(_BLOBS)))
-    except OSError as error:
-        raise from_os_error("writing", file, error) from error
+def _write(file: Path, manifest: Manifest, contents: Iterable[bytes]) -> None:
+    with (
+        replacing(file) as raw,
+        gzip.GzipFile(filename="", mode="wb", compresslevel=6, fileobj=raw) as compressed,
+        tarfile.open(fileobj=compressed, mode="w|") as tar,
+    ):
+        _add(tar, _MANIFEST, json.dumps(msgspec.to_builtins(manifest), indent=1).encode())
+        for name, content in zip(manifest.files, contents, strict=True):
+            _add(tar, name, content)
 
 
 def _add(tar: tarfile.TarFile, name: str, content: bytes) -> None:
@@ -248,6 +259,9 @@ def _unpack(file: Path, staging: Path, alone: Configuration | None) -> Manifest:
                 if name == _SNAPSHOT:
                     _check_state(file, manifest, content)
                     SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [content], alone)
+                    continue
+                if name.startswith(_HISTORY):
+                    write_atomically(make_directory(staging / RESTORED_HISTORY) / manifest.files[name], [content])
                     continue
                 batch.append(content)
                 if sum(map(len, batch)) > _BATCH_BYTES:

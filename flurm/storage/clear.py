@@ -1,4 +1,4 @@
-"""Begin anew on a state directory: no jobs, no nodes, nothing that was changed; but job ids go on where they were.
+"""Begin anew on a state directory: no jobs, no nodes, nothing that was changed; but job ids and accounts stay.
 
 What was there is moved to `cleared` in the same directory, where it stays until the next time. The new state is a
 snapshot that follows the last entry of the old log, so that whatever remembers versions of the state sees it grow.
@@ -62,6 +62,7 @@ def _build(directory: Path, old: State) -> None:
         next_job_id=old.cluster.next_job_id,
         version=old.cluster.version + 1,
         shape_version=old.cluster.shape_version + 1,
+        own_registry=old.cluster.own_registry,
         machine_version=old.cluster.machine_version,
     )
     SnapshotStore(make_directory(staging) / "snapshots").write(old.index, old.term, [snapshot.dump(cluster)])

@@ -19,9 +19,11 @@ from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORING
 
-__all__ = ["PARTS", "NotEmpty", "check_empty", "staged"]
+__all__ = ["PARTS", "RESTORED_HISTORY", "NotEmpty", "check_empty", "staged"]
 
-PARTS = ("raft", "snapshots", "blobs")
+RESTORED_HISTORY = "restored-history"
+"""Pages from a backup, until accounting's database has taken them."""
+PARTS = ("raft", "snapshots", "blobs", RESTORED_HISTORY)
 
 
 class NotEmpty(StorageError):
@@ -67,7 +69,7 @@ def _give_to_owner_of(directory: Path, staging: int) -> None:
     """
     owner = directory.stat()
     if os.geteuid() == 0 and owner.st_uid != 0:
-        for name in PARTS:
+        for name in os.listdir(staging):
             part = os.open(name, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW, dir_fd=staging)
             try:
                 trusted_paths.give_all(part, owner.st_uid, owner.st_gid)
@@ -84,7 +86,8 @@ def _put_in_place(directory: Path, staging: Path) -> None:
             part.rename(aside / part.name)
             sync_directory(aside)
     for part in _parts(directory):
-        (staging / part.name).rename(part)
+        if (staging / part.name).exists():
+            (staging / part.name).rename(part)
     sync_directory(directory)
     (directory / RESTORING).unlink()
     sync_directory(directory)

@@ -78,7 +78,7 @@ def test_the_tree_is_the_documented_one(tmp_path):
     policies = tree.CHILDREN["flurm_sched_plugin_sup"]  # they start when they are needed, in any order
     with running(tmp_path) as application:
         until(lambda: set(policies) <= set(shown()))
-        found = {name: row for name, row in shown().items() if row["children"]}
+        found = {name: row for name, row in shown().items() if row.get("strategy")}
         handlers = [child["id"] for child in found["flurm_acceptor_pool"].pop("children")]
     assert handlers == [tree.UNNAMED] * 8
     assert {name: row["strategy"] for name, row in found.items()} == tree.STRATEGY

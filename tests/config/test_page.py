@@ -32,7 +32,7 @@ def rows_of(section: str) -> dict[str, list[str]]:
 
 def written(value: object) -> str:
     """A default as the page has it."""
-    if value in (None, "", ()):
+    if value in (None, "", (), {}):
         return "none"
     if isinstance(value, bool):
         return str(value).lower()

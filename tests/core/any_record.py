@@ -34,4 +34,5 @@ def any_of(kind: typing.Any, chance: random.Random) -> typing.Any:
     if issubclass(kind, msgspec.Struct):
         return kind(**{field.name: any_of(field.type, chance) for field in msgspec.structs.fields(kind)})
     simple = {bool: (True, False), int: NUMBERS, str: TEXTS, object: TEXTS + NUMBERS, bytes: (b"", b"\0\xff")}
+    simple[float] = 0.0, 0.1, -1e300
     return None if kind is types.NoneType else chance.choice(simple[kind])

@@ -69,6 +69,7 @@ OUTSIDE = {
     ("timer or thread", PROTOCOL): SYNC,
     ("timer or thread", "flurm_health_checker"): SYNC,
     ("timer or thread", "flurm_tracer"): SYNC,
+    ("timer or thread", "flurm_bookkeeper"): ASYNC,
 }
 
 

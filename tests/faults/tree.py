@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = "flurm_sup"
-UNNAMED = "flurm_connection_handler"
+UNNAMED, SESSION = "flurm_connection_handler", "flurm_accounting_session"
 """There are as many as are needed, and they have no names."""
 
 _PAGE = Path(__file__).parents[2] / "docs/architecture.md"
@@ -38,7 +38,8 @@ for _depth, _name, _strategy, _children in _documented():
         CHILDREN[_above[-1]] += (_name,)
     if _strategy:
         _above.append(_name)
-        STRATEGY[_name], CHILDREN[_name] = _strategy, tuple(each for each in _children if each != UNNAMED)
+        STRATEGY[_name] = _strategy
+        CHILDREN[_name] = tuple(each for each in _children if each not in (UNNAMED, SESSION))
 PARENT = {child: parent for parent, children in CHILDREN.items() for child in children}
 SUPERVISORS = tuple(STRATEGY)
 WORKERS = tuple(name for name in PARENT if name not in STRATEGY)

@@ -93,8 +93,14 @@ def test_a_group_that_cannot_be_made_leaves_the_step_without_one(mount):
     assert cgroups.step_group(plan(mount, cgroup_root="")) is None
 
 
-def test_a_kill_for_want_of_memory_is_seen_in_the_groups_events(mount):
-    group = cgroups.step_group(plan(mount))
-    assert not group.saw_oom_kill()
-    (group.path / "memory.events").write_text("low 0\noom 1\noom_kill 2\n")
-    assert group.saw_oom_kill()
+def test_a_job_is_told_and_charged_what_the_kernel_has_counted_in_its_group(node):
+    node.launcher._cgroup_root = str(node.place)
+    (group := node.place / "flurm-job00001.0.batch").mkdir()
+    (group / "memory.events").write_text("oom 1\noom_kill 2\n")
+    (group / "cpu.stat").write_text("usage_usec 77000000\n")
+    (group / "memory.peak").write_text("5000000000\n")
+    ended = node.run(1, "true")
+    assert ended.usage.tasks[0][1][:2] == (77_000, 5 * 10**9)
+    assert ended.wait_status == 253
+    assert "Detected 2 oom_kill events in StepId=1.batch." in node.output(1)
+    assert node.run(2, "true").wait_status == 0

@@ -285,7 +285,7 @@ def test_a_job_that_outgrows_its_memory_is_killed_and_reported_as_such(node):
     node.launcher.launch(batch(1, f"exec 3<>{gate}; {hog} <&3", node.work, memory_mib=50))
     ended = node.wait_for(StepEnded, 1)
     assert ended.wait_status == 253
-    assert "oom-kill" in node.output(1)
+    assert "oom_kill" in node.output(1)
 
 
 def test_usage_counts_the_processors_time_of_all_processes(node):

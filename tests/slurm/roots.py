@@ -84,14 +84,15 @@ TRIXIE = Root(
         "sackd",
         "munge",
         "xauth",
+        "slurmdbd",
     ),
-    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth"),
+    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth", "usr/sbin/slurmdbd"),
 )
 SID = Root(
     "sid",
     "26.05",
-    ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins"),
-    ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd"),
+    ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins", "slurmdbd"),
+    ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd", "usr/sbin/slurmdbd"),
 )
 ROOTS = (TRIXIE, SID)
 BY_RELEASE = {root.release: root for root in ROOTS}

@@ -194,10 +194,14 @@ class Sandbox:
         if outcome.exit:
             raise RuntimeError(f"the clients of {self.foreign_root} cannot be borrowed: {outcome.stderr}")
 
+    def outside(self, path: str) -> Path:
+        """The way from here to a path inside."""
+        return Path(f"/proc/{self._init_pid}/root{path}")
+
     def write(self, path: str, text: str, user: str = "root", mode: int = 0o644) -> None:
         """Write a file inside, owned by `user`."""
         uid = USERS[user]
-        target = Path(f"/proc/{self._init_pid}/root{path}")
+        target = self.outside(path)
         target.parent.mkdir(parents=True, exist_ok=True)
         target.write_text(text)
         target.chmod(mode)
@@ -205,7 +209,7 @@ class Sandbox:
 
     def read(self, path: str) -> str:
         """A file inside; empty where there is none."""
-        target = Path(f"/proc/{self._init_pid}/root{path}")
+        target = self.outside(path)
         return target.read_text(errors="replace") if target.exists() else ""
 
     def _await_ready(self) -> None:

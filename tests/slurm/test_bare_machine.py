@@ -60,6 +60,7 @@ def test_an_ordinary_user_starts_flurm_and_works_with_slurms_clients(release):
         assert await_output(machine, "/mnt/alice/out") == "alice\n"
         client("sbatch --wait --wrap true")
         assert client("squeue -h -t all -o '%i %u %T'").splitlines() == ["1 alice COMPLETED", "2 alice COMPLETED"]
+        assert client("sacct -nPX -S now-1hour -o jobid,user,state") == "1|alice|COMPLETED\n2|alice|COMPLETED\n"
         assert machine.run([FLURM, "stop"], user="alice").exit == 0
 
 

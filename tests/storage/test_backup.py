@@ -245,7 +245,7 @@ def test_nothing_is_restored_under_a_running_controller_or_over_a_state_unless_f
     (source / "other").write_bytes(b"not storage's")
     backup.restore(file, source, force=True)
     (aside,) = source.glob("replaced-*")
-    assert {path.name for path in aside.iterdir()} == set(placing.PARTS)
+    assert {path.name for path in aside.iterdir()} == set(placing.PARTS) - {placing.RESTORED_HISTORY}
     assert (source / "other").exists()
     store = Store(source)
     assert len(read_back(store).cluster.jobs) == 6

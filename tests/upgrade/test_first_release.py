@@ -83,6 +83,10 @@ def test_a_controller_goes_on_with_it_and_takes_the_snapshots_that_it_could_not(
         assert cluster.client.submit("true", priority=0) == max(known) + 1
         cluster.await_that("a snapshot", lambda: cluster.metric("flurm_storage_snapshots_total") >= 1)
         assert cluster.metric("flurm_storage_snapshot_failures_total") == 0
+        listed = cluster.run("sacct", "-nPX", "-o", "jobname", "-j", ",".join(map(str, range(1, max(known) + 2))))
+        assert {*listed.stdout.splitlines()} >= {*STATES, *ARRAYS, "fault"}, (
+            "and it keeps accounts, of its old jobs too"
+        )
 
 
 def test_a_group_that_a_user_only_claimed_then_is_doubted_now(left):

@@ -8,7 +8,7 @@ from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.replies import number
-from flurm.core.jobs.control import may_touch
+from flurm.core.outcome import may_act_as
 from flurm.core.records.enums import JobState
 from flurm.core.records.steps import NO_STEPS
 from protocol import messages as wire
@@ -26,7 +26,7 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
     job = cluster.jobs.get(record.step_id.job_id)
     if job is None:
         return number(Errno.ESLURM_INVALID_JOB_ID)
-    if not may_touch(cluster, job, context.uid):
+    if not may_act_as(cluster, context.uid, job):
         return number(Errno.ESLURM_USER_ID_MISSING)
     if job.state is not JobState.RUNNING:
         return number(Errno.ESLURM_JOB_PENDING if job.state is JobState.PENDING else Errno.ESLURM_ALREADY_DONE)

@@ -19,7 +19,7 @@ from flurm.bridge.context import Context
 from flurm.core.commands import LaunchDone, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import label, target_of
-from flurm.core.outcome import is_operator
+from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -52,7 +52,7 @@ def named(record: JobDescription, context: Context) -> Owner:
 def owner_of(record: JobDescription, context: Context) -> Owner | Rejected:
     """Whom a description is for, refused where whoever asks may not speak for them."""
     owner = named(record, context)
-    if is_operator(context.cluster, context.uid):
+    if is_super_user(context.cluster, context.uid):
         return owner
     if owner.uid != context.uid:
         return Rejected(Refusal.USER_ID_MISSING)
@@ -61,7 +61,7 @@ def owner_of(record: JobDescription, context: Context) -> Owner | Rejected:
 
 def doubt(spec: JobSpec, cluster: Cluster) -> str | None:
     """What speaks against running a job with its group; None where nothing does."""
-    if spec.group_proven or is_operator(cluster, spec.user_id):
+    if spec.group_proven or is_super_user(cluster, spec.user_id):
         return None
     if users.has_group(spec.user_id, spec.group_id):
         return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flurm.accounting import measured
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
@@ -11,11 +12,12 @@ from flurm.config.from_slurm import node_line
 from flurm.core.commands import BatchEnded, EpilogDone, KillJob, RegisterNode, StepEnded, UpdateNode
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.control import may_touch
-from flurm.core.jobs.steps import ends_with_job
 from flurm.core.jobs.targets import Target
+from flurm.core.outcome import is_super_user
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
+from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
@@ -158,6 +160,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Mapped:
         exit_status=_status(record),
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
         drain_reason=_drain_reason(record.slurm_rc),
+        used=measured.from_wire(record.jobacct),
     )
     return for_jobs(command)
 
@@ -219,11 +222,12 @@ def step_complete(record: wire.StepComplete, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_JOB_ID)
     if not may_touch(context.cluster, job, context.uid):
         return Rejected(Refusal.USER_ID_MISSING)
-    if context.cluster.steps.get(job.id, NO_STEPS).find(told.step_id) is None and not ends_with_job(job):
+    if context.cluster.steps.get(job.id, NO_STEPS).find(told.step_id) is None and not job.is_completing:
         return Done()
     return for_jobs(
         StepEnded(
             now_s=context.now_s, job_id=told.job_id, step_id=told.step_id, first=record.range_first,
             last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MOST_STATUS else _FAILED,
+            used=measured.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NOTHING_USED,
         )
     )  # fmt: skip

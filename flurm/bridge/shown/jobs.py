@@ -41,15 +41,21 @@ __all__ = [
     "REASONS",
     "Alike",
     "in_listing_order",
+    "is_blocked",
     "is_hidden",
     "job_info",
     "requested_cpus",
     "requested_memory",
+    "requested_memory_mib",
     "time_limit_min",
 ]
 
 UserName = Callable[[int], str | None]
 
+SHARED_APART: dict[int, tuple[int, int]] = {
+    JobShared.NONE: (1, 0), JobShared.OK: (0, 1), JobShared.USER: (2, 0), JobShared.MCS: (3, 0), JobShared.TOPO: (4, 0),
+}  # fmt: skip
+"""As 26.05 tells it: `exclusive` and `oversubscribe`."""
 REASONS: dict[str, int] = {}
 """Number of a reason by its printed name; where two have the same, the first is meant."""
 for _reason in JobReason:
@@ -206,7 +212,7 @@ _ENDED_BADLY = (Reason.NON_ZERO_EXIT_CODE, Reason.RAISED_SIGNAL)
 
 def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     limit = time_limit_min(job, partition)
-    eligible_s = 0 if _is_blocked(job) else job.eligible_s
+    eligible_s = 0 if is_blocked(job) else job.eligible_s
     end_s = job.end_s
     if job.state is JobState.PENDING:
         end_s = job.start_s + 60 * min(limit, 365 * 24 * 60) if job.start_s else 0
@@ -218,7 +224,7 @@ def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     info.last_sched_eval = job.last_evaluated_s or job.submit_s
 
 
-def _is_blocked(job: Job) -> bool:
+def is_blocked(job: Job) -> bool:
     """Held without a begin time, or waiting for other jobs: nobody knows when it is eligible."""
     held = job.priority == 0 and not job.spec.begin_s
     return job.state is JobState.PENDING and (held or bool(job.dependencies))
@@ -239,22 +245,20 @@ def _show_array(info: JobInfo, job: Job) -> None:
 def _show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition | None, sizes: Sizes) -> None:
     spec = job.spec
     cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
-    cpus_per_node, memory_per_node_mib = sizes_of(cluster, mask, sizes)
-    if not cluster.settings.memory_is_consumed:
-        memory_per_node_mib = 0
-    memory_mib = _requested_memory_mib(spec, cpus, memory_per_node_mib)
-    info.tres_req_str = tres_text(cpus, memory_mib, spec.min_nodes)
+    cpus_per_node, _ = sizes_of(cluster, mask, sizes)
+    info.tres_req_str = tres_text(cpus, requested_memory_mib(cluster, job, sizes), spec.min_nodes)
     info.num_cpus = cpus
     info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
     info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
     info.cpus_per_task = spec.cpus_per_task or 1
-    info.shared = _shared(partition, info.shared)
+    info.shared = shared(partition, info.shared)
+    info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
     least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * (spec.ntasks_per_node or 1))
     info.pn_min_cpus = min(least, NO_VAL16 - 1)
     info.pn_min_memory = requested_memory(spec)
 
 
-def _shared(partition: Partition | None, asked: int) -> int:
+def shared(partition: Partition | None, asked: int) -> int:
     """How a job shares its nodes, as its partition has it, else as it was asked for."""
     match partition.over_subscribe.upper() if partition else "NO":
         case "FORCE":
@@ -264,12 +268,14 @@ def _shared(partition: Partition | None, asked: int) -> int:
     return int(JobShared.USER) if partition and partition.exclusive_user else asked
 
 
-def _requested_memory_mib(spec: JobSpec, cpus: int, whole_node_mib: int) -> int:
+def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
     """Memory that a job asks for over all its nodes; 0 per node is all that a node has."""
+    spec, partition = job.spec, cluster.partitions.get(job.partition)
     if spec.memory_per_cpu_mib is not None:
-        return spec.memory_per_cpu_mib * cpus
-    per_node_mib = spec.memory_per_node_mib
-    return (whole_node_mib if per_node_mib == 0 else per_node_mib or 0) * spec.min_nodes
+        return spec.memory_per_cpu_mib * requested_cpus(job)
+    if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
+        return sizes_of(cluster, partition.node_mask if partition else 0, sizes)[1] * spec.min_nodes
+    return (spec.memory_per_node_mib or 0) * spec.min_nodes
 
 
 def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:

@@ -38,7 +38,7 @@ from flurm.otp import StartError
 from flurm.storage.clear import check_alone, clear
 from flurm.storage.errors import StorageError
 
-__all__ = ["run"]
+__all__ = ["CODE", "check_key", "run"]
 
 CODE = (Path(os.__file__), Path(flurm.__file__))
 """What whoever runs the daemon must be able to read: modules are loaded when they are needed."""
@@ -67,7 +67,7 @@ def _run(options: SlurmctldOptions, slurm_conf: Path) -> int:
         raise DaemonError(f"this host ({config.controller_name}) is not a controller; SlurmctldHost names {names}")
     user = User(config.slurm_user, "SlurmUser")
     user.check(CODE)
-    _check_key(config)
+    check_key(config)
     set_process_name(SLURMCTLD)
     prepare(options.nice)
     log_file = _log_to(options, config, user)
@@ -88,7 +88,7 @@ def _run(options: SlurmctldOptions, slurm_conf: Path) -> int:
         pid_file.remove()
 
 
-def _check_key(config: Config) -> None:
+def check_key(config: Config) -> None:
     """Raises DaemonError where this site's credentials could not be read."""
     if is_key_withheld(config):
         who = pwd.getpwuid(os.geteuid()).pw_name

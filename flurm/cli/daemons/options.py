@@ -15,9 +15,11 @@ from flurm.os_errors import told
 __all__ = [
     "SLURMCTLD",
     "SLURMD",
+    "SLURMDBD",
     "BadUsage",
     "SlurmctldOptions",
     "SlurmdOptions",
+    "SlurmdbdOptions",
     "asked_to_print",
     "bad_usage",
     "fatal",
@@ -26,7 +28,7 @@ __all__ = [
     "wait_for_file",
 ]
 
-SLURMCTLD, SLURMD = "slurmctld", "slurmd"
+SLURMCTLD, SLURMD, SLURMDBD = "slurmctld", "slurmd", "slurmdbd"
 PATIENCE_S = 60.0
 """How long a configuration file may be missing, as in Slurm: at boot its file system may come late."""
 _POLL_S = 0.2
@@ -43,6 +45,15 @@ class SlurmctldOptions(NamedTuple):
     louder: int = 0
     in_state_dir: bool = False
     systemd: bool = False
+
+
+class SlurmdbdOptions(NamedTuple):
+    """What a command line of slurmdbd asks for."""
+
+    foreground: bool
+    nice: int
+    louder: int
+    changes_directory: bool
 
 
 class SlurmdOptions(NamedTuple):

@@ -60,6 +60,10 @@ def _all(key: str, names: str, state: State = State.ACTS, note: str = "") -> tup
 
 
 PARAMETERS = (
+    *_all("AccountingStorageEnforce", "associations nojobs nosteps wckeys"),
+    *_all("AccountingStorageEnforce", "all limits qos safe", State.DIFFERS, "associations are enforced, no limits"),
+    *_all("AccountingStorageEnforce", "none", State.ACCEPTED, "the default"),
+    *_all("AccountingStoreFlags", "job_comment job_env job_extra job_script"),
     Parameter("AuthAltParameters", "disable_token_creation", FLAG, "disable_token_creation"),
     Parameter("AuthAltParameters", "jwks", REFUSED),
     Parameter("AuthAltParameters", "jwt_key", TEXT, "jwt_key"),
@@ -74,8 +78,8 @@ PARAMETERS = (
           "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", State.ACCEPTED, _NETWORK),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
-    *_all("PrivateData", "jobs nodes partitions"),
-    *_all("PrivateData", "accounts cloud events reservations usage users", State.ACCEPTED, _NOTHING_THERE),
+    *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
+    *_all("PrivateData", "cloud", State.ACCEPTED, _NOTHING_THERE),
     *_all("PrologFlags", "Alloc Serial X11"),
     *_all("PrologFlags", "Contain DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),

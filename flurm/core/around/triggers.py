@@ -12,7 +12,7 @@ trigger, with the nodes, the job or the event as its last argument.
 from flurm.core.around.programs import TRIGGER, decide
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import ClearTriggers, ControllerEvent, RunTriggers, SetTrigger
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_super_user, rejected
 from flurm.core.places.names import BadNodeList, compress, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeState, Refusal
@@ -31,7 +31,7 @@ _ONCE = TriggerKind.TIME | TriggerKind.FINI
 
 def may_set(cluster: Cluster, user_id: int) -> bool:
     """SlurmUser and root may, others where the site lets them (slurm.conf(5), allow_user_triggers)."""
-    return is_operator(cluster, user_id) or cluster.settings.user_triggers
+    return is_super_user(cluster, user_id) or cluster.settings.user_triggers
 
 
 def set_trigger(cluster: Cluster, command: SetTrigger) -> Outcome:
@@ -74,7 +74,7 @@ def _is_same(new: Trigger, known: Trigger) -> bool:
 def clear(cluster: Cluster, command: ClearTriggers) -> Outcome:
     """Wait no longer for what these triggers wait for; their owners and SlurmUser may say so."""
     found = [trigger for trigger in cluster.triggers.values() if _is_meant(trigger, command)]
-    mine = [t for t in found if is_operator(cluster, command.user_id) or t.user_id == command.user_id]
+    mine = [t for t in found if is_super_user(cluster, command.user_id) or t.user_id == command.user_id]
     if not mine:
         return rejected(cluster, Refusal.ACCESS_DENIED if found else Refusal.NO_SUCH_PROCESS)
     triggers = cluster.triggers

@@ -5,9 +5,9 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs import dependencies
+from flurm.core.jobs import accounts, dependencies
 from flurm.core.jobs.defaults import least_minutes, partition_names, with_defaults
-from flurm.core.outcome import is_operator
+from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
 from flurm.core.places.features import names_in
@@ -64,6 +64,8 @@ def check_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             return refusal
     if spec.features and (refused := check_features(spec.features, known_features(cluster))):
         return Rejected(refused)
+    if cluster.accounting.enforced and (refused := accounts.refusal(cluster, with_defaults(cluster, spec))):
+        return Rejected(refused)
     if len(cluster.jobs) >= cluster.settings.max_job_count:
         return Rejected(Refusal.MAX_JOBS)
     return None
@@ -88,7 +90,7 @@ def _check_partitions(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             return Rejected(Refusal.PARTITION_NOT_AVAIL)
         if partition.disable_root_jobs and spec.user_id == 0:
             return Rejected(Refusal.USER_ID_MISSING)
-        if partition.root_only and not is_operator(cluster, spec.user_id):
+        if partition.root_only and not is_super_user(cluster, spec.user_id):
             return Rejected(Refusal.ACCESS_DENIED)
         if partition.max_jobs_per_user is not None and _jobs_of(cluster, spec.user_id, name) >= (
             partition.max_jobs_per_user

@@ -5,11 +5,11 @@ import msgspec
 from flurm.core.around import mail
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
 from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
-from flurm.core.jobs import arrays, dependencies, lifecycle, shrinking
+from flurm.core.jobs import accounts, arrays, dependencies, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, priority_within_bounds, waiting_reason
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records import bulk
@@ -29,12 +29,14 @@ _PENDING_ONLY = frozenset(
         "work_dir", "std_out", "std_err", "std_in", "exclusive", "contiguous", "min_cpus_per_node",
     }
 )  # fmt: skip
+_HIS_FILES = frozenset({"work_dir", "std_out", "std_err", "std_in", "name", "container"})
+"""Who could change these could have anything read and written as the owner; the name is %x in those of files."""
 _FIELD_TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgspec.structs.fields(kind)}
 
 
 def may_touch(cluster: Cluster, job: Job, user_id: int) -> bool:
-    """Whether a user may change a job: its owner and operators."""
-    return job.spec.user_id == user_id or is_operator(cluster, user_id)
+    """Whether a user may change a job: its owner, operators, and coordinators of its account."""
+    return job.spec.user_id == user_id or is_operator(cluster, user_id) or is_coordinator(cluster, user_id, job)
 
 
 def update(cluster: Cluster, command: UpdateJob) -> Outcome:
@@ -60,6 +62,12 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if refusal is not None:
         return Outcome(cluster, refusal)
     job = _with_changes(cluster, job, command)
+    if cluster.accounting.is_named and not accounts.DECIDING.isdisjoint(command.spec_changes):
+        if job.state is not JobState.PENDING and "account" in command.spec_changes and cluster.accounting.enforced:
+            return rejected(cluster, Refusal.JOB_NOT_PENDING)
+        if (refused := accounts.refusal(cluster, job.spec)) is not None:
+            return rejected(cluster, refused)
+        job = job.with_(spec=accounts.filled_in(cluster, job.spec))
     if command.spec_changes and not bulk.has_room(cluster, bulk.size_of(job.spec, job.script)):
         return rejected(cluster, Refusal.MAX_JOBS)
     if command.dependencies is not None:
@@ -108,6 +116,8 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
         return Rejected(refused)
     nice = changes.get("nice")
     if isinstance(nice, int) and nice < 0 and not operator:
+        return Rejected(Refusal.ACCESS_DENIED)
+    if not _HIS_FILES.isdisjoint(changes) and not may_act_as(cluster, command.user_id, job):
         return Rejected(Refusal.ACCESS_DENIED)
     if "admin_comment" in changes and not operator:
         return Rejected(Refusal.ACCESS_DENIED)

@@ -25,7 +25,7 @@ from flurm.core.commands import (
     SubmitterGone,
 )
 from flurm.core.effects import Effect, JobEnded, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
-from flurm.core.jobs import allocators, arrays, batch_host, step_ends
+from flurm.core.jobs import accounts, allocators, arrays, batch_host, step_ends
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
 from flurm.core.jobs.dependents import ends_unsatisfied, look_again
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
@@ -64,6 +64,8 @@ TRANSITIONS: dict[tuple[JobState, str], JobState] = {
 
 _OWN_ENDS = ("succeed", "fail")
 """Who works in an allocation ends it so himself."""
+OUT_OF_MEMORY = 253
+"""What nodes tell in place of the wait status of what was killed for its memory."""
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
 _ENDED_FROM_OUTSIDE = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, JobState.PREEMPTED)
@@ -144,6 +146,7 @@ def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluste
         kill_requested_s=0,
         mails_sent=0,
         warned_s=0,
+        run_queued_s=job.queued_s,
     )
     cluster, started = programs.before_start(cluster, started, now_s)
     cluster = occupy(put(cluster, started), started, now_s)
@@ -193,6 +196,8 @@ def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     if job.state.is_finished or job.flags & JobFlag.COMPLETING:
         if job.flags & JobFlag.COMPLETING and job.state in _ENDED_FROM_OUTSIDE and not job.exit_status:
             cluster = put(cluster, job.with_(exit_status=command.exit_status)).with_(jobs_changed_s=command.now_s)
+        elif job.is_completing and cluster.touched is not None:
+            cluster = put(cluster, job)  # the history wants to know what the script has used
         return rejected(cluster, Refusal.ALREADY_DONE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)
@@ -203,6 +208,8 @@ def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     job = job.with_(exit_status=command.exit_status)
     if (again := _requeued_for_its_code(cluster, job, command.now_s)) is not None:
         return again
+    if command.exit_status == OUT_OF_MEMORY and cluster.machine_version >= 2:
+        return finish(cluster, job, "run out of memory", command.now_s, reason=Reason.OUT_OF_MEMORY)
     if command.exit_status == 0:
         return finish(cluster, job, "succeed", command.now_s)
     if os.WIFSIGNALED(command.exit_status):
@@ -239,7 +246,7 @@ def finish(
         launch=None,
         completing=mask,
     )
-    cluster, ended = programs.after_end(cluster, ended, now_s)
+    cluster, ended = programs.after_end(accounts.charged(cluster, job, now_s), ended, now_s)
     cluster = mark_completing(put(cluster, ended), ended)
     cluster = mail.ended(cluster, ended, now_s)
     cluster, calls = step_ends.with_job(cluster, ended.id)
@@ -270,7 +277,7 @@ def requeue(
     if not is_news:
         again = again.with_(requeue_held=False)
     again = again.with_(flags=again.flags | JobFlag.COMPLETING, completing=mask)
-    cluster, again = programs.after_end(cluster, again, now_s)
+    cluster, again = programs.after_end(accounts.charged(cluster, job, now_s), again, now_s)
     cluster = mark_completing(put(cluster, again), again)
     cluster = mail.requeued(cluster, job, now_s)
     cluster, calls = step_ends.with_job(cluster, job.id)
@@ -289,7 +296,7 @@ def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outc
 
 def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
-    again = job.with_(
+    again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
         spec=job.spec.with_(begin_s=begin_s),
         reason=reason,
@@ -337,7 +344,7 @@ def settled(cluster: Cluster, job: Job, now_s: int) -> Job:
     """The job, no longer COMPLETING where neither a node nor EpilogSlurmctld keeps it so."""
     if job.completing or job.epilog_run:
         return job
-    job = job.with_(flags=job.flags & ~JobFlag.COMPLETING)
+    job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
         job = waiting_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
     return job

@@ -9,6 +9,7 @@ from flurm.core.effects import CallSruns, Effect, News
 from flurm.core.jobs.step_queue import drained
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import NO_STEPS, JobSteps, WaitingStep
+from flurm.core.records.tables import put
 
 CALLED_AT_ONCE = 8
 CALLED_AFTER_S = 60
@@ -55,4 +56,6 @@ def with_job(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]
     sruns = [each for each in (*ids, *((each.srun, None) for each in steps.waiting)) if each[0].port]
     effects = (CallSruns(job_id, tuple(sruns)),) if sruns else ()
     to_watchers = drained(job_id, JobSteps(watchers=steps.watchers))
+    if steps.running:
+        cluster = put(cluster, cluster.jobs[job_id].with_(ending_steps=steps.running))
     return cluster.with_(steps=cluster.steps.delete(job_id)), (*effects, *to_watchers)

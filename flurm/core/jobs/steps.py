@@ -108,7 +108,7 @@ def _with_waiting(steps: JobSteps, spec: StepSpec, since_s: int) -> JobSteps:
 
 
 def _put(cluster: Cluster, job_id: int, steps: JobSteps, now_s: int) -> Cluster:
-    return cluster.with_(steps=cluster.steps.set(job_id, steps), jobs_changed_s=now_s)
+    return cluster.with_(steps=cluster.steps.set(job_id, steps), jobs_changed_s=now_s, touched=cluster.touching(job_id))
 
 
 def ended(cluster: Cluster, command: StepEnded) -> Outcome:
@@ -119,10 +119,11 @@ def ended(cluster: Cluster, command: StepEnded) -> Outcome:
     steps = cluster.steps.get(job.id, NO_STEPS)
     step = steps.find(command.step_id)
     if step is None:  # said twice, or of a job that has ended
+        if job.ending_steps:
+            job = job.with_(ending_steps=tuple(as_told(each, command) for each in job.ending_steps))
+            cluster = put(cluster, job)
         return Outcome(_with_exit_status(cluster, job, command.exit_status) if ends_with_job(job) else cluster)
-    last = min(command.last, len(step.shares) - 1)
-    told = (1 << last + 1) - (1 << command.first) if 0 <= command.first <= last else 0
-    step = step.with_(ended=step.ended | told, exit_status=max(step.exit_status, command.exit_status))
+    step = as_told(step, command)
     if step.ended.bit_count() < len(step.shares):
         return Outcome(_put(cluster, job.id, steps.with_step(step), command.now_s))
     steps = steps.with_(running=tuple(each for each in steps.running if each.id != step.id))
@@ -130,6 +131,16 @@ def ended(cluster: Cluster, command: StepEnded) -> Outcome:
     steps, calls = step_ends.call_waiting(job.id, steps, command.now_s)
     cluster = _with_exit_status(cluster, job, step.exit_status)
     return Outcome(_put(cluster, job.id, steps, command.now_s), effects=(*begun, *calls))
+
+
+def as_told(step: Step, command: StepEnded) -> Step:
+    """A step with what nodes say, if they speak of it; what they have used counts once."""
+    if step.id != command.step_id:
+        return step
+    last = min(command.last, len(step.shares) - 1)
+    told = (1 << last + 1) - (1 << command.first) if 0 <= command.first <= last else 0
+    used = step.used + command.used if told & ~step.ended else step.used
+    return step.with_(ended=step.ended | told, exit_status=max(step.exit_status, command.exit_status), used=used)
 
 
 def ends_with_job(job: Job) -> bool:

@@ -3,10 +3,10 @@
 from flurm.core.around import mail
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.effects import ScheduleSoon, Submitted
-from flurm.core.jobs import arrays, dependencies
+from flurm.core.jobs import accounts, arrays, dependencies
 from flurm.core.jobs.acceptance import check_rules
 from flurm.core.jobs.defaults import with_defaults
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -20,7 +20,7 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
     refusal = check_rules(cluster, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    spec = with_defaults(cluster, command.spec)
+    spec = accounts.filled_in(cluster, with_defaults(cluster, command.spec))
     cluster, job_id = give_id(cluster)
     cluster, priority = first_priority(cluster, spec, held=command.hold)
     by_user = command.hold or not is_operator(cluster, spec.user_id)
@@ -44,14 +44,14 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
 
 def close_queue(cluster: Cluster, command: CloseQueue) -> Outcome:
     """Refuse whatever is submitted from now on; administrators only."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     return Outcome(cluster.with_(closed=command.reason))
 
 
 def open_queue(cluster: Cluster, command: OpenQueue) -> Outcome:
     """Accept submissions again; administrators only."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     return Outcome(cluster.with_(closed=None))
 

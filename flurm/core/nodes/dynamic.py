@@ -9,7 +9,7 @@ an administrator has changed since stays. It belongs to the partitions that it n
 from flurm.core.commands import CreateNodes, DeleteNodes
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.nodes.numbering import is_dynamic, renumbered, with_members
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
@@ -89,7 +89,7 @@ def _added(cluster: Cluster, nodes: tuple[Node, ...], now_s: int) -> Cluster:
 
 def create(cluster: Cluster, command: CreateNodes) -> Outcome:
     """Declare nodes before they register: all of them or none."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     names = [node.name for node in command.nodes]
     there = next((name for number, name in enumerate(names) if name in cluster.nodes or name in names[:number]), None)
@@ -103,7 +103,7 @@ def create(cluster: Cluster, command: CreateNodes) -> Outcome:
 
 def delete(cluster: Cluster, command: DeleteNodes) -> Outcome:
     """Forget nodes. As in Slurm those that can go do, and the reply names the ones that stay."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     try:
         names = list(cluster.node_order) if command.names.upper() == "ALL" else expand(command.names)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 from flurm.core.commands import CreateJoinToken, RevokeJoinToken, UseJoinToken
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_super_user, rejected
 from flurm.core.records.cluster import Cluster, JoinToken
 from flurm.core.records.enums import Refusal
 
@@ -19,7 +19,7 @@ MOST = 1000
 
 def create(cluster: Cluster, command: CreateJoinToken) -> Outcome:
     """Let a token count; those that have expired are forgotten."""
-    if not is_operator(cluster, command.user_id):
+    if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.expires_s <= command.now_s or command.uses < 1:
         return rejected(cluster, Refusal.UNSPECIFIED, "a token must count for some time and for some node")
@@ -50,7 +50,7 @@ def use(cluster: Cluster, command: UseJoinToken) -> Outcome:
 
 def revoke(cluster: Cluster, command: RevokeJoinToken) -> Outcome:
     """Forget a token; nodes that joined with it have the key and stay."""
-    if not is_operator(cluster, command.user_id):
+    if not is_super_user(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.id not in cluster.join_tokens:
         return rejected(cluster, Refusal.UNSPECIFIED, f"there is no token {command.id}")

@@ -3,7 +3,7 @@
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import ScheduleSoon
 from flurm.core.nodes.numbering import members
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -25,7 +25,7 @@ def resolve_nodes(cluster: Cluster, text: str) -> int | None:
 
 def create(cluster: Cluster, command: CreatePartition) -> Outcome:
     """Add a partition."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if not command.partition.name or command.partition.name in cluster.partitions:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
@@ -34,7 +34,7 @@ def create(cluster: Cluster, command: CreatePartition) -> Outcome:
 
 def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
     """Change a partition's state and fields."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     partition = cluster.partitions.get(command.name)
     if partition is None:
@@ -46,7 +46,7 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
     """Remove a partition that no job uses."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if command.name not in cluster.partitions:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)

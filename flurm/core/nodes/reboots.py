@@ -13,7 +13,7 @@ program of `flurm.core.around.programs` instead. Reasons are those that slurmctl
 from flurm.core.around.programs import REBOOT, decide
 from flurm.core.commands import LookAtReboots, RebootNodes, RebootTold
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
@@ -27,7 +27,7 @@ _NOBODY = 0xFFFFFFFE
 
 def request(cluster: Cluster, command: RebootNodes) -> Outcome:
     """Have nodes reboot when they are free; those that are to already are left alone."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.PERMISSION)
     names = known_nodes(cluster, command.names)
     if names is None:

@@ -18,7 +18,7 @@ from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import reboots
 from flurm.core.nodes.numbering import with_members
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Reason, Refusal
@@ -205,7 +205,7 @@ def _give_up(cluster: Cluster, job: Job, node: Node, now_s: int) -> Outcome:
 
 def update(cluster: Cluster, command: UpdateNode) -> Outcome:
     """An administrator changes nodes' states and fields; one that cannot have a state keeps no other from it."""
-    if not is_operator(cluster, command.user_id):
+    if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     names = known_nodes(cluster, command.names)
     if names is None:

@@ -6,6 +6,8 @@ are in minutes, `None` means "not given". Node sets and core sets are integers u
 the node with index i, bit i of a core mask is core i of that node.
 """
 
+from typing import Any
+
 from immutables import Map
 
 from flurm.core.effects import Reply
@@ -15,6 +17,7 @@ from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.record import Index, Record
+from flurm.core.records.registry import FIRST, Registry
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
@@ -71,6 +74,19 @@ class Settings(Record, frozen=True):
     """Where reboots are the controller's task (SlurmctldParameters=reboot_from_controller): what it runs for them."""
     user_triggers: bool = False
     """Whether users may set triggers (SlurmctldParameters=allow_user_triggers)."""
+
+
+class Accounting(Record, frozen=True):
+    """What the configuration says of accounts."""
+
+    keeper: str = "nobody"
+    """Who keeps them: "controllers", a "daemon", or "nobody"."""
+    is_named: bool = False
+    """Whether the cluster's slurm.conf tells of it: only then do jobs show accounts that they did not ask for."""
+    enforced: tuple[str, ...] = ()
+    stored: tuple[str, ...] = ()
+    """The words of AccountingStorageEnforce, with those that follow from them, and of AccountingStoreFlags."""
+    tracks_wckeys: bool = False
 
 
 class JoinToken(Record, frozen=True):
@@ -153,8 +169,27 @@ class Cluster(Record, frozen=True):
     """What has happened since triggers were looked at last; only where there are any."""
     rebooting: Index[Map[str, int]] = Map()
     """Nodes with a reboot before them or under way."""
+    accounting: Accounting = Accounting()
+    own_registry: Registry = FIRST
+    copied_registry: Registry = Registry()
+    """That of an accounting daemon, as far as it is about this cluster."""
+    usage: Map[int, dict[int, int]] = Map()
+    """Seconds by TRES that the runs which are over have cost, by association id."""
+    reported_index: int = 0
+    """An accounting daemon has all up to this entry of the log."""
+    touched: Index[tuple[Any, ...] | None] = None
+    """While somebody watches a command (`flurm.core.watching`): the last job id or node name, and those before."""
     machine_version: int = 1
     """Which of the versions in `flurm.core.machine` says how commands are applied."""
+
+    @property
+    def registry(self) -> Registry:
+        """The one that counts."""
+        return self.copied_registry if self.accounting.keeper == "daemon" else self.own_registry
+
+    def touching(self, key: int | str) -> tuple[Any, ...] | None:
+        """`touched`, once this job or node has been."""
+        return None if self.touched is None else (key, self.touched)
 
     def node_at(self, index: int) -> Node:
         """The node with this index."""

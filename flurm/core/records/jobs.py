@@ -4,6 +4,7 @@ from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.steps import Step
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
@@ -281,6 +282,12 @@ class Job(Record, frozen=True):
     """Of those mails that are sent once in a run, which were, as --mail-type numbers."""
     warned_s: int = 0
     """The end that it was warned of (--signal)."""
+    queued_s: int = 0
+    """When it was last requeued or resized; 0: never."""
+    run_queued_s: int = 0
+    """What that was when it last started."""
+    ending_steps: tuple[Step, ...] = ()
+    """While it is COMPLETING: steps that ended with it, whose nodes may yet tell what they have used."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:

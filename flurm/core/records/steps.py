@@ -9,6 +9,7 @@ A step names its nodes by name, since nodes may get other numbers while it runs.
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.used import NOTHING_USED, Used
 
 INTERACTIVE = 0xFFFFFFFA
 """The id of the step in which salloc has its shell (LaunchParameters=use_interactive_step)."""
@@ -101,6 +102,8 @@ class Step(Record, frozen=True):
     """Those of its nodes, by their place in `shares`, on which its tasks are over."""
     exit_status: int = 0
     """The highest that a node has told."""
+    used: Used = NOTHING_USED
+    """On the nodes that have ended."""
     expired: bool = False
     """Whether its time is up: its nodes are told to end it."""
     launched: Mask = EMPTY

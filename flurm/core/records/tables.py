@@ -49,6 +49,7 @@ def put(cluster: Cluster, job: Job) -> Cluster:
             cluster.namesakes, None if job.id in cluster.ended else before, job if ended is None else None
         ),
         stirred=stirred,
+        touched=cluster.touching(job.id),
     )
     if job.array is None:
         return cluster
@@ -74,6 +75,8 @@ def put_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
     """Store jobs that are not there yet, in a tenth of the time that `put` takes one by one."""
     known = list(jobs)
     sizes = {job.id: size for job in known if (size := counted(job)) is not None}
+    for job in known if cluster.touched is not None else ():
+        cluster = cluster.with_(touched=cluster.touching(job.id))
     table = cluster.jobs.update({job.id: job for job in known})
     return _indexed(cluster.with_(jobs=table, bulky=cluster.bulky.update(sizes)), known)
 
@@ -201,4 +204,6 @@ def put_node(cluster: Cluster, node: Node) -> Cluster:
         cluster = note_node(cluster, before, node)
     awaits = 1 if node.reboot is not None else None
     rebooting = _member(cluster.rebooting, node.name, awaits)
-    return cluster.with_(nodes=cluster.nodes.set(node.name, node), rebooting=rebooting)
+    return cluster.with_(
+        nodes=cluster.nodes.set(node.name, node), rebooting=rebooting, touched=cluster.touching(node.name)
+    )

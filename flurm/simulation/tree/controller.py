@@ -44,10 +44,12 @@ METRICS = msgspec.structs.replace(
 TREE = msgspec.structs.replace(
     flurm_sup.SPEC,
     children=tuple(
-        Child(each.id, METRICS) if each.id == "flurm_metrics_sup" else each for each in flurm_sup.SPEC.children
+        Child(each.id, METRICS) if each.id == "flurm_metrics_sup" else each
+        for each in flurm_sup.SPEC.children
+        if each.id != "flurm_accounting_sup"
     ),
 )
-"""The controller's tree, but for HTTP."""
+"""The controller's tree, but for HTTP and the books, which need sockets and a database."""
 HANDLERS, HANDLERS_MAX = 4, 64
 
 

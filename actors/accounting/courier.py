@@ -1,0 +1,163 @@
+"""A controller whose accounts slurmdbd or flurmdbd keeps: the leader reports there, and copies the registry from there.
+
+How far it has come goes into the log. Until then every controller keeps the reports, for it may be the next to lead.
+The audit trail, for which Slurm has no message, stays in each controller's own books.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable
+from typing import Any
+
+import structlog
+from msgspec.structs import replace
+
+from actors.accounting.embedded import Embedded
+from flurm.accounting.chronicle.nodes import resources
+from flurm.accounting.errors import Away
+from flurm.accounting.outbox import Outbox, Stretch
+from flurm.accounting.registry.copying import differences, rows_of
+from flurm.accounting.reports import Own, Report, Text
+from flurm.bridge import users
+from flurm.config.accounting import daemon_addresses
+from flurm.core.commands import Reported
+from flurm.net.persistent import Connection, TurnedDown, connect
+from flurm.net.rpc import Unreachable
+from flurm.otp import SystemPort
+from protocol import messages as wire
+from protocol.constants import SELECT_CONS_TRES, MessageType
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import RC_AS_CLUSTER_ID
+from protocol.errno import Errno
+from protocol.nested import Message, pack_messages, unpack_messages
+from protocol.persist import Form
+from protocol.versions import Version
+
+__all__ = ["Courier"]
+
+AT_ONCE = 500
+COPY_S = 60.0
+"""The daemon says when its registry changes; that may get lost."""
+_NEWS = (
+    MessageType.ACCOUNTING_FIRST_REG,
+    MessageType.ACCOUNTING_TRES_CHANGE_DB,
+    MessageType.ACCOUNTING_NODES_CHANGE_DB,
+)
+
+log = structlog.get_logger(__name__)
+
+
+class Courier(Embedded):
+    """The only ones who connect to it are daemons with news."""
+
+    form = Form.CONTROLLER
+
+    def __init__(self, system: SystemPort[Any]) -> None:
+        super().__init__(system)
+        self.books.bring = lambda database, after, upto: None
+        self._to_send = Outbox(self.books.directory / "unsent", self.own_cluster)
+        self.outboxes = (self.books.outbox, self._to_send)
+        self._connection: Connection | None = None
+        self._copy_at_s = 0.0
+        self._copied = threading.Event()
+
+    def note(self, index: int, time_s: int, told: list[Report]) -> None:
+        self.books.outbox.add(index, time_s, [each for each in told if each[0] == Own.DEED])
+        self._to_send.add(index, time_s, [each for each in told if each[0] != Own.DEED])
+
+    def hear_of_changes(self) -> None:
+        """Who has added a user finds him known here, as a rule, when sacctmgr returns."""
+        self._copied.clear()
+        self._copy_at_s = 0.0
+        self._copied.wait(2)
+        self._copy_at_s = 0.0  # of coordinators slurmdbd tells only once it has been answered
+
+    def go_on(self) -> bool:
+        has_more = super().go_on()
+        try:
+            return self._deliver() or has_more
+        except (Unreachable, TurnedDown, OSError) as error:
+            self._hang_up()
+            raise Away(f"the accounting daemon: {error}") from error
+
+    def _deliver(self) -> bool:
+        cluster = self._env.published.cluster
+        if not self.leads or cluster.accounting.keeper != "daemon":
+            self._hang_up()
+        elif self._connection is None:
+            self._register()
+        if self._connection is not None and time.monotonic() >= self._copy_at_s:
+            self._copy_registry(self._connection)
+        if self._to_send.waiting == 1:
+            self._to_send.close()
+        for number, stretch in self._to_send.oldest().items():
+            if not self._is_delivered(stretch):
+                return False
+            self._to_send.taken(number)
+        return self._to_send.waiting > 1
+
+    def _is_delivered(self, stretch: Stretch) -> bool:
+        known = self._env.published.cluster.reported_index
+        new = [each for index, _, told in stretch.entries if index > known for each in told]
+        if new and self._connection is not None:
+            self._send(self._connection, new)
+            index = min(stretch.upto, self._env.published.cluster_index)
+            return self._propose(Reported(index, now_s=int(time.time())))
+        return not new
+
+    def _register(self) -> None:
+        config, cluster, now_s = self.config, self._env.published.cluster, int(time.time())
+        connection = self._connection = connect(daemon_addresses(config), self.own_cluster, self._env.authority.signer)
+        self._copy_at_s = 0.0
+        try:
+            connection.ask(Dbd.DBD_REGISTER_CTLD, wire.DbdRegisterCtld(1, 0, SELECT_CONS_TRES, config.slurmctld_port))
+        except TurnedDown as answer:
+            if answer.number >> 16 != RC_AS_CLUSTER_ID >> 16:
+                raise
+        self._copy_registry(connection)
+        if not self._to_send.waiting:  # slurmdbd takes a cluster for down from when its controller hangs up
+            self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s))])
+        log.info("registered for accounting", release=connection.version.name)
+
+    def _copy_registry(self, connection: Connection) -> None:
+        self._copy_at_s, known = time.monotonic() + COPY_S, self.registry()
+        connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+        rows = differences(known, list(rows_of(connection.ask, self.own_cluster, users.uid_of)))
+        for first in range(0, len(rows), 20 * AT_ONCE):
+            if not self.commit(self.registry().version, rows[first : first + 20 * AT_ONCE], ()):
+                self._copy_at_s = 0.0
+        self._copied.set()
+
+    def _send(self, connection: Connection, told: Iterable[Report]) -> None:
+        """slurmdbd answers up to the first that it has anything to say about."""
+        rest = [_message(kind, record, connection.version) for kind, record in told]
+        while rest:
+            body = connection.ask(Dbd.DBD_SEND_MULT_MSG, pack_messages(rest[:AT_ONCE], connection.version))
+            answers: list[Any] = [each.record for each in unpack_messages(body, connection.version)]
+            for sent, answer in zip(rest, answers or [wire.PersistReply(rc=Errno.ESLURM_DB_CONNECTION)], strict=False):
+                code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
+                if code and code not in _NEWS:
+                    raise TurnedDown(code, f"{type(sent.record).__name__} is refused: {TurnedDown(code)}")
+            del rest[: len(answers)]
+        connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+
+    def _hang_up(self) -> None:
+        connection, self._connection = self._connection, None
+        if connection is not None:
+            connection.close()
+
+    def close(self) -> None:
+        super().close()
+        self._hang_up()
+
+
+def _message(kind: int, record: Any, version: int) -> Message:
+    if isinstance(record, Text):
+        text = record.content.decode(errors="surrogateescape"), record.digest
+        return Message(
+            Dbd.DBD_JOB_HEAVY, wire.DbdJobHeavy(None, None, *text) if record.is_script else wire.DbdJobHeavy(*text)
+        )
+    is_for_the_daemon_to_give = version < Version.V24_11 and hasattr(record, "db_index")
+    return Message(kind, replace(record, db_index=0) if is_for_the_daemon_to_give else record)

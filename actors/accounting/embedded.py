@@ -1,0 +1,172 @@
+"""The controllers keep their cluster's accounts: the registry in the replicated state, the history each for itself.
+
+A controller that goes on from another's snapshot has missed a part of the log. It copies the rows that were written
+meanwhile from one that has them; what it has to report since then waits, and is taken on top of these.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import uuid
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any
+
+import msgspec
+import structlog
+
+from actors import messages as m
+from actors.net.peers import Answer, PeerError
+from flurm.accounting import chronicle, reports
+from flurm.accounting.books import Books
+from flurm.accounting.errors import Away
+from flurm.accounting.keeper import Keeper
+from flurm.config import Config
+from flurm.core import commands
+from flurm.core.effects import Done
+from flurm.core.records.registry import Registry, Row
+from flurm.otp import OtpError, SystemPort
+from flurm.threads import helper
+from protocol.auth import CredentialError
+from protocol.errors import DecodeError
+from protocol.frame import decode_frame
+
+if TYPE_CHECKING:
+    from flurm.accounting.history.database import Database
+
+__all__ = ["CALLS", "Embedded"]
+
+PROPOSE, COPY, SPEND = CALLS = "accounts", "history", "opening"
+"""The kinds of its calls on the peers' wire."""
+TRY_S, COMMIT_S, COPY_S, POLL_S = 3.0, 15.0, 60.0, 0.01
+MOST_COMMIT = 12 << 20
+_TAKEN, _REFUSED, _UNKNOWN = b"taken", b"refused", b""
+
+log = structlog.get_logger(__name__)
+
+
+class Embedded(Keeper):
+    """Belongs to the application, and outlives every process."""
+
+    def __init__(self, system: SystemPort[Any]) -> None:
+        self._system, self._env = system, system.env
+        self.own_cluster = self.config.cluster_name.lower()
+        super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
+        self.books.bring = self._bring
+
+    @property
+    def config(self) -> Config:
+        return self._env.config
+
+    @property
+    def leads(self) -> bool:
+        return self._env.published.in_charge
+
+    @property
+    def has_copies(self) -> bool:
+        return bool(self._others()) and (self.books.url or "sqlite").startswith("sqlite")
+
+    def registry(self) -> Registry:
+        return self._env.published.cluster.registry
+
+    def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[reports.Report]) -> bool:
+        change = commands.ChangeRegistry(based_on, tuple(rows), reports.encode(told), now_s=int(time.time()))
+        is_taken, deadline_s = self._propose(change), time.monotonic() + TRY_S
+        while self.registry().version == based_on and time.monotonic() < deadline_s:
+            time.sleep(POLL_S)
+        return is_taken
+
+    def _propose(self, command: commands.AnyCommand) -> bool:
+        """To whoever leads, also to the next one; whether it was carried out."""
+        payload = commands.encode(command.with_(request_id=uuid.uuid4().hex))
+        if len(payload) > MOST_COMMIT:
+            raise Away(f"a change has at most {MOST_COMMIT >> 20} MiB; make it in parts")
+        deadline_s, answer = time.monotonic() + COMMIT_S, _UNKNOWN
+        while time.monotonic() < deadline_s and not self.books.is_closed:
+            leader = self._env.published.leader
+            with contextlib.suppress(PeerError):
+                if leader in self._others():
+                    answer = self._env.peers.call(leader, PROPOSE, payload, TRY_S)
+                else:
+                    answer = self._propose_here(payload)
+            if answer != _UNKNOWN:
+                return answer == _TAKEN
+            time.sleep(10 * POLL_S)
+        raise Away("no controller has confirmed the change; look whether it was made")
+
+    def _propose_here(self, payload: bytes) -> bytes:
+        try:
+            reply = self._system.call("flurm_job_manager", m.Request(commands.decode(payload)), TRY_S)
+        except OtpError:
+            return _UNKNOWN
+        return _UNKNOWN if isinstance(reply, m.Unavailable) else _TAKEN if reply == Done() else _REFUSED
+
+    def _others(self) -> list[str]:
+        return sorted(self._env.published.members.members - {self.config.member_name}) if self._env.peers else []
+
+    def has_let_in(self, opening: bytes) -> None:
+        """Its credential covers none of the requests that follow, so it is spent on the other controllers too."""
+
+        def tell(member: str) -> None:
+            with contextlib.suppress(PeerError):
+                self._env.peers.call(member, SPEND, opening, TRY_S)
+
+        for member in self._others():
+            helper("spends a credential", partial(tell, member)).start()
+
+    def _spend(self, opening: bytes) -> bytes:
+        with contextlib.suppress(CredentialError, DecodeError):
+            self._env.authority.identify(decode_frame(opening), time.time(), "")
+        return b""
+
+    def _bring(self, database: Database, after: int, upto: int) -> None:
+        from flurm.accounting.history.taking import take_census
+
+        silent = []
+        for member in self._others() if self.has_copies else ():
+            try:
+                if self._copy(database, member, after, upto):
+                    log.info("history copied", controller=member, after=after)
+                    return
+            except PeerError:
+                silent.append(member)
+        if silent:
+            raise Away(f"a part of it is still to be copied from {' or '.join(silent)}")
+        if self._others() and not self.has_copies and not self.leads:
+            raise Away("the other controllers have yet to write what this one has missed")
+        log.warning("nobody has a part of the log: the history goes on with the jobs that there are", after=after)
+        cluster, now_s = self._env.published.cluster, int(time.time())
+        take_census(database, self.own_cluster, list(chronicle.census(cluster, now_s)), list(cluster.jobs), now_s)
+
+    def _copy(self, database: Database, member: str, after: int, upto: int) -> bool:
+        """False where that member misses something itself. Raises PeerError."""
+        from flurm.accounting.history.pages import Bookmark, Page, load
+
+        mark: Bookmark | None = Bookmark(after or -1)
+        while mark is not None:
+            if not (answer := self._env.peers.call(member, COPY, msgspec.msgpack.encode((upto, mark)), COPY_S)):
+                return False
+            page, mark = msgspec.msgpack.decode(answer, type=tuple[Page, Bookmark | None])
+            load(database, page)
+        return True
+
+    def _page(self, payload: bytes) -> bytes:
+        from flurm.accounting.history.pages import Bookmark, following
+
+        upto, mark = msgspec.msgpack.decode(payload, type=tuple[int, Bookmark])
+        if self._env.published.cluster_index < upto:
+            raise Away("this controller is behind")
+        return b"" if self.books.has_gap else msgspec.msgpack.encode(following(self.books.current(), mark))
+
+    def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
+        """Another controller asks; it is answered from a thread that may wait."""
+
+        def work() -> None:
+            try:
+                answer({PROPOSE: self._propose_here, COPY: self._page, SPEND: self._spend}[kind](payload))
+            except (Away, msgspec.DecodeError) as error:
+                answer.fail(str(error))
+
+        helper("keeps accounts for another controller", work).start()

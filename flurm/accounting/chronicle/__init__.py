@@ -1,0 +1,61 @@
+"""What a command has changed, as reports. It follows from the states before and after, so that no rule can forget to
+report, and every controller finds the same."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Callable, Iterator
+
+from flurm.accounting import reports
+from flurm.accounting.chronicle import deeds, jobs, nodes, steps
+from flurm.accounting.reports import Own, Report, Text
+from flurm.core.commands import ChangeRegistry, SubmitJob, Wake
+from flurm.core.effects import Done, Submitted
+from flurm.core.outcome import Outcome
+from flurm.core.records.cluster import Cluster
+from flurm.core.watching import Change
+from flurm.storage.errors import StorageError
+from protocol.constants import DbdMessageType as Dbd
+from protocol.messages import DbdClusterTres
+
+__all__ = ["census", "reports_of"]
+
+
+def reports_of(change: Change, read_blob: Callable[[str], bytes]) -> Iterator[Report]:
+    """Of a cluster that begins to keep accounts: all that it has."""
+    command, before, (after, reply, _), _ = change
+    if after.accounting.keeper == "nobody" or command.request_id in before.answers:
+        return
+    if after.accounting.keeper != before.accounting.keeper:
+        if not after.jobs and after.accounting.keeper == "controllers":
+            yield Dbd.DBD_FLUSH_JOBS, DbdClusterTres(event_time=command.now_s)
+        yield from census(after, command.now_s)
+        return
+    yield from _of_records(change)
+    yield from deeds.of(change)
+    if isinstance(command, ChangeRegistry) and command.reports and reply == Done():
+        yield from reports.decode(command.reports)
+    if after.accounting.stored and isinstance(command, SubmitJob) and isinstance(reply, Submitted):
+        script, environment = jobs.stored(after, command.script)
+        with contextlib.suppress(StorageError):  # a replay, of a job that is forgotten and was reported long ago
+            if script:
+                yield Own.TEXT, Text(script, read_blob(script), True)
+            if environment:
+                yield Own.TEXT, Text(environment, read_blob(environment).replace(b"\0", b"\n") + b"\n", False)
+
+
+def census(cluster: Cluster, now_s: int) -> Iterator[Report]:
+    """All that a cluster has now."""
+    return _of_records(Change(Wake(now_s=now_s), Cluster(shape_version=-1), Outcome(cluster), [*sorted(cluster.jobs)]))
+
+
+def _of_records(change: Change) -> Iterator[Report]:
+    after, enforced = change.outcome.cluster, change.outcome.cluster.accounting.enforced
+    if after.nodes is not change.before.nodes:
+        yield from nodes.of(change)
+    for key in change.touched if "nojobs" not in enforced else ():
+        if isinstance(key, int) and (job := after.jobs.get(key)) is not None:
+            was = change.before.jobs.get(key)
+            yield from jobs.of(was, job, change)
+            if "nosteps" not in enforced and (job.node_names or (was and was.node_names)):
+                yield from steps.of(was, job, change)

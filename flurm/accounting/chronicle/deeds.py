@@ -1,0 +1,66 @@
+"""The audit trail: every command that somebody gives in his own name, but for starting work."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from flurm.accounting.reports import Deed, Own, Report
+from flurm.core import commands as c
+from flurm.core.effects import Rejected, Reply, Results
+from flurm.core.records.encoding import plain
+from flurm.core.records.record import UNLIMITED
+from flurm.core.watching import Change
+
+__all__ = ["ACTIONS", "of"]
+
+ACTIONS: dict[type, str] = {
+    c.KillJob: "cancel job", c.KillJobs: "cancel job", c.UpdateJob: "update job", c.RequeueJob: "requeue job",
+    c.TopJobs: "top job", c.KillStep: "cancel step", c.UpdateStep: "update step",
+    c.UpdateNode: "update node", c.CreateNodes: "create node", c.DeleteNodes: "delete node",
+    c.RebootNodes: "reboot node", c.CreatePartition: "create partition", c.UpdatePartition: "update partition",
+    c.DeletePartition: "delete partition", c.SetTrigger: "set trigger", c.ClearTriggers: "clear trigger",
+    c.CreateJoinToken: "create token", c.RevokeJoinToken: "revoke token", c.CloseQueue: "drain cluster",
+    c.OpenQueue: "resume cluster", c.Ordered: "order", c.Configure: "configure",
+}  # fmt: skip
+_TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
+_NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", *_TARGETS}
+MOST_DETAILS = 1000
+
+
+def of(change: Change) -> Iterator[Report]:
+    """One line, or none."""
+    command: Any = change.command
+    if type(command) not in ACTIONS:
+        return
+    if isinstance(command, c.Configure):
+        uid, target, details = command.settings.slurm_user_id, command.settings.cluster_name, ""
+    else:
+        named = (getattr(command, name, None) for name in _TARGETS)
+        uid, target = command.user_id, ".".join(_name(each) for each in named if each is not None)
+        details = _pairs({name: value for name, value in plain(command).items() if name not in _NO_DETAILS})
+    outcome = _outcome(change.outcome.reply)
+    yield Own.DEED, Deed(command.now_s, uid, command.origin, _action(command), target, details[:MOST_DETAILS], outcome)
+
+
+def _action(command: Any) -> str:
+    if isinstance(command, c.UpdateJob) and command.priority in (0, UNLIMITED):
+        return "release job" if command.priority else "hold job"
+    action = ACTIONS[type(command)]
+    return action if getattr(command, "signal", 9) == 9 else action.replace("cancel", "signal")
+
+
+def _name(thing: Any) -> str:
+    return ",".join(map(_name, thing)) if isinstance(thing, tuple) else str(getattr(thing, "name", thing))
+
+
+def _pairs(values: dict[str, Any]) -> str:
+    return " ".join(_pairs(each) if isinstance(each, dict) else f"{name}={each}" for name, each in values.items())
+
+
+def _outcome(reply: Reply) -> str:
+    parts = reply.results if isinstance(reply, Results) else [reply] if isinstance(reply, Rejected) else []
+    return (
+        ", ".join(sorted({each.code.name.lower().replace("_", " ") if each.code else "done" for each in parts}))
+        or "done"
+    )

@@ -1,0 +1,164 @@
+"""Reports of a job: whenever what sacct shows of it changes, and at the end of each run."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from functools import lru_cache
+from operator import attrgetter
+
+from flurm.accounting.reports import Report
+from flurm.bridge.shown import jobs as shown
+from flurm.bridge.shown.resources import Sizes
+from flurm.core.commands import KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
+from flurm.core.jobs.accounts import association_of
+from flurm.core.jobs.targets import describe
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job, Script
+from flurm.core.records.registry import NORMAL
+from flurm.core.watching import Change
+from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import DbJobFlag
+from protocol.hostlist import fold
+from protocol.messages import DbdJobComplete, DbdJobStart
+
+__all__ = ["index_of", "of", "places", "runs", "stored"]
+
+_SHOWN = attrgetter("state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s")
+_SCHEDULED_BY = {"Main": int(DbJobFlag.SCHED), "Backfill": int(DbJobFlag.BACKFILL)}
+
+
+def runs(job: Job | None) -> bool:
+    """Whether it is between its start and its end."""
+    return job is not None and JobState.PENDING < job.state <= JobState.SUSPENDED
+
+
+def index_of(job_id: int, queued_s: int) -> int:
+    """The number of a job's record, which is the controller's to give from 24.11 on."""
+    return queued_s << 32 | job_id
+
+
+def places(cluster: Cluster, names: Iterable[str]) -> str:
+    """The numbers of nodes, by which slurmdbd finds jobs."""
+    return describe(cluster.mask_of([name for name in names if name in cluster.nodes]) or 1)
+
+
+def stored(cluster: Cluster, script: Script) -> tuple[str | None, str | None]:
+    """The digests of a job's script and environment, as far as AccountingStoreFlags has them kept."""
+    flags = cluster.accounting.stored
+    return script.digest if "job_script" in flags else None, script.environment_digest if "job_env" in flags else None
+
+
+def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
+    """`was` is None for a job that is new."""
+    cluster, command = change.outcome.cluster, change.command
+    if was is not None:
+        if was.state.is_finished and job.state.is_finished:
+            return
+        if _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies):
+            return
+        if runs(was) and was.queued_s != job.queued_s:
+            has_lost_a_node = isinstance(command, NodesMissing | RegisterNode | UpdateNode)
+            how = (
+                JobStateFlag.RESIZING if runs(job) else JobState.NODE_FAIL if has_lost_a_node else JobStateFlag.REQUEUE
+            )
+            end_s = job.queued_s if runs(job) else command.now_s
+            yield _end(was.with_(exit_status=job.exit_status, end_s=end_s), how, change)
+    if not (runs(was) and job.state.is_finished):
+        yield Dbd.DBD_JOB_START, _start(cluster, job, was or job)
+    if job.state.is_finished:
+        yield _end(job, job.state, change)
+
+
+def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
+    spec, script, queued_s = job.spec, job.script, job.queued_s or job.submit_s
+    association, partition = association_of(cluster, spec, job.partition), cluster.partitions.get(job.partition)
+    cpus, qos = shown.requested_cpus(job), cluster.registry.qos.get((spec.qos or "").lower())
+    memory_mib = shown.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
+    told = DbdJobStart(
+        account=spec.account or (association.account if association else None),
+        assoc_id=association.id if association else 0,
+        constraints=spec.features,
+        container=spec.container,
+        db_index=index_of(job.id, queued_s),
+        eligible_time=0 if shown.is_blocked(was if job.state.is_finished else job) else max(job.eligible_s, queued_s),
+        gid=spec.group_id,
+        job_id=job.id,
+        job_state=int(job.state),
+        state_reason_prev=shown.REASONS.get(was.reason, 0),
+        licenses=spec.licenses,
+        mcs_label=spec.mcs_label,
+        name=script.name,
+        partition=",".join(spec.partitions),
+        priority=job.priority,
+        qos_id=qos.id if qos else NORMAL,
+        req_cpus=cpus,
+        req_mem=shown.requested_memory(spec),
+        restart_cnt=min(job.restarts, 0xFFFF),
+        sluid=index_of(job.id, job.submit_s),
+        std_err=script.std_err,
+        std_in=script.std_in,
+        std_out=script.std_out,
+        submit_line=script.submit_line,
+        submit_time=queued_s,
+        timelimit=shown.time_limit_min(job, partition),
+        tres_req_str=_tres(cpus, memory_mib, spec.min_nodes),
+        uid=spec.user_id,
+        wckey=spec.wckey,
+        work_dir=script.work_dir,
+    )
+    told.script_hash, told.env_hash = stored(cluster, script)
+    shared = shown.shared(partition, NO_VAL16 if spec.exclusive is None else spec.exclusive)
+    told.exclusive, told.oversubscribe = shown.SHARED_APART.get(shared, (0, 0))
+    _tell_array(told, job)
+    _tell_allocation(told, cluster, job)
+    return told
+
+
+@lru_cache(1)
+def _sizes(fingerprint: str, shape_version: int) -> Sizes:
+    """Where the sizes of partitions' nodes are kept, for as long as these stay what they are."""
+    return {}
+
+
+def _tres(cpus: int, memory_mib: int, nodes: int) -> str:
+    return f"1={cpus},2={memory_mib},4={nodes},5={cpus}" if memory_mib else f"1={cpus},4={nodes},5={cpus}"
+
+
+def _tell_array(told: DbdJobStart, job: Job) -> None:
+    if (array := job.array) is not None:
+        told.array_job_id, told.array_max_tasks = array.job_id, array.max_running
+        told.array_task_id = NO_VAL if array.task_id is None else array.task_id
+        if array.task_id is None:
+            told.array_task_str, told.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()
+
+
+def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
+    if job.allocation is not None and job.state is not JobState.PENDING and job.start_s:
+        held = job.allocation.held
+        told.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
+        told.eligible_time = min(told.eligible_time, told.start_time)
+        told.partition, told.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
+        told.nodes, told.node_inx = fold(job.node_names), places(cluster, job.node_names)
+        told.alloc_nodes = len(job.node_names)
+        told.tres_alloc_str = _tres(held.cpus, held.memory_mib, told.alloc_nodes)
+
+
+def _end(job: Job, state: int, change: Change) -> Report:
+    cluster, command, queued_s = change.outcome.cluster, change.command, job.queued_s or job.submit_s
+    flags, association = cluster.accounting.stored, association_of(cluster, job.spec, job.partition)
+    return Dbd.DBD_JOB_COMPLETE, DbdJobComplete(
+        admin_comment=job.spec.admin_comment,
+        assoc_id=association.id if association else 0,
+        comment=job.script.comment if "job_comment" in flags else None,
+        db_index=index_of(job.id, queued_s),
+        derived_ec=job.derived_exit_status,
+        end_time=job.end_s,
+        exit_code=job.exit_status,
+        extra=job.script.extra if "job_extra" in flags else None,
+        job_id=job.id,
+        job_state=int(state),
+        req_uid=command.user_id if isinstance(command, KillJob | KillJobs) else INFINITE,
+        submit_time=queued_s,
+    )

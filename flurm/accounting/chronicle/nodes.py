@@ -1,0 +1,53 @@
+"""Reports of what a cluster has, and of nodes that are away: down, or drained with nothing left on them."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.accounting.reports import Report
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.nodes import Node
+from flurm.core.watching import Change
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import NodeStateChange
+from protocol.hostlist import fold
+from protocol.messages import DbdClusterTres, DbdNodeState
+
+__all__ = ["of", "resources"]
+
+_TAKEN_OUT = int(NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWERED_DOWN)
+
+
+def resources(cluster: Cluster, now_s: int) -> DbdClusterTres:
+    """All that the cluster has."""
+    nodes = list(cluster.nodes.values())
+    cpus, memory_mib = sum(each.cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
+    tres = f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0"
+    return DbdClusterTres(fold(cluster.node_order), now_s, tres)
+
+
+def of(change: Change) -> Iterator[Report]:
+    """Of all nodes where some have come or gone."""
+    before, after, now_s = change.before, change.outcome.cluster, change.command.now_s
+    names = [each for each in change.touched if isinstance(each, str)]
+    if before.shape_version != after.shape_version:
+        names = sorted({*before.nodes, *after.nodes})
+        yield Dbd.DBD_CLUSTER_TRES, resources(after, now_s)
+    for name in names:
+        node = after.nodes.get(name)
+        if name in before.nodes and _absence(before.nodes[name]) == _absence(node):
+            continue
+        told = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s)
+        if node is not None and (absence := _absence(node)) is not None:
+            told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
+            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={node.cpus}"
+        yield Dbd.DBD_NODE_STATE, told
+
+
+def _absence(node: Node | None) -> tuple[int, str | None] | None:
+    if node is None:
+        return None
+    flags = int(node.flags) & _TAKEN_OUT
+    is_away = node.state in (NodeState.DOWN, NodeState.FUTURE) or (flags and not node.jobs)
+    return (int(node.state or NodeState.IDLE) | flags, node.reason) if is_away else None

@@ -1,0 +1,98 @@
+"""Reports of a job's steps, and of its script as the step `batch`. One that ends with its job is cancelled; when its
+nodes have told how it ended and what it used, it is reported once more."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.accounting import measured
+from flurm.accounting.chronicle.jobs import index_of, places, runs
+from flurm.accounting.reports import Report
+from flurm.core.commands import BatchEnded, StepEnded
+from flurm.core.jobs.steps import as_told
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
+from flurm.core.records.resources import NOTHING
+from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
+from flurm.core.watching import Change
+from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
+from protocol.constants import DbdMessageType as Dbd
+from protocol.hostlist import fold
+from protocol.messages import DbdStepComplete, DbdStepStart, StepId
+
+__all__ = ["of"]
+
+_BATCH = StepSpec(name="batch")
+
+
+def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
+    """`was` is None for a job that is new."""
+    command, after = change.command, change.outcome.cluster
+    if job.script.digest is not None:
+        yield from _of_script(was, job, change)
+    then, now = (
+        {step.id: step for step in each.steps.get(job.id, NO_STEPS).running} for each in (change.before, after)
+    )
+    for number in sorted(now.keys() - then.keys()):
+        yield _start(after, job, now[number])
+    for number in sorted(then.keys() - now.keys()):
+        step = as_told(then[number], command) if isinstance(command, StepEnded) else then[number]
+        yield _end(job, step, command.now_s, is_told=isinstance(command, StepEnded))
+    if isinstance(command, StepEnded):
+        late = (step for step in job.ending_steps if step.id == command.step_id)
+        yield from (_end(job, step, command.now_s, is_told=True) for step in late)
+
+
+def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
+    command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH, (), job.start_s)
+    if runs(job) and not runs(was) and job.allocation is not None:
+        host = after.nodes[job.node_names[0]]
+        shares = tuple(StepShare(host.name, s.cores, s.held) for s in job.allocation.shares if s.node == host.index)
+        yield _start(after, job, step.with_(shares=shares))
+    elif isinstance(command, BatchEnded) and command.job_id == job.id and not command.slurm_rc:
+        yield _end(job, step.with_(exit_status=command.exit_status, used=command.used), command.now_s, is_told=True)
+    elif runs(was) and not runs(job):
+        yield _end(job, step, command.now_s, is_told=False)
+
+
+def _start(cluster: Cluster, job: Job, step: Step) -> Report:
+    spec, names, queued_s = step.spec, [share.node for share in step.shares], job.run_queued_s or job.submit_s
+    held = sum((share.held for share in step.shares), NOTHING)
+    shares, mask = job.allocation.shares if job.allocation else (), cluster.mask_of(names)
+    memory_mib = held.memory_mib or sum(share.held.memory_mib for share in shares if mask >> share.node & 1)
+    return Dbd.DBD_STEP_START, DbdStepStart(
+        db_index=index_of(job.id, queued_s),
+        container=spec.container,
+        name=spec.name,
+        nodes=fold(names),
+        node_inx=places(cluster, names),
+        node_cnt=len(names),
+        start_time=step.start_s,
+        job_submit_time=queued_s,
+        req_cpufreq_min=spec.cpu_freq_min or NO_VAL,
+        req_cpufreq_max=spec.cpu_freq_max or NO_VAL,
+        req_cpufreq_gov=spec.cpu_freq_governor or NO_VAL,
+        step_id=StepId(0, job.id, step.id, NO_VAL),
+        state=int(JobState.RUNNING),
+        submit_line=spec.submit_line,
+        task_dist=spec.distribution,
+        time_limit=spec.time_limit_min or INFINITE,
+        total_tasks=spec.num_tasks,
+        tres_alloc_str=f"1={held.cpus or spec.cpus},2={memory_mib},4={len(names)}",
+    )
+
+
+def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
+    queued_s = job.run_queued_s or job.submit_s
+    return Dbd.DBD_STEP_COMPLETE, DbdStepComplete(
+        db_index=index_of(job.id, queued_s),
+        end_time=now_s,
+        exit_code=step.exit_status,
+        jobacct=measured.to_wire(step.used),
+        job_submit_time=queued_s,
+        start_time=step.start_s,
+        state=int(JobState.TIMEOUT if step.expired else JobState.RUNNING if is_told else JobState.CANCELLED),
+        step_id=StepId(0, job.id, step.id, NO_VAL),
+        total_tasks=step.spec.num_tasks,
+    )

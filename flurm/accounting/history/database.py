@@ -1,0 +1,128 @@
+"""A database by its URL, with today's tables in it."""
+
+from __future__ import annotations
+
+import threading
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import cache
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+import sqlalchemy as sa
+
+from flurm.accounting.errors import Away
+from flurm.accounting.history import schema
+
+__all__ = ["Database", "engine_of", "having", "upsert"]
+
+_DRIVERS = {
+    "sqlite": "sqlite",
+    "postgresql": "postgresql+psycopg",
+    "mariadb": "mysql+pymysql",
+    "mysql": "mysql+pymysql",
+}
+_WAIT_S = 30
+_PATIENCE: dict[str, dict[str, int]] = {
+    "sqlite": {"timeout": _WAIT_S},
+    "postgresql": {"connect_timeout": 5, "keepalives_idle": 30, "tcp_user_timeout": 60_000},
+    "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
+}
+_OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
+_revision = sa.table("flurm_revision", sa.column("version_num"))
+
+
+def engine_of(url: str) -> sa.Engine:
+    """Nothing is connected yet. Raises Away."""
+    try:
+        given = sa.make_url(url)
+        driven = given.set(drivername=_DRIVERS[given.get_backend_name()])
+    except (sa.exc.ArgumentError, KeyError, ValueError):
+        raise Away(f"the database's URL has to begin with one of {', '.join(_DRIVERS)}, and ://") from None
+    kind = driven.get_backend_name()
+    level = {"isolation_level": "READ COMMITTED"} if kind == "mysql" else {}
+    try:
+        return sa.create_engine(driven, connect_args=_PATIENCE[kind], pool_pre_ping=True, max_overflow=32, **level)
+    except ImportError:
+        raise Away(f"its driver is missing: pip install 'flurm[{kind.replace('mysql', 'mariadb')}]'") from None
+
+
+class Database:
+    """For many threads, of which one writes at a time. All of it raises Away."""
+
+    def __init__(self, url: str) -> None:
+        self._engine = engine_of(url)
+        self._writer = threading.RLock()
+        if self._engine.name == "sqlite":
+            sa.event.listen(self._engine, "connect", _tune_sqlite)
+        with self.writing() as connection:
+            _migrate(connection)
+
+    @contextmanager
+    def reading(self) -> Iterator[sa.Connection]:
+        """A connection. What the database says of the values that it is given is raised as it is."""
+        try:
+            with self._engine.connect() as connection:
+                yield connection
+        except (sa.exc.DataError, sa.exc.IntegrityError):
+            raise
+        except _OF_ITS_SURROUNDINGS as error:
+            raise Away(" ".join(str(getattr(error, "orig", error)).split())) from error
+
+    @contextmanager
+    def writing(self) -> Iterator[sa.Connection]:
+        """A transaction, durable at its end."""
+        if not self._writer.acquire(timeout=_WAIT_S):
+            raise Away(f"it has not finished a change in {_WAIT_S} s")
+        try:
+            with self.reading() as connection, connection.begin():
+                yield connection
+        finally:
+            self._writer.release()
+
+    def close(self) -> None:
+        """Hang up."""
+        self._engine.dispose()
+
+
+def _tune_sqlite(connection: Any, record: object) -> None:
+    for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864"):
+        connection.execute(f"PRAGMA {pragma}")
+
+
+def _migrate(connection: sa.Connection) -> None:
+    if sa.inspect(connection).has_table(_revision.name) and connection.scalar(_revision.select()) == schema.REVISION:
+        return
+    from alembic import command, config, util
+
+    settings = config.Config(attributes={"connection": connection})
+    settings.set_main_option("script_location", str(Path(__file__).with_name("migrations")).replace("%", "%%"))
+    try:
+        command.upgrade(settings, schema.REVISION)
+    except util.CommandError as error:
+        raise Away(f"a newer release has written it: {error}") from error
+
+
+def having(table: sa.Table, **values: object) -> sa.ColumnElement[bool]:
+    """Rows with these values."""
+    return sa.and_(*(table.c[name] == value for name, value in values.items()))
+
+
+def upsert(connection: sa.Connection, table: sa.Table, rows: Iterable[Mapping[str, Any]]) -> None:
+    """Add rows, of which no two have one key; where one is there, the columns that are given are changed."""
+    alike = defaultdict(list)
+    for row in rows:
+        alike[frozenset(row)].append(row)
+    for names, some in alike.items():
+        connection.execute(_upsert(connection.dialect.name, table, names), some)
+
+
+@cache
+def _upsert(dialect: str, table: sa.Table, names: frozenset[str]) -> sa.Insert:
+    insert = import_module(f"sqlalchemy.dialects.{dialect}").insert(table)
+    changed = sorted(names - {*table.primary_key.columns.keys()} or names)
+    if dialect == "mysql":
+        return insert.on_duplicate_key_update({name: insert.inserted[name] for name in changed})
+    return insert.on_conflict_do_update(index_elements=table.primary_key, set_={n: insert.excluded[n] for n in changed})

@@ -1,0 +1,122 @@
+"""Events, reservations, transactions and the audit trail, as sacctmgr and sreport read them."""
+
+from __future__ import annotations
+
+from collections import Counter
+from typing import Any
+
+import sqlalchemy as sa
+
+from flurm.accounting import tres
+from flurm.accounting.history import schema as t
+from flurm.accounting.history.database import having
+from flurm.accounting.history.job_filter import numbers
+from flurm.accounting.registry import shown
+from flurm.accounting.registry.draft import Draft, Words, among, words
+from flurm.accounting.reports import Deed
+from flurm.core.records.registry import CPU
+from protocol import hostlist
+from protocol import messages as wire
+from protocol.constants import NODE_STATE_BASE
+from protocol.dbd_constants import EventCondFlag, EventType
+
+__all__ = ["deeds", "events", "reservations", "transactions"]
+
+
+def _during(table: sa.Table, start_s: int, end_s: int) -> Any:
+    return table.select().where(table.c.end >= start_s, table.c.start < (end_s or t.NEVER)).order_by(*table.primary_key)
+
+
+def _mentions(text: str | None, wanted: Words) -> bool:
+    return not wanted or any(each in (text or "").lower() for each in words(wanted))
+
+
+def _is_in_state(state: int, wanted: int) -> bool:
+    return bool(state & wanted & ~NODE_STATE_BASE) or state & NODE_STATE_BASE == wanted
+
+
+def events(cond: wire.DbEventCond, draft: Draft, connection: sa.Connection) -> wire.DbdEvents:
+    """DBD_GET_EVENTS."""
+    start_s = t.NEVER if cond.cond_flags & EventCondFlag.OPEN else cond.period_start
+    nodes, most_cpus = set(hostlist.expand(cond.node_list)), cond.cpus_max or cond.cpus_min or t.NEVER
+    return wire.DbdEvents(
+        [
+            wire.DbEvent(
+                r.cluster, r.cluster_nodes, kind, r.node_name or None, r.start, r.end % t.NEVER, r.reason,
+                r.reason_uid, r.state, r.tres_str,
+            )
+            for r in connection.execute(_during(t.events, start_s, cond.period_end))
+            if cond.event_type in (EventType.ALL, kind := EventType.NODE if r.node_name else EventType.CLUSTER)
+            and among(r.cluster, cond.cluster_list)
+            and (not nodes or r.node_name in nodes)
+            and among(r.reason_uid, cond.reason_uid_list)
+            and _mentions(r.reason, cond.reason_list)
+            and cond.cpus_min <= tres.amounts(r.tres_str).get(CPU, 0) <= most_cpus
+            and (not cond.state_list or any(_is_in_state(r.state, each) for each in numbers(cond.state_list)))
+        ]
+    )  # fmt: skip
+
+
+def reservations(cond: wire.DbReservationCond, draft: Draft, connection: sa.Connection) -> wire.DbdReservations:
+    """DBD_GET_RESVS."""
+    return wire.DbdReservations(
+        [
+            _reservation(row, draft, connection)
+            for row in connection.execute(_during(t.reservations, cond.time_start, cond.time_end)).all()
+            if row.start < row.end
+            and among(row.cluster, cond.cluster_list)
+            and among(row.id, cond.id_list)
+            and among(row.name, cond.name_list)
+            and (not cond.flags or cond.flags & row.flags)
+            and (not cond.nodes or hostlist.intersect(cond.nodes, row.nodes))
+        ]
+    )
+
+
+def _reservation(row: Any, draft: Draft, connection: sa.Connection) -> wire.DbReservation:
+    job, held, until_s = t.jobs.c, tres.amounts(row.tres_str), min(row.end, draft.now_s)
+    inside = having(t.jobs, cluster=row.cluster, resvid=row.id), job.end > row.start, job.start.between(1, until_s)
+    used: Counter[int] = Counter()
+    for start_s, end_s, had in connection.execute(sa.select(job.start, job.end, job.tres_alloc_str).where(*inside)):
+        seconds = max(0, min(end_s, until_s) - max(start_s, row.start))
+        used.update({kind: seconds * max(amount, 0) for kind, amount in tres.amounts(had).items()})
+    kinds = sorted((each for each in draft.registry.tres.values() if held.get(each.id, 0) > 0), key=lambda e: e.id)
+    return wire.DbReservation(
+        row.assocs, row.cluster, row.comment, row.flags & t.UNSIGNED, row.id, row.name, row.nodes, row.node_inx,
+        time_start=row.start,
+        time_end=row.end,
+        tres_str=row.tres_str,
+        tres_list=[shown.tres(each, held[each.id], used[each.id]) for each in kinds],
+        unused_wall=max(0.0, until_s - row.start - used[CPU] / (held.get(CPU) or 1)),
+    )  # fmt: skip
+
+
+def transactions(cond: wire.DbTxnCond, draft: Draft, connection: sa.Connection) -> wire.DbdTxns:
+    """DBD_GET_TXN: where users or accounts are private, those that the client has made."""
+    table, is_private = t.transactions, any(map(draft.hides, ("users", "accounts", "jobs")))
+    then = table.select().where(table.c.time.between(cond.time_start, cond.time_end or t.NEVER))
+    return wire.DbdTxns(
+        [
+            wire.DbTxn(r.accts, r.action, r.actor_name, r.clusters, r.id, r.set_info, r.time, r.users, r.where_query)
+            for r in connection.execute(then.order_by(*table.primary_key))
+            if (not is_private or r.actor_name == draft.name)
+            and among(r.action, cond.action_list)
+            and among(r.actor_name, cond.actor_list)
+            and among(r.id, cond.id_list)
+            and among(r.accts, cond.acct_list)
+            and among(r.users, cond.user_list)
+            and among(r.clusters, cond.cluster_list)
+            and _mentions(r.set_info, cond.info_list)
+            and _mentions(r.where_query, cond.name_list)
+        ]
+    )
+
+
+def deeds(connection: sa.Connection, since_s: int, uid: int | None, target: str | None, most: int) -> list[Deed]:
+    """The last lines of the audit trail, the oldest first."""
+    deed = t.deeds.c
+    query = sa.select(*(deed[name] for name in Deed.__struct_fields__)).where(deed.time >= since_s)
+    query = query if uid is None else query.where(deed.uid == uid)
+    query = query if target is None else query.where(deed.target.contains(target, autoescape=True))
+    newest = connection.execute(query.order_by(deed.time.desc(), deed.entry.desc()).limit(most)).all()
+    return [Deed(*row) for row in reversed(newest)]

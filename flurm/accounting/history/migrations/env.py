@@ -1,0 +1,6 @@
+"""Alembic runs this with the connection of `flurm.accounting.history.database`."""
+
+from alembic import context
+
+context.configure(connection=context.config.attributes["connection"], version_table="flurm_revision")
+context.run_migrations()

@@ -1,0 +1,88 @@
+"""Stretches of logs go into the database, each entry once: how far it has come is written in the same transaction."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from itertools import groupby
+
+import sqlalchemy as sa
+
+from flurm.accounting import reports
+from flurm.accounting.history import schema as t
+from flurm.accounting.history.database import Database
+from flurm.accounting.history.intake import Intake
+from flurm.accounting.history.job_filter import one_of
+from flurm.accounting.outbox import Stretch
+
+__all__ = ["position_of", "take", "take_census"]
+
+_OF_ITS_VALUES = (sa.exc.StatementError, OverflowError, ValueError)
+
+
+def position_of(database: Database, cluster: str) -> int:
+    """The entry of its log up to which the database has all."""
+    with database.reading() as connection:
+        return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster)) or 0
+
+
+def take(
+    database: Database,
+    stretches: list[Stretch],
+    bring: Callable[[int, int], None],
+    put_aside: Callable[[str, bytes, str], None],
+) -> None:
+    """`bring` is called for what is missing before a stretch, `put_aside` with a name, a report and its fault."""
+    for (cluster, after), group in groupby(stretches, lambda each: (each.cluster, each.after)):
+        if after and (position := position_of(database, cluster)) < after:
+            bring(position, after)
+        some = list(group)
+        try:
+            _write(database, some)
+        except _OF_ITS_VALUES:
+            for each in some:
+                each.entries = [
+                    (index, time_s, [one for one in told if _fits(database, cluster, one, put_aside)])
+                    for index, time_s, told in each.entries
+                ]
+            _write(database, some)
+
+
+def _write(database: Database, stretches: list[Stretch]) -> None:
+    with database.writing() as connection:
+        intake = Intake(connection, stretches[0].cluster)
+        for stretch in stretches:
+            for index, time_s, told in stretch.entries:
+                if not intake.has(index, time_s):
+                    intake.take(told, index, time_s)
+            intake.position = max(intake.position, stretch.upto)
+        intake.finish()
+
+
+def _fits(database: Database, cluster: str, one: reports.Report, put_aside: Callable[[str, bytes, str], None]) -> bool:
+    try:
+        with database.reading() as connection:  # and so never committed
+            intake = Intake(connection, cluster)
+            intake.take([one])
+            intake.finish()
+    except _OF_ITS_VALUES as error:
+        content = reports.encode([one])
+        put_aside(hashlib.sha256(content).hexdigest()[:16], content, str(getattr(error, "orig", error))[:200])
+        return False
+    return True
+
+
+def take_census(database: Database, cluster: str, told: list[reports.Report], ids: list[int], now_s: int) -> None:
+    """In the place of what nobody has any more: what is known now. Jobs that are not among `ids` are over."""
+    with database.writing() as connection:
+        intake = Intake(connection, cluster)
+        intake.end_jobs(~one_of(t.jobs.c.jobid, [0, *ids]), now_s)
+        job = t.jobs.c
+        over = sa.select(job.jobid, job.submit).where(job.cluster == cluster, one_of(job.jobid, ids), job.end < t.NEVER)
+        known = set(map(tuple, connection.execute(over)))
+        intake.take(each for each in told if _job_of(each[1]) not in known)
+        intake.finish()
+
+
+def _job_of(told: object) -> tuple[int, int]:
+    return getattr(told, "job_id", 0), getattr(told, "submit_time", 0)

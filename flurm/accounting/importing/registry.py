@@ -1,0 +1,92 @@
+"""slurmdbd's users, accounts, associations and so on as rows of a registry. All keep their ids."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from flurm.accounting.importing.source import Source
+from flurm.accounting.registry import limits
+from flurm.core.records import registry as r
+from protocol.dbd_constants import AccountFlag
+from protocol.messages import DbAssocMembers, DbQos
+
+__all__ = ["registry_of"]
+
+_ON_THE_WIRE = {
+    "shares": "shares_raw", "max_jobs_per_user": "max_jobs_pu", "max_submit_jobs_per_user": "max_submit_jobs_pu",
+    "max_wall_duration_per_job": "max_wall_pj",
+}  # fmt: skip
+Defaults = dict[str, dict[str, str]]
+
+
+def registry_of(source: Source, uid_of: Callable[[str], int | None]) -> r.Registry:
+    """Names are in lower case, also where slurmdbd was told to keep it."""
+    accounts: Defaults = defaultdict(dict)
+    wckeys: Defaults = defaultdict(dict)
+    rows, coordinated = list(_of_all_clusters(source)), defaultdict(list)
+    for each in list(source.rows("cluster")):
+        if source.has(f"{each['name']}_assoc"):
+            its = list(_of_cluster(source, each["name"], accounts, wckeys))
+            where = each.get("id") or 0, each["control_host"], each["control_port"], each["rpc_version"], each["flags"]
+            last_id = max(one.id for one in its)
+            rows += [*its, r.Site(each["name"], *where, each["classification"], last_id, deleted=bool(each["deleted"]))]
+    for each in source.rows("acct_coord"):
+        if not each["deleted"]:
+            coordinated[each["user"].lower()].append(each["acct"].lower())
+    for each in source.rows("user"):
+        name, level = each["name"].lower(), min(max(each["admin_level"], 1), 3)
+        his = tuple(sorted(coordinated[name])), accounts[name], wckeys[name]
+        rows.append(r.User(name, uid_of(each["name"]), level, *his, deleted=bool(each["deleted"])))
+    owners = {each.user for each in rows if isinstance(each, r.Association | r.WcKey)} - {"", r.ROOT}
+    return r.FIRST.with_rows([*(r.User(name, deleted=True) for name in owners), *rows])
+
+
+def _limits(row: dict[str, Any], kind: Any) -> r.Limits:
+    named = {_ON_THE_WIRE.get(name, name): value for name, value in row.items()}
+    return limits.changed({}, kind(**{name: named[name] for name in kind.__struct_fields__ if name in named}))
+
+
+def _words(text: str | None) -> tuple[str, ...]:
+    return tuple(filter(None, (text or "").split(",")))
+
+
+def _of_all_clusters(source: Source) -> Iterator[r.Row]:
+    for each in source.rows("tres"):
+        if not each["deleted"]:
+            yield r.Tres(f"{each['type']}/{each['name']}".rstrip("/"), each["id"])
+    for each in source.rows("acct"):
+        source.left["accounts' flag UsersAreCoords"] += bool((each.get("flags") or 0) & AccountFlag.USER_COORD)
+        yield r.Account(each["name"].lower(), each["description"], each["organization"], deleted=bool(each["deleted"]))
+    for each in source.rows("qos"):
+        preempts = tuple(map(int, _words(each["preempt"]))), each["preempt_mode"] or 0
+        named = each["name"].lower(), each["id"], each["description"] or "", each["flags"] or 0
+        yield r.Qos(*named, *preempts, _limits(each, DbQos), deleted=bool(each["deleted"]))
+    parts = [each for each in source.rows("clus_res") if not each["deleted"]]
+    for each in source.rows("res"):
+        yield r.SharedResource(
+            f"{each['name']}@{each['server']}".lower(), each["id"], each["description"] or "", each["manager"] or "",
+            each["count"], each.get("last_consumed") or 0, each["flags"],
+            {p["cluster"]: p.get("allowed") or p.get("percent_allowed", 0) for p in parts if p["res_id"] == each["id"]},
+            deleted=bool(each["deleted"]),
+        )  # fmt: skip
+
+
+def _of_cluster(
+    source: Source, cluster: str, accounts: Defaults, wckeys: Defaults
+) -> Iterator[r.Association | r.WcKey]:
+    for each in source.rows(f"{cluster}_assoc"):
+        account, user, partition, parent = (each[name].lower() for name in ("acct", "user", "partition", "parent_acct"))
+        if each["is_def"] == 1 and not each["deleted"]:
+            accounts[user][cluster] = account
+        yield r.Association(
+            cluster, account, user, partition, each["id_assoc"], "" if user else parent,
+            _words(each["qos"]) + _words(each["delta_qos"]), _limits(each, DbAssocMembers), each.get("comment") or "",
+            deleted=bool(each["deleted"]),
+        )  # fmt: skip
+    for each in source.rows(f"{cluster}_wckey"):
+        user, name = each["user"].lower(), each["wckey_name"]
+        if each["is_def"] == 1 and not each["deleted"]:
+            wckeys[user][cluster] = name
+        yield r.WcKey(cluster, user, name, each["id_wckey"], deleted=bool(each["deleted"]))

@@ -1,0 +1,138 @@
+"""Whoever keeps accounts for clients: FLURM's controllers, or flurmdbd. What only the daemon does is refused here."""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+import time
+from abc import ABC, abstractmethod
+from collections import Counter
+from collections.abc import Sequence
+
+from flurm.accounting.books import Books
+from flurm.accounting.outbox import Outbox
+from flurm.accounting.reports import Report
+from flurm.bridge import users
+from flurm.config import Config
+from flurm.core.records.registry import Registry, Row, Site
+from flurm.net.persistent import TurnedDown
+from flurm.storage.errors import StorageError
+from protocol.errno import Errno
+from protocol.persist import Form
+
+__all__ = ["Keeper"]
+
+TIDY_S = 60.0
+
+
+class Keeper(ABC):
+    """For many threads. Whatever needs the database raises Away."""
+
+    own_cluster = ""
+    """That of the controller, where it is one."""
+    form = Form.ACCOUNTING
+    """Of the connections that it takes."""
+
+    def __init__(self, books: Books) -> None:
+        self.books = books
+        self.outboxes: tuple[Outbox, ...] = (books.outbox,)
+        self.at_work = threading.Lock()
+        """Held around `go_on`."""
+        self.clients: dict[object, int] = {}
+        """The uid at each desk."""
+        self.requests: Counter[tuple[int, int]] = Counter()
+        self.requests_us: Counter[tuple[int, int]] = Counter()
+        """By message number and uid."""
+        self.counted_since_s = int(time.time())
+        self._tidy_at_s = time.monotonic() + TIDY_S
+
+    @property
+    @abstractmethod
+    def config(self) -> Config:
+        """What is in force."""
+
+    @abstractmethod
+    def registry(self) -> Registry:
+        """The newest."""
+
+    @abstractmethod
+    def commit(self, based_on: int, rows: Sequence[Row], reports: Sequence[Report]) -> bool:
+        """Make a change final; False where the registry has another version by now."""
+
+    @property
+    def leads(self) -> bool:
+        """Whether what is to be done once for all is done here."""
+        return True
+
+    @property
+    def has_copies(self) -> bool:
+        """Whether others keep the same history in databases of their own."""
+        return False
+
+    def note(self, index: int, time_s: int, told: list[Report]) -> None:
+        """What an entry of the controller's log reports; this waits for nothing."""
+        self.books.outbox.add(index, time_s, told)
+
+    def has_let_in(self, opening: bytes) -> None:
+        """A client has opened a connection with this frame."""
+
+    def hear_of_changes(self) -> None:
+        """A daemon says that its registry has changed."""
+
+    def go_on(self) -> bool:
+        """Do some of what is due; True where there is more. A controller that is soon gone again, as in somebody's
+        tests, and is asked nothing, never pays for a database."""
+        books, is_due = self.books, time.monotonic() >= self._tidy_at_s
+        if books.outbox.waiting > (0 if books.is_open or books.url or is_due else 2):
+            books.outbox.close()
+            books.take()
+        if is_due and not self._tidy():
+            self._tidy_at_s = time.monotonic() + TIDY_S
+        return is_due or books.outbox.waiting > 2
+
+    def _tidy(self) -> bool:
+        config, now_s = self.config, int(time.time())
+        if self.leads:
+            self._look_up_users()
+        elif not self.has_copies:
+            return False
+        return self.books.add_up(now_s) or self.books.purge(
+            config.accounting_purge, config.accounting_archive_dir, now_s
+        )
+
+    def _look_up_users(self) -> None:
+        """Users are often added before the host knows them, and a number may go to somebody else."""
+        registry, rows = self.registry(), []
+        for user in registry.users.values():
+            is_his = user.uid is not None and (users.user_name(user.uid) or user.name).lower() == user.name
+            if not user.deleted and (uid := users.uid_of(user.name)) != user.uid and not (uid is None and is_his):
+                rows.append(user.with_(uid=uid))
+        if rows:
+            self.commit(registry.version, rows, ())
+
+    def register(self, site: Site, desk: object) -> Site:
+        """A controller says where it is told of changes, for as long as it is at this desk."""
+        raise self._no_daemon()
+
+    def report(self, cluster: str, reports: Sequence[Report]) -> None:
+        """Keep what a controller tells."""
+        raise self._no_daemon()
+
+    def reconfigure(self) -> None:
+        """Read the configuration again."""
+        raise self._no_daemon()
+
+    def shut_down(self) -> None:
+        """End the daemon."""
+        raise self._no_daemon()
+
+    def close(self) -> None:
+        """Let go of everything; what waits is left in files, where a backup finds it."""
+        self.books.close()
+        with contextlib.suppress(StorageError):  # then the log brings them again
+            for each in self.outboxes:
+                each.save()
+
+    def _no_daemon(self) -> TurnedDown:
+        text = f"This is the controller of {self.own_cluster}, which keeps its own accounts: that takes flurmdbd"
+        return TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -1,0 +1,41 @@
+"""What tasks have used (`flurm.core.records.used`), as nodes tell it and as it is reported on."""
+
+from __future__ import annotations
+
+from flurm.core.records.registry import ENERGY, STANDARD_TRES
+from flurm.core.records.used import MOST, NOTHING_USED, Gauge, Used
+from protocol.constants import INFINITE64
+from protocol.messages import JobAccounting
+
+__all__ = ["from_wire", "to_wire"]
+
+_PARTS = ("tot", "max", "max_nodeid", "max_taskid", "min", "min_nodeid", "min_taskid")
+_FIELDS = {way: [f"tres_usage_{way}_{part}" for part in _PARTS] for way in ("in", "out")}
+_IDS = range(1, len(STANDARD_TRES) + 1)
+
+
+def from_wire(told: JobAccounting) -> Used:
+    """Of the standard TRES, those that were measured."""
+    gauges = {
+        (tres, way): Gauge(tres, way, total, (most, *places[:2]), tuple(places[2:]))
+        for way, names in _FIELDS.items()
+        for tres, total, most, *places in zip(told.tres_ids, *(getattr(told, name) for name in names), strict=False)
+        if total < MOST and tres in _IDS
+    }
+    user_us, system_us = told.user_cpu_sec * 10**6 + told.user_cpu_usec, told.sys_cpu_sec * 10**6 + told.sys_cpu_usec
+    return Used(min(user_us, MOST), min(system_us, MOST), tuple(gauges.values()))
+
+
+def to_wire(used: Used) -> JobAccounting:
+    """An empty record where nothing was measured."""
+    if used == NOTHING_USED:
+        return JobAccounting()
+    told = JobAccounting(1, *divmod(used.user_us, 10**6), *divmod(used.system_us, 10**6), tres_ids=list(_IDS))
+    for name in (*_FIELDS["in"], *_FIELDS["out"]):
+        setattr(told, name, [INFINITE64] * len(_IDS))
+    for each in used.gauges:
+        for name, amount in zip(_FIELDS[each.way], (each.total, *each.most, *each.least), strict=True):
+            getattr(told, name)[each.tres - 1] = amount
+        if (each.tres, each.way) == (ENERGY, "in"):
+            told.energy_consumed_energy = each.total
+    return told

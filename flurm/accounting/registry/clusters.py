@@ -1,0 +1,109 @@
+"""Clusters, and the resources that are counted on them."""
+
+from __future__ import annotations
+
+from flurm.accounting.registry import associations, shown, wckeys
+from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
+from flurm.core.records.registry import ROOT, Association, Site, Tres, with_site
+from flurm.net.persistent import TurnedDown
+from protocol import messages as wire
+from protocol.constants import SELECT_CONS_TRES
+from protocol.constants import DbdMessageType as Dbd
+from protocol.errno import Errno
+
+__all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
+
+_BEFORE_A_SITES_TRES = 1000
+
+
+def _chosen(cond: wire.DbClusterCond, draft: Draft) -> list[Site]:
+    return [
+        row
+        for row in listed(draft.registry.sites, cond.with_deleted)
+        if among(row.name, cond.cluster_list)
+        and among(row.version, cond.rpc_version_list)
+        and among("", cond.federation_list)
+        and cond.classification in (0, row.classification)
+    ]
+
+
+def get(cond: wire.DbClusterCond, draft: Draft) -> list[wire.DbCluster]:
+    """What the registry knows of them."""
+    views = shown.Shown(draft.registry)
+    return [
+        wire.DbCluster(
+            classification=row.classification,
+            control_host=row.host,
+            control_port=row.port,
+            dimensions=1,
+            fed_state=0,
+            flags=row.flags,
+            id=row.id,
+            name=row.name,
+            plugin_id_select=SELECT_CONS_TRES,
+            root_assoc=views.association(draft.registry.associations[Association(row.name, ROOT).key]),
+            rpc_version=row.version,
+        )
+        for row in _chosen(cond, draft)
+    ]
+
+
+def _update(action: int, row: Site, record: wire.DbCluster, draft: Draft) -> None:
+    if record.fed_name or record.fed_feature_list:
+        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no federations")
+    draft.change(action, row, classification=record.classification or row.classification)
+
+
+def add(request: wire.DbdClusters, draft: Draft) -> None:
+    """DBD_ADD_CLUSTERS."""
+    for record in request.items or ():
+        if not draft.registry.has(Site(name := name_of(record.name))):
+            draft.registry = with_site(draft.registry, name)
+            _update(Dbd.DBD_ADD_CLUSTERS, draft.registry.sites[name], record, draft)
+            root = draft.registry.associations[Association(name, ROOT).key]
+            associations.update(Dbd.DBD_ADD_ASSOCS, root, record.root_assoc, draft)
+
+
+def modify(request: wire.DbdModifyClusters, draft: Draft) -> wire.DbdLines:
+    """DBD_MODIFY_CLUSTERS."""
+    rows = _chosen(request.cond, draft)
+    for row in rows:
+        _update(Dbd.DBD_MODIFY_CLUSTERS, row, request.rec, draft)
+    return lines(row.name for row in rows)
+
+
+def remove(cond: wire.DbClusterCond, draft: Draft) -> wire.DbdLines:
+    """DBD_REMOVE_CLUSTERS; their history stays."""
+    rows = {row.name: row for row in _chosen(cond, draft)}
+    places = [each for each in listed(draft.registry.associations) if each.cluster in rows]
+    if in_the_way := associations.take_out(places, draft):
+        return in_the_way
+    for row in rows.values():
+        wckeys.remove(wire.DbWckeyCond([row.name]), draft)
+        draft.change(Dbd.DBD_REMOVE_CLUSTERS, row, deleted=True, host="", port=0)
+    for each in listed(draft.registry.resources):
+        draft.put(each.with_(allowed={name: part for name, part in each.allowed.items() if name not in rows}))
+    return lines(rows)
+
+
+def get_tres(cond: wire.DbTresCond, draft: Draft) -> wire.DbdTres:
+    """DBD_GET_TRES."""
+    found = [(row.name, shown.tres(row)) for row in sorted(draft.registry.tres.values(), key=lambda row: row.id)]
+    return wire.DbdTres(
+        [
+            each
+            for name, each in found
+            if among(each.id, cond.id_list)
+            and among(each.name, cond.name_list)
+            and (among(each.type, cond.type_list) or among(name, cond.type_list))
+        ]
+    )
+
+
+def add_tres(request: wire.DbdTres, draft: Draft) -> None:
+    """DBD_ADD_TRES."""
+    for record in request.items or ():
+        name = f"{name_of(record.type)}/{record.name}" if record.name else name_of(record.type)
+        if name_of(name) not in map(str.lower, draft.registry.tres):
+            last = max(_BEFORE_A_SITES_TRES, *(each.id for each in draft.registry.tres.values()))
+            draft.change(Dbd.DBD_ADD_TRES, Tres(name, last + 1))

@@ -1,0 +1,54 @@
+"""The registry of an accounting daemon, read as any client may: all that is about one cluster."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from flurm.accounting.registry import limits
+from flurm.core.records.bits import bits_of
+from flurm.core.records.registry import Association, Qos, Registry, Row, Site, Tres, User, WcKey
+from protocol import messages as wire
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import AssocCondFlag
+
+__all__ = ["differences", "rows_of"]
+
+
+def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str], int | None]) -> Iterator[Row]:
+    """`ask` gives the daemon's answer to a request."""
+    own = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
+    own.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
+    places = ask(Dbd.DBD_GET_ASSOCS, own).items or ()
+    keys = ask(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond([cluster])).items or ()
+    accounts = {each.user: {cluster: each.acct} for each in places if each.is_def == 1}
+    wckeys = {each.user: {cluster: each.name} for each in keys if each.is_def == 1}
+    yield Site(cluster)
+    for each in ask(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
+        yield Tres(f"{each.type}/{each.name}" if each.name else each.type, each.id)
+    for each in ask(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
+        preempts = tuple(bits_of(each.preempt_bitstr.mask)) if each.preempt_bitstr else ()
+        yield Qos(
+            each.name,
+            each.id,
+            each.description or "",
+            each.flags,
+            preempts,
+            each.preempt_mode,
+            limits.changed({}, each),
+        )
+    for each in ask(Dbd.DBD_GET_USERS, wire.DbUserCond(with_coords=1)).items or ():
+        his, level = tuple(sorted(one.name for one in each.coord_accts or ())), min(max(each.admin_level, 1), 3)
+        yield User(each.name, uid_of(each.name), level, his, accounts.get(each.name, {}), wckeys.get(each.name, {}))
+    for each in places:
+        whose = cluster, each.acct, each.user or "", each.partition or ""
+        qos = tuple(sorted(filter(None, each.qos_list or ())))
+        yield Association(*whose, each.id, "" if each.user else each.parent_acct or "", qos, limits.changed({}, each))
+    yield from (WcKey(cluster, each.user, each.name, each.id) for each in keys)
+
+
+def differences(known: Registry, rows: list[Row]) -> list[Row]:
+    """What makes a registry one of just these rows."""
+    new = Registry().with_rows(rows)
+    gone = [row.with_(deleted=True) for row in known.rows_since(new) if not (row.deleted or new.has(row))]
+    return [*gone, *new.rows_since(known)]

@@ -1,0 +1,71 @@
+"""Limits of associations and QOS between the wire and the registry. In a request NO_VAL leaves a limit as it is, and
+INFINITE (what -1 becomes) takes it away."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterable
+from typing import Any
+
+from flurm.accounting import tres
+from flurm.core.records.registry import Limits
+from protocol.constants import INFINITE, NO_VAL
+from protocol.messages import DbAssocMembers, DbQos
+
+__all__ = ["changed", "exceed", "inherited", "shown"]
+
+_UNSET: dict[type, dict[str, Any]] = {
+    DbAssocMembers: {"shares_raw": 1, "def_qos_id": 0, "priority": INFINITE},
+    DbQos: {
+        "grace_time": 0, "priority": 0, "preempt_exempt_time": INFINITE, "usage_factor": 1.0,
+        "usage_thres": float(INFINITE), "limit_factor": float(INFINITE),
+    },
+}  # fmt: skip
+"""All limits of a record, and what is shown for each where it is not set."""
+for _kind in (DbAssocMembers, DbQos):
+    _names = (name for name in _kind.__struct_fields__ if name.startswith(("grp_", "max_", "min_")))
+    _UNSET[_kind] |= {name: None if "tres" in name else INFINITE for name in _names}
+_NOT_INHERITED = ("grp_", "shares_raw")
+
+
+def changed(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:
+    """Limits after what a record says."""
+    after: dict[str, Any] = dict(limits)
+    for name, unset in _UNSET[type(record)].items():
+        given = getattr(record, name)
+        if isinstance(given, str):
+            both = after.get(name, {}) | tres.amounts(given)
+            after[name] = {key: amount for key, amount in both.items() if amount >= 0} or None
+        elif given not in (None, NO_VAL):
+            after[name] = given if given != unset and 0 <= given < INFINITE else None
+    return {name: value for name, value in after.items() if value is not None}
+
+
+def inherited(lineage: Iterable[Limits]) -> Limits:
+    """What holds for the first of these, each of which lies below the next."""
+    own, *above = lineage
+    found: dict[str, Any] = dict(own)
+    for name, value in (each for limits in above for each in limits.items()):
+        if not name.startswith(_NOT_INHERITED):
+            found[name] = value | found.get(name, {}) if isinstance(value, dict) else found.get(name, value)
+    return found
+
+
+def shown(limits: Limits, kind: type) -> dict[str, Any]:
+    """The fields of a record of that kind."""
+    return _UNSET[kind] | {name: tres.text(each) if isinstance(each, dict) else each for name, each in limits.items()}
+
+
+def exceed(limits: Limits, bounds: Limits) -> bool:
+    """Whether any of them allows more than its bound."""
+    most = _flat(bounds)
+    return any(value > most.get(key, math.inf) for key, value in _flat(limits).items())
+
+
+def _flat(limits: Limits) -> dict[tuple[str, int], float]:
+    return {
+        (name, key): amount
+        for name, value in limits.items()
+        if name.startswith(("grp_", "max_"))
+        for key, amount in (value.items() if isinstance(value, dict) else [(0, value)])
+    }

@@ -1,0 +1,41 @@
+"""`flurmdbd`, `flurm slurmdbd`: the accounting daemon, started, told and ended as slurmdbd is. See docs/flurmdbd.md."""
+
+from __future__ import annotations
+
+import sys
+
+from flurm.cli.daemons.options import SLURMDBD, BadUsage, SlurmdbdOptions, asked_to_print, bad_usage, number, parse
+
+__all__ = ["main"]
+
+USAGE = """\
+Usage: slurmdbd [OPTIONS]
+Reads slurmdbd.conf beside $SLURM_CONF, or in /etc/slurm.
+  -D          Stay in the foreground and log to standard error as well.
+  -h          Print this and exit.
+  -n VALUE    Run at this nice value.
+  -R[NAMES]   Taken, and without effect: the order of associations is worked out whenever it is asked for.
+  -s          Work in the log's directory also in the foreground.
+  -v          Log more; may be repeated.
+  -V          Print the version and exit.
+"""
+
+
+def main(argv: list[str] | None = None) -> int:
+    """Run the daemon; returns its exit status: 0 ended as asked, or printed what was asked for, 1 anything else."""
+    arguments = [each for each in (sys.argv[1:] if argv is None else argv) if not each.startswith("-R")]
+    try:
+        given = parse(arguments, "Dhn:RsvV", ())
+        values = dict(given)
+        nice = number("-n", values.get("-n", "0"))
+    except BadUsage as error:
+        return bad_usage(SLURMDBD, USAGE, error)
+    if asked_to_print(given, USAGE):
+        return 0
+    from flurm.cli.daemons.accounting import run
+
+    return run(SlurmdbdOptions("-D" in values, nice, given.count(("-v", "")), "-s" in values or "-D" not in values))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

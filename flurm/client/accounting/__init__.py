@@ -1,0 +1,1 @@
+"""What sacct, sacctmgr, sreport and sshare have in common."""

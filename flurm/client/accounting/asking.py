@@ -1,0 +1,95 @@
+"""The way to whoever keeps the cluster's accounts, and the names of what he tells by number."""
+
+from __future__ import annotations
+
+import pwd
+import time
+from collections.abc import Iterator
+from contextlib import contextmanager
+from functools import cached_property
+from typing import Any
+
+from flurm.accounting import tres
+from flurm.client import texts
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError
+from flurm.client.times import parse_moment
+from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.net.persistent import Connection, TurnedDown, connect
+from flurm.net.rpc import Unreachable
+from protocol import messages as wire
+from protocol.constants import DbdMessageType as Dbd
+from protocol.errors import EncodeError
+
+__all__ = ["Accounts", "accounts", "moment", "parts", "uid_of"]
+
+
+class Accounts:
+    """An open connection. What is not known by its name raises ValueError."""
+
+    def __init__(self, connection: Connection, cluster: str) -> None:
+        self.ask, self.cluster = connection.ask, cluster
+
+    def items(self, number: int, cond: Any) -> list[Any]:
+        """The records of an answer."""
+        return self.ask(number, cond).items or []
+
+    @cached_property
+    def tres(self) -> dict[int, str]:
+        """Names by id."""
+        found = self.items(Dbd.DBD_GET_TRES, wire.DbTresCond())
+        return {each.id: f"{each.type}/{each.name}" if each.name else each.type for each in found}
+
+    @cached_property
+    def qos(self) -> dict[int, str]:
+        """Names by id."""
+        return {each.id: each.name for each in self.items(Dbd.DBD_GET_QOS, wire.DbQosCond(with_deleted=1, flags=1))}
+
+    def id_of(self, kind: str, name: str) -> int:
+        """Of a "qos" or a "tres"."""
+        for number, known in getattr(self, kind).items():
+            if name.lower() in (known.lower(), str(number)):
+                return number
+        raise ValueError(f"there is no {kind.upper()} '{name}'")
+
+    def tres_text(self, written: str | None) -> str:
+        """`cpu=2,mem=1G`."""
+        named = (
+            (self.tres.get(kind, str(kind)), amount) for kind, amount in tres.amounts(written).items() if amount >= 0
+        )
+        return ",".join(sorted(f"{name}={texts.amount(n, 'M') if name == 'mem' else n}" for name, n in named))
+
+
+@contextmanager
+def accounts(program: str, controller: Controller) -> Iterator[Accounts]:
+    """What goes wrong meanwhile, a ValueError for a word that was typed too, is raised as CommandError."""
+    config = controller.config
+    if keeper_of(config) == "nobody":
+        raise CommandError("Slurm accounting storage is disabled")
+    try:
+        with connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer) as connection:
+            yield Accounts(connection, config.cluster_name.lower())
+    except (TurnedDown, Unreachable, EncodeError, ValueError) as error:
+        raise CommandError(f"{program}: error: {str(error).strip()}") from error
+
+
+def parts(text: str | None) -> list[Any]:
+    """Those between commas."""
+    return [each.strip() for each in (text or "").split(",") if each.strip()]
+
+
+def moment(text: str | None) -> int:
+    """0 for none. A time of day is today's, also where it is over. Raises ValueError."""
+    is_clock = bool(text) and ":" in str(text) and not set(str(text)) & set("-/T")
+    try:
+        return parse_moment(time.strftime("%Y-%m-%dT") * is_clock + text, time.time()) if text else 0
+    except ValueError:
+        raise ValueError(f"Invalid time specification: {text}") from None
+
+
+def uid_of(word: str) -> int:
+    """Raises ValueError."""
+    try:
+        return int(word) if word.isdecimal() else pwd.getpwnam(word).pw_uid
+    except KeyError:
+        raise ValueError(f"Invalid user id: {word}") from None

@@ -1,0 +1,70 @@
+"""Columns as Slurm's accounting commands print them: of fixed widths under a line of dashes, or between bars."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from typing import Any, NamedTuple, TypeVar
+
+from flurm.client.accounting.asking import parts
+from flurm.client.options import flag
+from flurm.console.visible import visible
+
+__all__ = ["LAYOUTS", "Column", "chosen", "named", "show"]
+
+T = TypeVar("T")
+LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
+
+
+class Column(NamedTuple):
+    """With a width below 0 it is set to the left."""
+
+    title: str
+    width: int
+    value: Callable[[Any], object]
+
+
+def named(word: str, known: Mapping[str, T], what: str) -> T:
+    """What has that name in any case, or else the first whose name begins so. Raises ValueError."""
+    plain = {name.lower().replace(" ", ""): each for name, each in known.items()}
+    for name in sorted(plain, key=lambda name: name != word.lower()):
+        if word and (name.startswith(word.lower()) or f"{name}s" == word.lower()):
+            return plain[name]
+    raise ValueError(f'Invalid {what}: "{word}"; there are {", ".join(plain)}')
+
+
+def chosen(wanted: str, columns: Iterable[Column], **others: str) -> list[Column]:
+    """Those of a format such as `jobid,state%-20`; `others` are further names for some. Raises ValueError."""
+    known, found = {each.title: each for each in columns}, list[Column]()
+    for name, _, width in (each.partition("%") for each in parts(wanted)):
+        if name.lower() == "all":
+            found += known.values()
+        else:
+            column = named(others.get(name.lower(), name), known, "field requested")
+            found.append(column._replace(width=max(-9999, min(int(width), 9999))) if width else column)
+    return found
+
+
+def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, str | None]) -> None:
+    """Print them as the options of LAYOUTS say."""
+    bar, has_bars = options.get("delimiter") or "|", not options.keys().isdisjoint(("parsable", "parsable2"))
+    safe: Callable[[str], str] = visible if sys.stdout.isatty() else str
+
+    def line(cells: Iterable[object], mark: str = "") -> None:
+        texts = ["" if each is None else safe(str(each)) for each in cells]
+        if has_bars:
+            print(bar.join(texts) + bar * ("parsable2" not in options))
+        else:
+            print("".join(_fitted(text, each.width, mark) for text, each in zip(texts, columns, strict=True)))
+
+    if "noheader" not in options:
+        line(each.title for each in columns)
+        if not has_bars:
+            line("-" * abs(each.width) for each in columns)
+    for row in rows:
+        line((each.value(row) for each in columns), "+")
+
+
+def _fitted(text: str, width: int, mark: str) -> str:
+    text = text[: abs(width) - len(mark)] + mark if len(text) > abs(width) > 0 else text
+    return f"{text.rjust(width).ljust(-width)} "

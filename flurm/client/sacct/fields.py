@@ -1,0 +1,166 @@
+"""What sacct can tell of a job, and of each of its steps."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from flurm.accounting.tres import amounts
+from flurm.client import states, texts
+from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.table import Column
+from flurm.core.jobs.targets import describe
+from flurm.core.records.registry import CPU, DISK, MEMORY, NODE, PAGES, VIRTUAL_MEMORY
+from protocol import hostlist
+from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL
+from protocol.messages import DbJob, DbStep
+
+__all__ = ["COLUMNS", "STEPS", "Line", "job_name"]
+
+STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
+
+
+class Line(NamedTuple):
+    """Of a job, or of one of its steps."""
+
+    job: DbJob
+    step: DbStep | None
+    accounts: Accounts
+
+    @property
+    def it(self) -> DbJob | DbStep:
+        """Which of the two."""
+        return self.step or self.job
+
+    def has(self, kind: int) -> int:
+        """So much of a TRES, or else has asked for."""
+        return amounts(self.it.tres_alloc_str or self.job.tres_req_str).get(kind, 0)
+
+    def wants(self, kind: int) -> int:
+        """So much of a TRES."""
+        return self.has(kind) if self.step else amounts(self.job.tres_req_str).get(kind, 0)
+
+    def cpu_us(self, kind: str = "tot") -> int:
+        """A job's is that of its steps."""
+        steps = [self.step] if self.step else self.job.steps
+        return sum(getattr(each, f"{kind}_cpu_sec") * 10**6 + getattr(each, f"{kind}_cpu_usec") for each in steps)
+
+    def with_step(self, name: object) -> str:
+        """`7`, or `7.batch`."""
+        return f"{name}.{STEPS.get(number := self.step.step_id.step_id, number)}" if self.step else str(name)
+
+
+def job_name(job: DbJob) -> str:
+    """`7`, `7_3`, `7_[4-9]` or `7+1`."""
+    if job.array_task_str:
+        return f"{job.array_job_id}_[{describe(int(job.array_task_str, 16), job.array_max_tasks)}]"
+    if job.array_task_id != NO_VAL:
+        return f"{job.array_job_id}_{job.array_task_id}"
+    return f"{job.het_job_id}+{job.het_job_offset}" if job.het_job_id else str(job.jobid)
+
+
+def _state(line: Line) -> str:
+    name = states.job_state(line.it.state)
+    return f"{name} by {line.it.requid}" if name == "CANCELLED" and line.it.requid != INFINITE else name
+
+
+def _exit(status: int) -> str:
+    signal = status & 0x7F
+    return "0:0" if status >= NO_VAL else f"0:{signal}" if signal else f"{status >> 8 & 0xFF}:0"
+
+
+def _cpu(microseconds: int) -> str:
+    seconds, milliseconds = divmod(microseconds // 1000, 1000)
+    return (
+        texts.full_span(seconds)
+        if seconds >= 3600 or not milliseconds
+        else f"{texts.full_span(seconds)[3:]}.{milliseconds:03}"
+    )
+
+
+def _limit(minutes: int, written: Callable[[int], object]) -> object:
+    return {INFINITE: "UNLIMITED", NO_VAL: "Partition_Limit", 0: ""}.get(minutes) or written(minutes)
+
+
+def _of_job(title: str, width: int, field: str, written: Callable[[Any], object] = lambda value: value) -> Column:
+    return Column(title, width, lambda line: None if line.step else written(getattr(line.job, field)))
+
+
+def _measured(title: str, width: int, field: str, kind: int, written: Callable[[int], object]) -> Column:
+    def value(line: Line) -> object:
+        found = amounts(getattr(line.step.stats, f"tres_usage_{field}")).get(kind, -1) if line.step else -1
+        if found >= 0 and field.endswith("nodeid"):
+            return "".join(hostlist.expand(line.it.nodes)[found : found + 1])
+        return written(found) if found >= 0 else None
+
+    return Column(title, width, value)
+
+
+def _extremes(name: str, widths: tuple[int, int, int, int], field: str, kind: int, written: Any) -> list[Column]:
+    way, _, which = field.partition("_")
+    return [
+        _measured(f"{which.title()}{name}", widths[0], field, kind, written),
+        _measured(f"{which.title()}{name}Node", widths[1], f"{field}_nodeid", kind, str),
+        _measured(f"{which.title()}{name}Task", widths[2], f"{field}_taskid", kind, str),
+        _measured(f"Ave{name}", widths[3], f"{way}_ave", kind, written),
+    ]
+
+
+def _mib(size: int) -> str:
+    return f"{size / 2**20:.2f}M" if size else "0"
+
+
+COLUMNS = (
+    Column("JobID", -12, lambda line: line.with_step(job_name(line.job))),
+    Column("JobIDRaw", -12, lambda line: line.with_step(line.job.jobid)),
+    Column("JobName", 10, lambda line: line.step.stepname if line.step else line.job.jobname),
+    Column("Account", 10, lambda line: line.job.account),
+    Column("Cluster", 10, lambda line: line.job.cluster),
+    Column("State", 10, _state),
+    Column("ExitCode", 8, lambda line: _exit(line.it.exitcode)),
+    Column("Submit", 19, lambda line: texts.moment(line.step.start if line.step else line.job.submit)),
+    Column("Eligible", 19, lambda line: texts.moment(line.step.start if line.step else line.job.eligible)),
+    Column("Start", 19, lambda line: "None" if line.it.start == NO_VAL else texts.moment(line.it.start)),
+    Column("End", 19, lambda line: texts.moment(line.it.end)),
+    Column("Elapsed", 10, lambda line: texts.full_span(line.it.elapsed)),
+    Column("ElapsedRaw", 10, lambda line: line.it.elapsed),
+    Column("Suspended", 10, lambda line: texts.full_span(line.it.suspended)),
+    Column("NodeList", 15, lambda line: line.it.nodes),
+    Column("AllocCPUS", 10, lambda line: line.has(CPU)),
+    Column("NCPUS", 10, lambda line: line.has(CPU)),
+    Column("NNodes", 8, lambda line: line.step.nnodes if line.step else line.has(NODE)),
+    Column("AllocNodes", 10, lambda line: line.step.nnodes if line.step else line.job.alloc_nodes),
+    Column("NTasks", 8, lambda line: line.step and line.step.ntasks),
+    Column("ReqCPUS", 8, lambda line: line.wants(CPU)),
+    Column("ReqMem", 10, lambda line: None if line.step else texts.amount(line.wants(MEMORY), "M")),
+    Column("AllocTRES", 10, lambda line: line.accounts.tres_text(line.it.tres_alloc_str)),
+    Column("ReqTRES", 10, lambda line: None if line.step else line.accounts.tres_text(line.job.tres_req_str)),
+    Column("CPUTime", 10, lambda line: texts.full_span(line.it.elapsed * line.has(CPU))),
+    Column("CPUTimeRAW", 10, lambda line: line.it.elapsed * line.has(CPU)),
+    Column("TotalCPU", 10, lambda line: _cpu(line.cpu_us())),
+    Column("UserCPU", 10, lambda line: _cpu(line.cpu_us("user"))),
+    Column("SystemCPU", 10, lambda line: _cpu(line.cpu_us("sys"))),
+    Column("QOS", 10, lambda line: None if line.step else line.accounts.qos.get(line.job.qosid)),
+    Column("User", 9, lambda line: None if line.step else line.job.user or texts.user_name(line.job.uid)),
+    Column("SubmitLine", 20, lambda line: line.it.submit_line),
+    _of_job("UID", 6, "uid"),
+    _of_job("Group", 9, "gid", texts.group_name),
+    _of_job("GID", 6, "gid"),
+    _of_job("Partition", 10, "partition"),
+    _of_job("Priority", 10, "priority"),
+    _of_job("Timelimit", 10, "timelimit", lambda limit: _limit(limit, lambda minutes: texts.full_span(60 * minutes))),
+    _of_job("TimelimitRaw", 10, "timelimit", lambda limit: _limit(limit, str)),
+    _of_job("DerivedExitCode", 15, "derived_ec", _exit),
+    _of_job("Comment", 14, "derived_es"),
+    _of_job("AdminComment", 15, "admin_comment"),
+    _of_job("Constraints", 19, "constraints"),
+    _of_job("Reservation", 20, "resv_name"),
+    _of_job("WCKey", 10, "wckey"),
+    _of_job("WorkDir", 20, "work_dir"),
+    *_extremes("CPU", (10, 10, 10, 10), "in_min", CPU, lambda ms: texts.full_span(ms // 1000)),
+    *_extremes("RSS", (10, 10, 10, 10), "in_max", MEMORY, texts.amount),
+    *_extremes("VMSize", (10, 14, 14, 10), "in_max", VIRTUAL_MEMORY, texts.amount),
+    *_extremes("Pages", (8, 12, 14, 10), "in_max", PAGES, texts.amount),
+    *_extremes("DiskRead", (12, 15, 15, 14), "in_max", DISK, _mib),
+    *_extremes("DiskWrite", (12, 16, 16, 14), "out_max", DISK, _mib),
+)

@@ -1,0 +1,1 @@
+"""FLURM's own sacctmgr."""

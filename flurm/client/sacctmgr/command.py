@@ -1,0 +1,104 @@
+"""sacctmgr: accounts, users, coordinators, QOS and clusters are listed, added, modified and deleted."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from flurm.client.accounting import table
+from flurm.client.accounting.asking import accounts
+from flurm.client.connection import Controller
+from flurm.client.options import flag, parse
+from flurm.client.sacctmgr import listing
+from flurm.client.sacctmgr.sentence import Sentence
+from protocol import messages as wire
+from protocol.codec import body_class
+from protocol.constants import DbdMessageType as Dbd
+from protocol.errno import errno_text
+
+__all__ = ["OPTIONS", "run"]
+
+OPTIONS = (*table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"))
+_VERBS = {
+    "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
+    "delete": "delete", "remove": "delete", "ping": "ping",
+}  # fmt: skip
+
+
+def run(argv: list[str], controller: Callable[[], Controller]) -> int:
+    """Carry out one command; a change is shown, and made final once that is wanted."""
+    given, words = parse("sacctmgr", OPTIONS, argv)
+    options = dict(given)
+    with accounts("sacctmgr", controller()) as asked:
+        if (verb := table.named("".join(words[:1]), _VERBS, "command")) == "ping":
+            print(f"accounting of {asked.cluster} is UP")
+            return 0
+        said = Sentence(verb, words[1:], asked)
+        if verb == "list":
+            listing.show(said, options)
+            return 0
+        if said.kind == "association" or said.thing.names not in said.which:
+            raise ValueError(f"name the accounts, users, QOS or clusters to {verb}")
+        if not (done := {"add": _add, "modify": _modify, "delete": _delete}[verb](said)):
+            raise ValueError(f"nothing to {verb}")
+        if "quiet" not in options:
+            print(done.rstrip())
+        if "immediate" in options or _is_confirmed():
+            asked.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+        else:
+            print(" Changes Discarded")
+    return 0
+
+
+def _is_confirmed() -> bool:
+    print("Commit these changes? (N/y): ", end="", flush=True)
+    return sys.stdin.readline().strip().lower() in ("y", "yes")
+
+
+def _add(said: Sentence) -> str:
+    get, ask, names = said.which.get, said.asked.ask, said.which[said.thing.names]
+    if said.kind in ("user", "coordinator") and not get("accounts"):
+        raise ValueError("say to which account: account=NAME")
+    where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))
+    match said.kind:
+        case "account":
+            return ask(Dbd.DBD_ADD_ACCOUNTS_COND, wire.DbdAddAccounts(where, said.record)).comment
+        case "user":
+            return ask(Dbd.DBD_ADD_USERS_COND, wire.DbdAddUsers(where, said.record)).comment
+        case "coordinator":
+            ask(said.number("ADD"), said.cond())
+        case _ if there := said.asked.items(said.number("GET"), said.cond()):
+            raise ValueError(f"there is a {said.kind} '{there[0].name}' already")
+        case "qos":
+            records = [replace(said.record, name=n, description=said.record.description or n) for n in names]
+            ask(Dbd.DBD_ADD_QOS, wire.DbdQosList(records))
+        case _:
+            ask(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([wire.DbCluster(name=n, root_assoc=said.limits) for n in names]))
+    return _lines(f"Adding {said.kind}", wire.DbdLines(names))
+
+
+def _modify(said: Sentence) -> str:
+    done, number = "", said.number("MODIFY")
+    if said.record != said.thing.record():
+        request: Any = body_class(number)
+        done += _lines(f"Modified {said.kind}", said.asked.ask(number, request(said.cond(), said.record)))
+    if said.limits != wire.DbAssocMembers():
+        changed = said.asked.ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(said.places(), said.limits))
+        done += _lines("Modified associations", changed)
+    return done
+
+
+def _delete(said: Sentence) -> str:
+    if said.kind in ("account", "user") and said.which.keys() - {said.thing.names}:
+        return _lines("Deleting associations", said.asked.ask(Dbd.DBD_REMOVE_ASSOCS, said.places()))
+    return _lines(f"Deleting {said.kind}", said.asked.ask(said.number("REMOVE"), said.cond()))
+
+
+def _lines(title: str, answer: wire.DbdLines) -> str:
+    lines = "".join(f"  {each}\n" for each in answer.items or ())
+    if answer.return_code:
+        raise ValueError(f"{errno_text(answer.return_code)}\n{lines}")
+    return lines and f" {title}...\n{lines}"

@@ -1,0 +1,100 @@
+"""A command of sacctmgr behind its verb: what kind of thing, which of them, and what they are to be."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+from flurm.client.accounting.asking import Accounts, parts
+from flurm.client.accounting.table import named
+from flurm.client.sacctmgr import values as v
+from protocol import messages as wire
+from protocol.constants import DbdMessageType as Dbd
+
+__all__ = ["Sentence"]
+
+
+class Thing(NamedTuple):
+    """`names` is the filter that bare words go to; `message` ends the names of its requests."""
+
+    title: str
+    names: str
+    message: str
+    record: Any
+    filters: str
+    own: tuple[v.Value, ...] = ()
+    has_associations: bool = True
+
+
+_PLACES = "accounts users clusters partitions"
+THINGS = {
+    "account": Thing("Account", "accounts", "ACCOUNTS", wire.DbAccount, "accounts clusters", v.OF_ACCOUNTS),
+    "association": Thing("Association", "accounts", "ASSOCS", wire.DbAssocMembers, _PLACES),
+    "cluster": Thing("Cluster", "clusters", "CLUSTERS", wire.DbCluster, "clusters"),
+    "coordinator": Thing("Coordinator", "users", "ACCOUNT_COORDS", wire.DbUser, "accounts users", (), False),
+    "qos": Thing("Name", "qos", "QOS", wire.DbQos, "", v.OF_QOS, False),
+    "user": Thing("User", "users", "USERS", wire.DbUser, _PLACES, v.OF_USERS),
+}
+
+
+class Sentence:
+    """Values count only where things are added, and behind `set`. Raises ValueError."""
+
+    def __init__(self, verb: str, words: list[str], asked: Accounts) -> None:
+        self.kind = named("".join(words[:1]), {name: name for name in THINGS}, "entity")
+        self.asked, self.thing = asked, THINGS[self.kind]
+        self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
+        self.which: dict[str, list[Any]] = {}
+        self.wishes: set[str] = set()
+        sets = False
+        for word in words[1:]:
+            if word.lower() in ("set", "where"):
+                sets = word.lower() == "set"
+            elif verb == "list" and word.lower().startswith(("withassoc", "withcoord")):
+                self.wishes.add(word.lower()[:9])
+            else:
+                key, _, text = word.partition("=") if "=" in word else ("names", "", word)
+                self._take(key, text, chooses=not sets, sets=verb == "add" or (sets and verb == "modify"))
+
+    def _take(self, key: str, text: str, *, chooses: bool, sets: bool) -> None:
+        thing, known = self.thing, dict[str, Any]()
+        if chooses:
+            known = {"names": thing.names, "format": "format"} | {each: each for each in thing.filters.split()}
+        for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
+            known |= dict.fromkeys((each.word, each.title or each.word), each)
+        found = named(key.rstrip("+-"), known, "option")
+        if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) is not v.SOME_QOS:
+            raise ValueError(f"{sign}= is for QOS alone")
+        if isinstance(found, v.Value):
+            setattr(
+                self.record if found in thing.own else self.limits,
+                found.field,
+                found.kind.read(sign + text, self.asked),
+            )
+        elif not parts(text):
+            raise ValueError(f"{key}= names nothing")
+        else:
+            self.which.setdefault(found, []).extend(parts(text.lower()))
+
+    def number(self, verb: str) -> int:
+        """Of the request."""
+        if f"DBD_{verb}_{self.thing.message}" not in Dbd.__members__:
+            raise ValueError(f"a {self.kind} is added and deleted; `list user withcoord` shows them")
+        return Dbd[f"DBD_{verb}_{self.thing.message}"]
+
+    def places(self) -> wire.DbAssocCond:
+        """The associations that are meant."""
+        get = self.which.get
+        users = get("users", [] if self.kind == "user" else None)
+        accounts = ["root"] if self.kind == "cluster" else get("accounts")
+        return wire.DbAssocCond(accounts, get("clusters"), user_list=users, partition_list=get("partitions"))
+
+    def cond(self) -> Any:
+        """The things that are meant."""
+        return {
+            "account": wire.DbAccountCond(self.places()),
+            "association": self.places(),
+            "cluster": wire.DbClusterCond(cluster_list=self.which.get("clusters")),
+            "coordinator": wire.DbdAccountCoords(self.which.get("accounts", []), wire.DbUserCond(0, self.places())),
+            "qos": wire.DbQosCond(name_list=self.which.get("qos")),
+            "user": wire.DbUserCond(0, self.places()),
+        }[self.kind]

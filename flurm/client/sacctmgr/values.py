@@ -1,0 +1,113 @@
+"""What can be set and shown of associations, accounts, users and QOS: a row for each word."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from flurm.client import texts
+from flurm.client.accounting.asking import Accounts, parts
+from flurm.client.accounting.table import named
+from flurm.client.times import parse_minutes
+from flurm.config.values import memory_mib
+from protocol.constants import INFINITE, NO_VAL
+
+__all__ = ["OF_ACCOUNTS", "OF_ASSOCIATIONS", "OF_QOS", "OF_USERS", "Value"]
+
+_AS_PARENT = 0x7FFFFFFF
+_LEVELS = {"None": 1, "Operator": 2, "Administrator": 3}
+
+
+class Kind(NamedTuple):
+    """How a value is read, which raises ValueError, and how it is shown."""
+
+    read: Callable[[str, Accounts], object]
+    shown: Callable[[Any, Accounts], object]
+
+
+def _count(text: str, asked: Accounts) -> int:
+    if not re.fullmatch("-1|[0-9]{1,9}", text):
+        raise ValueError(f"'{text}' is no count, and not -1 for none")
+    return int(text) & INFINITE
+
+
+def _tres(text: str, asked: Accounts) -> str:
+    pairs = (each.partition("=") for each in parts(text))
+    return ",".join(f"{asked.id_of('tres', name)}={n if n == '-1' else memory_mib(n)}" for name, _, n in pairs)
+
+
+def _qos(text: str, asked: Accounts) -> list[str]:
+    sign = text[0] if text.startswith(("+", "-")) else ""
+    return [f"{sign}{asked.id_of('qos', each)}" for each in parts(text[len(sign) :])] or [""]
+
+
+TEXT = Kind(lambda text, _: text.lower(), lambda value, _: value)
+COUNT = Kind(_count, lambda value, _: value if value < NO_VAL else None)
+SHARES = Kind(
+    lambda t, asked: _AS_PARENT if t == "parent" else _count(t, asked), lambda n, _: "parent" if n == _AS_PARENT else n
+)
+MINUTES = Kind(
+    lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
+    lambda value, _: texts.full_span(60 * value) if value < NO_VAL else None,
+)
+FACTOR = Kind(lambda text, _: float(INFINITE if text == "-1" else text), lambda n, _: f"{n:f}" if n < NO_VAL else None)
+TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
+QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
+SOME_QOS = Kind(_qos, lambda ids, asked: ",".join(sorted(asked.qos.get(int(each), each) for each in ids or ())))
+LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: ["Not Set", *_LEVELS][value])
+
+
+class Value(NamedTuple):
+    """Its word, the field of its record, and its column, whose title is the word unless it has one."""
+
+    word: str
+    field: str
+    kind: Kind = TEXT
+    width: int = 10
+    title: str = ""
+
+
+_GROUP = (
+    Value("GrpJobs", "grp_jobs", COUNT, 7),
+    Value("GrpTRES", "grp_tres", TRES, 13),
+    Value("GrpSubmitJobs", "grp_submit_jobs", COUNT, 9, "GrpSubmit"),
+    Value("GrpWall", "grp_wall", MINUTES, 11),
+    Value("GrpTRESMins", "grp_tres_mins", TRES, 13),
+)
+_PRIORITY = Value("Priority", "priority", COUNT)
+_SIZE = Value("MaxTRESPerJob", "max_tres_pj", TRES, 13, "MaxTRES"), Value("MaxTRESPerNode", "max_tres_pn", TRES, 14)
+_LENGTH = (
+    Value("MaxWallDurationPerJob", "max_wall_pj", MINUTES, 11, "MaxWall"),
+    Value("MaxTRESMinsPerJob", "max_tres_mins_pj", TRES, 13, "MaxTRESMins"),
+)
+_DESCRIPTION = Value("Description", "description", TEXT, 20, "Descr")
+OF_ASSOCIATIONS = (
+    Value("FairShare", "shares_raw", SHARES, 9, "Share"),
+    _PRIORITY,
+    *_GROUP,
+    Value("MaxJobs", "max_jobs", COUNT, 7),
+    *_SIZE,
+    Value("MaxSubmitJobs", "max_submit_jobs", COUNT, 9, "MaxSubmit"),
+    *_LENGTH,
+    Value("QOSLevel", "qos_list", SOME_QOS, 20, "QOS"),
+    Value("DefaultQOS", "def_qos_id", QOS, 9, "Def QOS"),
+    Value("GrpTRESRunMins", "grp_tres_run_mins", TRES, 13),
+    Value("ParentName", "parent_acct"),
+)
+OF_ACCOUNTS = _DESCRIPTION, Value("Organization", "organization", TEXT, 20, "Org")
+OF_USERS = (
+    Value("DefaultAccount", "default_acct", TEXT, 10, "Def Acct"),
+    Value("AdminLevel", "admin_level", LEVEL, 9, "Admin"),
+)
+OF_QOS = (
+    _PRIORITY,
+    Value("UsageFactor", "usage_factor", FACTOR, 11),
+    *_GROUP,
+    *_SIZE,
+    *_LENGTH,
+    Value("MaxTRESPerUser", "max_tres_pu", TRES, 13, "MaxTRESPU"),
+    Value("MaxJobsPerUser", "max_jobs_pu", COUNT, 9, "MaxJobsPU"),
+    Value("MaxSubmitJobsPerUser", "max_submit_jobs_pu", COUNT, 11, "MaxSubmitPU"),
+    _DESCRIPTION,
+)

@@ -1,0 +1,107 @@
+"""The asking end of a persistent connection (`protocol.persist`) to whoever keeps accounts."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+from collections.abc import Sequence
+from typing import Any
+
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
+from protocol.auth import FrameSigner
+from protocol.dbd_constants import PersistType
+from protocol.errno import Errno, errno_text
+from protocol.errors import DecodeError
+from protocol.messages import PersistInit, PersistReply
+from protocol.persist import Answer, Form, Opened, PersistClient, Refused, State
+from protocol.schema import Record
+from protocol.versions import NEWEST, OLDEST, Version
+
+__all__ = ["Connection", "TurnedDown", "connect"]
+
+ANSWER_S = 900.0
+_FINAL = (Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR, Errno.ESLURM_NOT_SUPPORTED, Errno.ESLURM_ACCESS_DENIED)
+
+
+class TurnedDown(Exception):
+    """The other end has answered with an error number."""
+
+    def __init__(self, number: int, text: str | None = None) -> None:
+        super().__init__(text or errno_text(number))
+        self.number, self.text = number, text
+
+
+class Connection:
+    """Open when it is made; a context manager. All of it raises Unreachable, TurnedDown."""
+
+    def __init__(
+        self,
+        address: tuple[str, int],
+        init: PersistInit,
+        signer: FrameSigner,
+        *,
+        version: int = NEWEST,
+        timeout_s: float = DEFAULT_TIMEOUT_S,
+    ) -> None:
+        self._where = "{}:{}".format(*address)
+        self._client = PersistClient(Form.ACCOUNTING, version)
+        try:
+            self._socket = socket.create_connection(address, min(timeout_s, DEFAULT_TIMEOUT_S))
+        except OSError as error:
+            raise Unreachable(f"{self._where}: {error}") from error
+        opened = self._exchange(self._client.initiate(init, signer, time.time()))
+        if isinstance(opened, Refused):
+            self._socket.close()
+            raise TurnedDown(opened.reply.rc, opened.reply.comment)
+        self._socket.settimeout(timeout_s)
+        self.version = self._client.version or OLDEST
+
+    def ask(self, number: int, record: Record | None = None) -> Any:
+        """The body of the answer."""
+        answer = self._exchange(self._client.send(number, record))
+        assert isinstance(answer, Answer)
+        if isinstance(answer.record, PersistReply) and answer.record.rc:
+            raise TurnedDown(answer.record.rc, answer.record.comment)
+        return answer.record
+
+    def close(self) -> None:
+        """Say so, and hang up; what was not committed is forgotten. Raises nothing."""
+        with self._socket, contextlib.suppress(OSError):
+            if self._client.state is State.OPEN:
+                self._socket.sendall(self._client.close())
+
+    def __enter__(self) -> Connection:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _exchange(self, request: bytes) -> Opened | Refused | Answer:
+        try:
+            self._socket.sendall(request)
+            while (event := self._client.next_event()) is None:
+                if not (data := self._socket.recv(1 << 20)):
+                    raise ConnectionResetError("closed without an answer")
+                self._client.receive_data(data)
+        except (OSError, DecodeError) as error:
+            self._socket.close()
+            raise Unreachable(f"{self._where}: {error}") from error
+        return event
+
+
+def connect(addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner) -> Connection:
+    """To the first keeper of accounts that answers, in the newest release that it speaks. Raises as Connection does."""
+    init, failure = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD), Unreachable("nobody is named")
+    for address in addresses:
+        for version in sorted(Version, reverse=True):
+            try:
+                return Connection(address, init, signer, version=version, timeout_s=ANSWER_S)
+            except TurnedDown as refusal:
+                if refusal.number in _FINAL or version == OLDEST:
+                    raise
+            except Unreachable as error:
+                failure = error
+                if not isinstance(error.__cause__, ConnectionResetError | DecodeError):
+                    break
+    raise failure

@@ -1,0 +1,109 @@
+"""What each task of a step uses. Standard library only.
+
+The kernel adds up time, page faults and bytes for a process and all that it has waited for, and knows the most memory
+that any one of them has had; none of that is missed. What several of them hold together is looked at now and then.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import resource
+import time
+from collections.abc import Iterable
+from pathlib import Path
+from typing import NamedTuple
+
+from flurm.node import processes
+from flurm.node.cgroups import StepGroup
+from flurm.node.energy import Energy
+
+__all__ = ["Meter", "Reading", "reading_of"]
+
+FIRST_LOOK_S, MOST_APART_S = 1.0, 30.0
+_TICKS = os.sysconf("SC_CLK_TCK")
+
+
+class Reading(NamedTuple):
+    """Amounts are bytes."""
+
+    cpu_ms: int = 0
+    memory: int = 0
+    virtual_memory: int = 0
+    faults: int = 0
+    read: int = 0
+    written: int = 0
+    joules: int = 0
+
+
+def reading_of(pid: int) -> Reading:
+    """Of a task that runs, with all below it."""
+    found, peak = [Reading()], 0
+    for each in (pid, *processes.descendants(pid)):
+        with contextlib.suppress(OSError, LookupError):
+            stat, kib = Path(f"/proc/{each}/stat").read_bytes().rpartition(b")")[2].split(), _numbers(each, "status")
+            cpu_ms, faults = sum(map(int, stat[11:15])) * 1000 // _TICKS, int(stat[9]) + int(stat[10])
+            found.append(Reading(cpu_ms, kib[b"VmRSS"] << 10, kib[b"VmSize"] << 10, faults, *_moved(each)))
+            peak = max(peak, kib[b"VmHWM"] << 10)
+    total = Reading(*map(sum, zip(*found, strict=True)))
+    return total._replace(memory=max(total.memory, peak))
+
+
+def _numbers(pid: int, name: str) -> dict[bytes, int]:
+    lines = (line.split() for line in Path(f"/proc/{pid}/{name}").read_bytes().splitlines())
+    return {words[0].rstrip(b":"): int(words[1]) for words in lines if words[1:] and words[1].isdigit()}
+
+
+def _moved(pid: int) -> tuple[int, int]:
+    try:
+        counts = _numbers(pid, "io")
+    except OSError:
+        return 0, 0
+    return counts[b"rchar"], counts[b"wchar"]
+
+
+class Meter:
+    """Of the step manager's children. `most` has the highest readings of tasks, by process."""
+
+    def __init__(self) -> None:
+        self.most: dict[int, Reading] = {}
+        self.energy = Energy()
+        self._began_s = time.monotonic()
+        self._look_at_s = self._began_s + FIRST_LOOK_S
+
+    def next_ms(self) -> int:
+        """Until the next look."""
+        return max(0, int((self._look_at_s - time.monotonic()) * 1000) + 1)
+
+    def keep_time(self, tasks: Iterable[int]) -> None:
+        """Looks at these where that is due: the more seldom the older the step is."""
+        if (now_s := time.monotonic()) >= self._look_at_s:
+            self.energy.joules()
+            for pid in tasks:
+                self.note(pid, reading_of(pid))
+            self._look_at_s = time.monotonic() + min(max(FIRST_LOOK_S, (now_s - self._began_s) / 10), MOST_APART_S)
+
+    def finish(self, tasks: list[int], group: StepGroup | None) -> None:
+        """The first task stands for the node's energy. A control group knows best what a step's only task has used."""
+        if tasks:
+            self.note(tasks[0], Reading(joules=self.energy.joules()))
+        if group and len(tasks) == 1:
+            self.note(tasks[0], Reading(group.count("cpu.stat", "usage_usec") // 1000, group.count("memory.peak")))
+
+    def note(self, pid: int, reading: Reading) -> None:
+        """Keeps what is higher than before."""
+        self.most[pid] = Reading(*map(max, self.most.get(pid, reading), reading))
+
+    def reap(self) -> tuple[int, int, Reading] | None:
+        """A child that has ended, its wait status and what it has used. Raises ChildProcessError where there is none.
+
+        A task begins as a copy of this process, so a peak that is not higher says nothing of its program.
+        """
+        if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+            return None
+        before = _moved(os.getpid())
+        pid, status, used = os.wait4(-1, 0)
+        moved = (after - was for after, was in zip(_moved(os.getpid()), before, strict=True))
+        is_its_own = used.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        cpu_ms = int((used.ru_utime + used.ru_stime) * 1000)
+        return pid, status, Reading(cpu_ms, is_its_own * used.ru_maxrss << 10, 0, used.ru_majflt, *moved)

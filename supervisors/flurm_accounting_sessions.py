@@ -1,0 +1,12 @@
+"""A session for each persistent connection; one that fails takes its connection along."""
+
+from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, Supervisor
+
+SPEC = Supervisor(
+    strategy=SIMPLE_ONE_FOR_ONE,
+    intensity=100,
+    period_s=10,
+    children=(
+        Child("flurm_accounting_session", "actors.accounting.session:Session", restart=TEMPORARY, shutdown_ms=2000),
+    ),
+)

@@ -1,0 +1,13 @@
+"""Accounting: the bookkeeper and the sessions of clients do not depend on each other."""
+
+from flurm.otp import ONE_FOR_ONE, Child, Supervisor
+
+SPEC = Supervisor(
+    strategy=ONE_FOR_ONE,
+    intensity=10,
+    period_s=60,
+    children=(
+        Child("flurm_bookkeeper", "actors.accounting.bookkeeper:Bookkeeper"),
+        Child("flurm_accounting_sessions", "supervisors.flurm_accounting_sessions:SPEC"),
+    ),
+)

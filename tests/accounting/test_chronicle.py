@@ -1,0 +1,124 @@
+"""What commands leave in the history."""
+
+from typing import get_args
+
+import pytest
+
+from flurm.accounting.chronicle.deeds import ACTIONS
+from flurm.accounting.history.listings import deeds
+from flurm.bridge.context import Context
+from flurm.bridge.shares import share_info
+from flurm.core import commands as c
+from flurm.core import snapshot
+from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.registry import MEMORY
+from flurm.core.records.steps import StepSpec
+from flurm.core.records.used import Gauge, Used
+from flurm.sched.admission import admitted
+from protocol import messages as w
+from protocol.constants import DbdMessageType as Dbd
+from protocol.constants import JobStateFlag
+from protocol.versions import NEWEST
+from tests.accounting.ledger import ANN, BEN, Ledger
+
+
+def used(node, memory):
+    return Used(1_000_000, 0, (Gauge(MEMORY, "in", memory, (memory, node, node), (memory, node, node)),))
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_what_a_steps_nodes_have_used_adds_up_once_also_after_the_end_of_its_job(ledger, is_cancelled):
+    job = ledger.start(user=ANN, min_nodes=2)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(num_tasks=2, cpus=2, min_nodes=2, max_nodes=2), now_s=1000))
+    if is_cancelled:
+        ledger.kill(job, ANN)
+    for node, memory in ((0, 10), (0, 10), (1, 30)):
+        ledger.cluster = snapshot.load(snapshot.dump(ledger.cluster))
+        ledger.do(c.StepEnded(job, 0, node, node, 0, used(node, memory), now_s=1005))
+    (step,) = ledger.sacct()[0].steps
+    stats = step.stats
+    assert (stats.tres_usage_in_max, stats.tres_usage_in_max_nodeid, stats.tres_usage_in_ave) == ("2=30", "2=1", "2=20")
+    assert (step.tot_cpu_sec, step.elapsed) == (2, 5)
+
+
+def test_runs_of_one_second_are_records_of_their_own(ledger):
+    job = ledger.start(digest="script")
+    ledger.requeue(job)
+    ledger.clean(job)
+    ledger.schedule()
+    ledger.do(c.NodesMissing(ledger.job(job).node_names, down=True, now_s=1000))
+    seen = [(each.state, len(each.steps)) for each in ledger.sacct()]
+    assert seen == [(JobStateFlag.REQUEUE, 1), (JobState.NODE_FAIL, 1), (JobState.PENDING, 0)]
+
+
+def test_a_job_that_gives_a_node_back_pays_for_each_size_once(ledger):
+    ledger.add("physics", "ann")
+    job = ledger.start(user=ANN, min_nodes=2)
+    ledger.now_s += 100
+    ledger.update(job, ANN, min_nodes=1)
+    ledger.now_s += 10
+    ledger.end(job)
+    assert [(each.elapsed, each.alloc_nodes) for each in ledger.sacct()] == [(100, 2), (10, 1)]
+    assert [each[1] for each in ledger.cluster.usage.values()] == [210]
+
+
+def test_a_job_that_is_killed_for_its_memory_is_told_so(ledger):
+    ledger.end(ledger.start(digest="script"), 253)
+    (job,) = ledger.sacct()
+    assert (job.state, job.steps[0].state) == (JobState.OUT_OF_MEMORY, JobState.OUT_OF_MEMORY)
+
+
+def test_a_clock_that_jumps_back_gives_no_time_below_nothing_and_no_node_that_stays_down(ledger):
+    ledger.do(c.UpdateNode(0, "n2", "drain", "fan", now_s=1000))
+    ledger.run(seconds=-500)
+    ledger.do(c.UpdateNode(0, "n2", "resume", now_s=500))
+    assert [(each.state, each.elapsed) for each in ledger.sacct()] == [(JobState.COMPLETED, 0)]
+    assert ledger.client()(Dbd.DBD_GET_EVENTS, w.DbEventCond(node_list="n2"))[0].period_end == 1000
+
+
+@pytest.mark.keys("AccountingStorageEnforce.nojobs", "AccountingStorageEnforce.nosteps")
+@pytest.mark.parametrize(("word", "steps"), [("none", [1]), ("nosteps", [0]), ("nojobs", [])])
+def test_a_site_may_keep_less(tmp_path, word, steps):
+    ledger = Ledger(tmp_path, AccountingStorageEnforce=word)
+    ledger.run()
+    assert [len(each.steps) for each in ledger.sacct()] == steps
+
+
+@pytest.mark.keys("AccountingStoreFlags.job_extra", "TrackWCKey")
+def test_a_site_may_keep_more(ledger, tmp_path):
+    more = Ledger(tmp_path / "more", AccountingStoreFlags="job_extra", TrackWCKey="yes")
+    for each in (ledger, more):
+        each.run(extra="x")
+    assert [(job.extra, job.wckey) for each in (ledger, more) for job in each.sacct()] == [(None, ""), ("x", "*")]
+
+
+def test_a_job_waits_in_a_partition_that_is_closed_to_an_account_above_its_own(tmp_path):
+    ledger = Ledger(tmp_path, AccountingStorageEnforce="associations")
+    ledger.add("science")
+    ledger.add("physics", "ann", parent="science")
+    job = ledger.submit(user=ANN)
+    ledger.do(c.UpdatePartition(0, "debug", changes={"deny_accounts": "science"}, now_s=1000))
+    assert admitted(ledger.cluster, (job,), frozenset)[1:] == ((), (c.Outlook(job, Reason.ACCOUNT_NOT_ALLOWED),))
+
+
+def test_sshare_ranks_who_has_used_least_first_and_counts_running_jobs(ledger):
+    ledger.add("physics", "ann", "ben")
+    ledger.run(30, user=ANN)
+    ledger.start(user=BEN)
+    _, told = share_info(w.SharesRequest(), Context(ledger.cluster, NEWEST, 0, 0, ledger.now_s + 10))
+    assert [(each.name, each.usage_raw, round(each.fs_factor, 2)) for each in told.assoc_shares_list] == [
+        ("root", 40, 0), ("root", 0, 1), ("physics", 40, 0), ("ann", 30, 0.33), ("ben", 10, 0.67),
+    ]  # fmt: skip
+
+
+def test_the_audit_trail_has_what_was_done_and_what_was_tried(ledger):
+    job = ledger.submit(user=ANN)
+    ledger.update(job, ANN, priority=0)
+    ledger.kill(job, BEN, origin="10.0.0.7")
+    with ledger.books.current().reading() as connection:
+        found = [(d.uid, d.origin, d.action, d.target, d.outcome) for d in deeds(connection, 0, None, "1", 9)]
+    assert found == [(ANN, "", "hold job", "1", "done"), (BEN, "10.0.0.7", "cancel job", "1", "access denied")]
+
+
+def test_every_command_in_somebodys_name_has_its_line_in_the_audit_trail():
+    assert {each for each in get_args(c.AnyCommand) if hasattr(each, "user_id")} - ACTIONS.keys() == {c.CreateStep}

@@ -1,0 +1,79 @@
+"""One controller that keeps its own accounts, as users and administrators meet it."""
+
+import json
+import re
+
+import pytest
+
+from tests.accounting.office import REPO, Cast, Office
+from tests.slurm.flurm_cluster import spawn
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+ITS = "--config /mnt/cluster/flurm.toml"
+WORK = """\
+import os, time
+held = bytearray(b"x") * ((30 + 40 * int(os.environ["SLURM_PROCID"])) << 20)
+open(os.devnull, "wb").write(held)
+while time.process_time() < 0.3: pass
+open("began" + os.environ["SLURM_PROCID"], "w")
+while not os.path.exists("go"): time.sleep(0.05)
+"""
+
+
+@pytest.fixture(scope="module")
+def office():
+    conf = "JobCompType=jobcomp/filetxt", "JobCompLoc=/mnt/cluster/completed"
+    with Office(Cast("embedded", "sqlite", "flurm"), conf=conf) as made:
+        yield made
+
+
+def test_the_first_ten_minutes_go_as_written(office):
+    page = (REPO / "docs/accounting.md").read_text()
+    commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))
+    printed = office.does(f"set -e; export FLURM_CONF={ITS.split()[1]}\n{commands}")
+    assert re.search(r"wrap +physics +COMPLETED", printed) and re.search(r"physics +root +root +[2-9] ", printed), (
+        printed
+    )
+
+
+def test_each_task_is_measured_while_it_runs_and_when_it_has_ended(office):
+    office.write("/mnt/alice/work.py", WORK, "alice")
+    job = office.does("sbatch --parsable -w n[1-2] --wrap 'srun python work.py'", "alice").strip()
+    office.until("[ -e began0 -a -e began1 ]", user="alice")
+    fields = "-o ntasks,maxrssnode,maxrsstask,maxrss,averss,maxdiskwrite -nP --noconvert"
+    running = office.does(f"sstat -j {job}.0 {fields}; touch go", "alice")
+    office.until(f"sacct -nX -j {job} -o state | grep -q COMPLETED")
+    for told in (running, office.does(f"sacct -j {job}.0 {fields}")):
+        *where, most, average, written = told.strip().split("|")
+        assert where == ["2", "n2", "1"] and written.startswith(("70.00M", "7340")), told
+        assert 70 < int(most) >> 20 < 90 and 50 < int(average) >> 20 < 70, told
+    week = json.loads(office.does("flurm stats --json", "alice"))["total"]
+    assert (week["jobs"], week["completed"]) == (1, 1) and 0.6 <= week["cpu_used_s"] < 3
+    assert re.search(r"total +1 +1 ", office.does("flurm stats --user alice"))
+
+
+@pytest.mark.keys("JobCompLoc")
+def test_who_has_cancelled_a_job_stands_in_the_audit_trail_and_its_end_in_the_file(office):
+    job = office.does("sbatch --parsable -H -J $'two\\nlines' --wrap true", "bob").strip()
+    office.does(f"scancel {job}", "bob")
+    office.does("scontrol reconfigure")
+    trail = office.does(f"flurm audit {ITS} --since now-1hour --last 3")
+    assert re.search(rf"bob +127.0.0.1 +cancel job +{job} +done.*\n.*root +127.0.0.1 +order +Reconfigure", trail), trail
+    assert office.tries(f"flurm audit {ITS}", "bob").exit == 1
+    office.until(f"sacct -c -nP -j {job} -o uid,state | grep -qx '1002|CANCELLED'")
+    assert f"JobId={job} UserId=bob(1002) GroupId=bob(1002) Name=two_lines JobS" in office.read(
+        "/mnt/cluster/completed"
+    )
+
+
+@pytest.mark.parametrize("is_stopped", [False, pytest.param(True, marks=thorough_only)])
+def test_a_backup_holds_accounts_and_history(office, is_stopped):
+    office.does("sacctmgr -i add account a$RANDOM; scancel $(sbatch --parsable -p down --wrap true)")
+    look = "sacct -aP -S now-1day -o jobid,state,account,maxrss; sacctmgr list assoc; sacctmgr list txn"
+    before, steps = office.does(look), [f"flurm backup create {ITS} b.tar.gz", f"flurm stop {ITS}"]
+    office.does(" && ".join(steps[::-1] if is_stopped else steps))
+    office.does(f"rm -r /mnt/cluster/flurm; flurm backup restore {ITS} b.tar.gz")
+    spawn(office, "flurm")
+    office.until("scontrol ping | grep -q UP")
+    assert office.does(look) == before

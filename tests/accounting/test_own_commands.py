@@ -1,0 +1,98 @@
+"""FLURM's own sacct, sacctmgr, sreport and sshare beside Debian's."""
+
+import pytest
+
+from flurm.client.sacct.fields import COLUMNS
+from tests.accounting.office import Cast, Office
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+THEN, SPAN = "-S 2024-01-30 -E 2024-02-03", "start=2024-01-30 end=2024-02-03"
+DAILY = (
+    f"sacct -j 1,2,3,4,6,7,13 -o {','.join(each.title for each in COLUMNS)}",
+    "sacctmgr -n list assoc",
+    f"sreport -nP -t seconds cluster AccountUtilizationByUser {SPAN}",
+)
+OTHERS = (
+    f"sacct -a {THEN}",
+    f"sacct -XpD {THEN} -u alice -s CD,RQ -A physics -r debug -q normal -N n3 -M all -b",
+    f"sacct -TP --delimiter=, {THEN} --name job10,job2 -L -W '*' -C fast -o jobid -o elapsed",
+    "sacct -j 7_1,2.batch -o jobid%20,state%-5",
+    "sacct -j 1 -B",
+    "sacct -j 1 --env-vars",
+    "sacctmgr list user",
+    "sacctmgr list account",
+    "sacctmgr -nP list user withcoord",
+    "sacctmgr -n -s list user alice format=account%256",
+    "sacctmgr -P list account physics withassoc format=account,user,fairshare,maxwall",
+    "sacctmgr list qos format=name,priority,usagefactor,maxtresperuser",
+    "sacctmgr list cluster format=cluster,controlport,qos",
+    f"sreport -nP -T cpu,mem cluster utilization {SPAN}",
+    f"sreport -nP -t hours cluster UserUtilizationByAccount {SPAN} users=alice",
+    f"sreport -nP user top {SPAN} topcount=2 format=login,used",
+)
+
+
+@pytest.fixture(scope="module")
+def office():
+    with Office(Cast("flurmdbd")) as made:
+        for words in (
+            "add qos high priority=5 usagefactor=2 maxtresperuser=cpu=4",
+            "add account physics,biology fairshare=3 maxwall=1:00:00 grptres=mem=2G description=Fun",
+            "add user alice,bob account=physics qos+=high",
+        ):
+            made.does(f"flurm sacctmgr -i {words}")
+        made.does("python -m tests.accounting.past 24.11; sacctmgr -i rollup 2024-01-30 2024-02-03")
+        yield made
+
+
+@pytest.mark.parametrize(
+    "command", [*DAILY, *(pytest.param(each, marks=thorough_only) for each in OTHERS)], ids=lambda text: text[:50]
+)
+def test_ours_print_what_slurms_print(office, command):
+    assert office.does(f"flurm {command}") == office.does(command) != ""
+
+
+@thorough_only
+def test_our_sshare_prints_what_slurms_prints():
+    with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor",)) as office:
+        office.does("sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics")
+        for command in ("sshare", "sshare -aP", "sshare -U -u bob", "sshare -A physics -n -o user,levelfs,normusage"):
+            assert office.does(f"flurm {command}", "alice") == office.does(command, "alice")
+
+
+def test_what_our_sacctmgr_changes_slurms_sees(office):
+    look = "sacctmgr -nP list assoc user=alice format=account,maxwall,maxjobs,qos"
+    office.does("echo n | flurm sacctmgr modify user alice set maxjobs=9")
+    assert office.does(look) == "physics|01:00:00||high,normal\n"
+    office.does("echo y | flurm sacctmgr modify user alice where account=physics set maxjobs=2 qos-=normal")
+    assert office.does(look) == "physics|01:00:00|2|high\n"
+    assert "JobID = 7" in office.tries("flurm sacctmgr -i delete user alice").stderr
+
+
+@thorough_only
+def test_what_our_sacctmgr_adds_it_can_delete(office):
+    look = "for each in cluster qos assoc 'user withcoord'; do sacctmgr list $each; done"
+    before = office.does(look)
+    for what in ("cluster x", "qos x", "account x", "user bob account=biology", "coordinator bob account=biology"):
+        assert office.does(f"flurm sacctmgr -iQ add {what} && {look}") != before
+        assert office.does(f"flurm sacctmgr -iQ delete {what} && {look}") == before
+    assert "UP" in office.does("flurm sacctmgr ping")
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("command", "said"),
+    [
+        ("sacct -o nothing", "Invalid field"),
+        ("sacct -j x", "Bad job/step"),
+        ("sacct -S never", "Invalid time"),
+        ("sacctmgr -i delete user", "name the"),
+        ("sacctmgr -i delete user bob account=", "names nothing"),
+        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS alone"),
+        ("sreport job sizes", "there are cluster, user"),
+    ],
+)
+def test_what_they_do_not_know_is_refused(office, command, said):
+    done = office.tries(f"flurm {command}")
+    assert done.exit == 1 and said in done.stderr, done

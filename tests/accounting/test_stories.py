@@ -1,0 +1,61 @@
+"""Slurm's commands print under FLURM what they print under slurmdbd and slurmctld."""
+
+import pytest
+
+from tests.accounting import story
+from tests.accounting.office import Cast, why_not
+from tests.slurm.cluster import ALL_RELEASES
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+NAMES = sorted(each.name for each in (story.HERE / "stories").iterdir())
+DATABASES = ("sqlite", "postgresql", "mariadb")
+DAILY = {
+    "accounts-24.11-embedded-sqlite",
+    "rights-24.11-embedded-sqlite",
+    "history-24.11-flurmdbd-postgresql",
+    "jobs-22.05-embedded-sqlite-flurm-flurmd",
+    "enforced-22.05-embedded-sqlite-flurm-flurmd",
+    "enforced-24.11-flurmdbd-sqlite-slurmctld-slurmd",
+}
+
+
+def casts_of(name):
+    if name not in story.WITH_JOBS:
+        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (name != "history")
+    return [
+        *(Cast("embedded", each, "flurm", "flurmd" if each == "sqlite" else "slurmd") for each in DATABASES),
+        Cast("flurmdbd", "sqlite", "slurmctld", "slurmd"),
+        Cast("flurmdbd", "sqlite", "flurm"),
+        Cast("slurmdbd", "mariadb", "flurm", "slurmd"),
+    ]
+
+
+def cases():
+    for case in ((name, release, cast) for name in NAMES for release in ALL_RELEASES for cast in casts_of(name)):
+        title = "-".join(map(str, case))
+        yield pytest.param(*case, id=title, marks=[] if title in DAILY else [thorough_only])
+
+
+@pytest.mark.keys(
+    "AccountingStorageType", "AccountingStorageHost", "AccountingStoragePort", "AccountingStorageEnforce.associations",
+    "AccountingStorageEnforce.wckeys", "AccountingStoreFlags.job_comment", "AccountingStoreFlags.job_script",
+    "AccountingStoreFlags.job_env", "PartitionName.AllowAccounts", "PartitionName.DenyAccounts", "PrivateData.accounts",
+    "PrivateData.events", "PrivateData.reservations", "PrivateData.users",
+)  # fmt: skip
+@pytest.mark.parametrize(("name", "release", "cast"), list(cases()))
+def test_clients_get_what_real_slurm_gives(name, release, cast):
+    if reason := why_not(release):
+        pytest.skip(reason)
+    with story.office_for(name, cast, release) as office:
+        assert story.play(name, office) == story.golden(name, release).read_text()
+
+
+@thorough_only
+class TestRealSlurm:
+    @pytest.mark.parametrize("release", ALL_RELEASES)
+    @pytest.mark.parametrize("name", NAMES)
+    def test_it_still_gives_what_was_recorded(self, name, release):
+        if reason := why_not(release):
+            pytest.skip(reason)
+        assert story.real(name, release) == story.golden(name, release).read_text()
