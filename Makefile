@@ -66,10 +66,11 @@ otp: $(READY) ## the process runtime beside bare pykka, and 10,000 random trees 
 	$(PY) -m bench.otp
 	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/otp/test_model.py
 
-bench: $(READY) slurm ## FLURM and Debian's slurmctld side by side, as ratios; what messages cost; one controller and three
+bench: $(READY) slurm ## FLURM and Debian's slurmctld side by side, as ratios; what messages cost; one controller and three; accounting
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members
+	$(PY) -m bench.accounting
 
 failover: $(READY) slurm ## kill -9 of the leading controller twenty times under load, gaps measured; cut lines; members that come and go
 	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/faults/test_failover.py tests/faults/test_partitions.py tests/faults/test_members.py
