@@ -16,8 +16,8 @@ from typing import Any
 
 import structlog
 
+from actors.accounting.herald import PUSH_S, Herald
 from flurm.accounting.books import Books
-from flurm.accounting.controllers import updates
 from flurm.accounting.desk import Desk
 from flurm.accounting.errors import Away
 from flurm.accounting.history import kept_registry
@@ -25,20 +25,13 @@ from flurm.accounting.keeper import Keeper
 from flurm.accounting.reports import Report
 from flurm.config import Config, ConfigError
 from flurm.config.reconfigure import in_force
-from flurm.core.records.registry import FIRST, Registry, Row, Site, with_site
-from flurm.net import rpc
+from flurm.core.records.registry import FIRST, Registry, Row, Site, Tres, with_site
 from flurm.net.persistent import TurnedDown
 from flurm.storage.errors import StorageError
-from flurm.threads import pool
 from protocol.auth import FrameSigner
-from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.errors import ProtocolError
-from protocol.messages import AccountingUpdate, ReturnCode
 
 __all__ = ["Daemon"]
-
-PUSH_S = 5.0
 
 log = structlog.get_logger(__name__)
 
@@ -51,6 +44,7 @@ class Daemon(Keeper):
         self._config, self._read_config, self._signer = config, read_config, signer
         self._registry: Registry | None = None
         self._controllers: dict[str, tuple[Site, Desk]] = {}
+        self._heralds: dict[str, Herald] = {}
         self._changing = threading.RLock()
         self.stopping = threading.Event()
 
@@ -66,33 +60,23 @@ class Daemon(Keeper):
         return super().go_on()
 
     def _refreshed(self) -> Registry:
-        """As the database has it now. Controllers that are connected here are told what is new."""
+        """As the database has it now. Controllers hear what is new; that of a removed cluster is hung up on."""
         with self._changing:
-            before = self._registry or FIRST
-            after = self._registry = kept_registry.newest(self.books.database(), before)
-            if after is not before:
-                with pool("tells a controller of changes", 16) as tellers:
-                    list(tellers.map(lambda each: self._push(before, after, *each), self._controllers.copy().values()))
-            return after
-
-    def _push(self, before: Registry, after: Registry, site: Site, desk: Desk) -> None:
-        """One that cannot be told, or was removed, is hung up on: it reads everything anew when it comes back."""
-        if desk.is_over or not after.has(site):
-            desk.is_over = True
-        elif news := updates(before, after, site.name):
-            how: Any = {"version": site.version, "signer": self._signer, "timeout_s": PUSH_S}
-            with contextlib.suppress(rpc.Unreachable, ProtocolError):
-                answer = rpc.call(
-                    (site.host, site.port), MessageType.ACCOUNTING_UPDATE_MSG, AccountingUpdate(news), **how
-                )
-                if answer.body == ReturnCode():
-                    return
-            log.warning("a controller has not taken changes", cluster=site.name, host=site.host)
-            desk.is_over = True
+            newest = self._registry = kept_registry.newest(self.books.database(), self._registry or FIRST)
+            for site in newest.sites.values():
+                if site.deleted and (connected := self._controllers.pop(site.name, None)):
+                    connected[1].is_over = True
+                elif site.port and not site.deleted:
+                    self._heralds.setdefault(site.name, Herald(site.name, newest, self._signer)).tell(newest)
+            return newest
 
     def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[Report]) -> bool:
         is_taken = kept_registry.change(self.books.current(), based_on, rows, told)
         self._refreshed()
+        if not any(isinstance(row, Tres) for row in rows):  # a controller that starts adds these, and hears nothing yet
+            until_s = time.monotonic() + PUSH_S
+            for herald in self._heralds.copy().values():
+                herald.wait(until_s)
         return is_taken
 
     def register(self, site: Site, desk: Any) -> Site:
@@ -108,6 +92,8 @@ class Daemon(Keeper):
                 raise
             site = site.with_(id=site.id or self.registry().sites[site.name].id)
         self._controllers[site.name] = site, desk
+        if herald := self._heralds.get(site.name):
+            herald.is_back()
         return site
 
     def _rival_of(self, site: Site) -> Site | None:

@@ -25,6 +25,7 @@ from protocol.dbd_constants import RC_AS_CLUSTER_ID, UpdateType
 from protocol.errno import Errno
 from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.versions import Version
+from protocol.wire import Bits
 
 __all__ = ["TOLD", "job_starts", "register", "several", "take", "updates"]
 
@@ -133,4 +134,6 @@ def _as_seen(registry: Registry, cluster: str) -> dict[str, dict[object, Any]]:
 def _cleared(old: Any, new: Any) -> Any:
     """To a controller no text means that it stays as it is, an empty one that it is gone."""
     gone = (name for name in old.__struct_fields__ if isinstance(getattr(old, name), str) and not getattr(new, name))
+    if isinstance(new, wire.DbQos) and old.preempt_bitstr and not new.preempt_bitstr:
+        new = replace(new, preempt_bitstr=Bits(old.preempt_bitstr.size, 0))
     return replace(new, **dict.fromkeys(gone, ""))

@@ -12,7 +12,6 @@ import flurm.config.show_cgroup as show_cgroup
 import flurm.config.show_fields as f
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
-from flurm.config.site_settings import DAEMON_PORT
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.kinds import lower_words, yes_or_no
 
@@ -69,7 +68,7 @@ def _accounting(config: Config, shown: Mapping[str, Any]) -> dict[str, Any]:
     extra = config.slurm.get(key.name)
     found: dict[str, Any] = {"accounting_storage_tres": f"{key.default},{extra}" if extra else key.default}
     if (config.slurm.get("AccountingStorageType") or "").endswith("slurmdbd"):
-        port = shown["accounting_storage_port"] or DAEMON_PORT
+        port = shown["accounting_storage_port"] or 6819
         found |= {"accounting_storage_port": port, "accounting_storage_user": "N/A"}
     return found
 

@@ -110,7 +110,12 @@ def test_slurmctld_hears_of_every_change_and_its_jobs_are_in_the_reports(release
 
         office.does("sacctmgr -i add account physics; sacctmgr -i add user bob account=physics")
         assert after("modify account physics set maxtres=cpu=77").count("MaxTRESPJ=cpu=77") == 2
+        office.does(f"{OWN}; flurmdbd", host=True)  # another one, to which slurmctld has not said a word
         assert "cpu=77" not in after("modify account physics set maxtres=cpu=-1")
+        controller = "$(cat /mnt/cluster/slurmctld.pid)"
+        office.does(f"kill -STOP {controller}; sacctmgr -i add qos one; timeout 4 sacctmgr -i add qos two")
+        office.does(f"kill -CONT {controller}")
+        office.until("scontrol show assoc_mgr | grep -q QOS=two")
         assert "UserName=alice(1001) Partition" in after("modify user bob set newname=alice")
         assert "Total=5" in after("add resource m count=10 type=license cluster=testc percentallowed=50")
         office.does("srun -L x -c2 sleep 2", "alice")
@@ -120,7 +125,8 @@ def test_slurmctld_hears_of_every_change_and_its_jobs_are_in_the_reports(release
         report = "sreport -nP -t seconds -T cpu,license/x user top start=now-2hours end=now+2hours format=login,used"
         late = f"TZ=LATE-0:{(45 - time.gmtime().tm_min) % 60:02}"  # sreport leaves out an hour that is not half over
         assert office.does(f"{late} {report}") == f"alice|{2 * seconds}\nalice|{seconds}\n"
-        assert "alice" not in after("delete user alice")
+        assert after("delete user alice").count("UserName=alice") == 0
+        office.does("sacctmgr -i add user alice,bob account=physics")
         office.does(f"python -m tests.accounting.past {release}", host=True)
         assert "job10" in office.does("sacctmgr -i list runawayjobs")
         assert "No runaway jobs" in office.does("sacctmgr list runawayjobs")

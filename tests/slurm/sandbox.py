@@ -16,6 +16,7 @@ from __future__ import annotations
 import os
 import select
 import shlex
+import signal
 import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
@@ -112,6 +113,7 @@ class Sandbox:
         self._holder.kill()
         self._holder.wait()
         for daemon in self._daemons:
+            daemon.send_signal(signal.SIGCONT)  # nsenter stops with a child that was stopped
             daemon.wait()
 
     def argv(
