@@ -1,20 +1,25 @@
 """A controller whose accounts slurmdbd or flurmdbd keeps: the leader reports there, and copies the registry from there.
 
 How far it has come goes into the log. Until then every controller keeps the reports, for it may be the next to lead.
+One that went on from a snapshot has none of the time before, and asks the others when it leads.
 The audit trail, for which Slurm has no message, stays in each controller's own books.
 """
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections.abc import Iterable
 from typing import Any
 
+import msgspec
 import structlog
 from msgspec.structs import replace
 
-from actors.accounting.embedded import Embedded
+from actors.accounting.embedded import UNSENT, Embedded
+from actors.net.peers import PeerError
+from flurm.accounting import reports
 from flurm.accounting.chronicle.nodes import resources
 from flurm.accounting.errors import Away
 from flurm.accounting.outbox import Outbox, Stretch
@@ -38,6 +43,7 @@ from protocol.versions import Version
 __all__ = ["Courier"]
 
 AT_ONCE = 500
+ASK_S = 10.0
 COPY_S = 60.0
 """The daemon says when its registry changes; that may get lost."""
 _NEWS = (
@@ -62,6 +68,8 @@ class Courier(Embedded):
         self._connection: Connection | None = None
         self._copy_at_s = 0.0
         self._copied = threading.Event()
+        self._done_upto = 0
+        """Up to this entry nothing is left to report."""
 
     def note(self, index: int, time_s: int, told: list[Report]) -> None:
         self.books.outbox.add(index, time_s, [each for each in told if each[0] == Own.DEED])
@@ -90,13 +98,39 @@ class Courier(Embedded):
             self._register()
         if self._connection is not None and time.monotonic() >= self._copy_at_s:
             self._copy_registry(self._connection)
-        if self._to_send.waiting == 1:
+        if self._to_send.waiting == 1 or (self._connection is not None and not self._to_send.waiting):
             self._to_send.close()
         for number, stretch in self._to_send.oldest().items():
-            if not self._is_delivered(stretch):
+            if not (self._is_done_upto(stretch.after) and self._is_delivered(stretch)):
                 return False
+            self._done_upto = stretch.upto
             self._to_send.taken(number)
         return self._to_send.waiting > 1
+
+    def _is_done_upto(self, index: int) -> bool:
+        """The leader delivers what others still have of the entries that it has missed."""
+        while (done := max(self._done_upto, self._env.published.cluster.reported_index)) < index:
+            if self._connection is None:
+                return False
+            missed = self._missed(done, index)
+            if not self._is_delivered(missed):
+                return False
+            self._done_upto = missed.upto
+        return True
+
+    def _missed(self, after: int, upto: int) -> Stretch:
+        lots = []
+        for member in self._others():
+            with contextlib.suppress(PeerError):
+                answer = self._env.peers.call(member, UNSENT, msgspec.msgpack.encode((after, upto)), ASK_S)
+                lots.append(msgspec.msgpack.decode(answer, type=list[tuple[int, bytes]]))
+        if self._others() and not lots:
+            raise Away("no other controller says what is still to be reported")
+        lot = min(filter(None, lots), default=[])
+        return Stretch("", after, lot[-1][0] if lot else upto, [(at, 0, reports.decode(told)) for at, told in lot])
+
+    def _unsent(self, payload: bytes) -> bytes:
+        return msgspec.msgpack.encode(self._to_send.between(*msgspec.msgpack.decode(payload, type=tuple[int, int])))
 
     def _is_delivered(self, stretch: Stretch) -> bool:
         known = self._env.published.cluster.reported_index
@@ -128,7 +162,8 @@ class Courier(Embedded):
         for first in range(0, len(rows), 20 * AT_ONCE):
             if not self.commit(self.registry().version, rows[first : first + 20 * AT_ONCE], ()):
                 self._copy_at_s = 0.0
-        self._copied.set()
+        if self._copy_at_s:  # else something has changed while it was read
+            self._copied.set()
 
     def _send(self, connection: Connection, told: Iterable[Report]) -> None:
         """slurmdbd answers up to the first that it has anything to say about."""

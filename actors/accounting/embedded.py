@@ -36,9 +36,9 @@ from protocol.frame import decode_frame
 if TYPE_CHECKING:
     from flurm.accounting.history.database import Database
 
-__all__ = ["CALLS", "Embedded"]
+__all__ = ["CALLS", "UNSENT", "Embedded"]
 
-PROPOSE, COPY, SPEND = CALLS = "accounts", "history", "opening"
+PROPOSE, COPY, SPEND, UNSENT = CALLS = "accounts", "history", "opening", "unsent"
 """The kinds of its calls on the peers' wire."""
 TRY_S, COMMIT_S, COPY_S, POLL_S = 3.0, 15.0, 60.0, 0.01
 MOST_COMMIT = 12 << 20
@@ -160,13 +160,18 @@ class Embedded(Keeper):
             raise Away("this controller is behind")
         return b"" if self.books.has_gap else msgspec.msgpack.encode(following(self.books.current(), mark))
 
+    def _unsent(self, payload: bytes) -> bytes:
+        raise Away("this controller reports to no daemon")
+
     def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
         """Another controller asks; it is answered from a thread that may wait."""
 
+        served = {PROPOSE: self._propose_here, COPY: self._page, SPEND: self._spend, UNSENT: self._unsent}
+
         def work() -> None:
             try:
-                answer({PROPOSE: self._propose_here, COPY: self._page, SPEND: self._spend}[kind](payload))
-            except (Away, msgspec.DecodeError) as error:
+                answer(served[kind](payload))
+            except (Away, OSError, msgspec.DecodeError) as error:
                 answer.fail(str(error))
 
         helper("keeps accounts for another controller", work).start()

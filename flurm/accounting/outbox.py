@@ -107,6 +107,15 @@ class Outbox:
                 break
         return found
 
+    def between(self, after: int, upto: int) -> list[tuple[int, bytes]]:
+        """The first lot of what waits behind one entry up to another: by index, and encoded. Raises OSError."""
+        self.close()
+        for number, held in self._closed.copy().items():
+            entries = (held or self._read(number)).entries
+            if found := [(index, reports.encode(told)) for index, _, told in entries if after < index <= upto]:
+                return found
+        return []
+
     def taken(self, number: int) -> None:
         """Forget a stretch. Raises OSError."""
         with self._files:
