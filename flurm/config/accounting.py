@@ -9,8 +9,8 @@ from __future__ import annotations
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.show_fields import ENFORCE_BITS
-from flurm.config.site_settings import DAEMON_PORT
 from flurm.core.records.cluster import Accounting
+from protocol.constants import SLURMDBD_PORT
 
 __all__ = ["accounting_of", "daemon_addresses", "keeper_of", "texts_for_clients"]
 
@@ -28,7 +28,7 @@ def keeper_of(config: Config) -> str:
 
 
 def _port(config: Config) -> int:
-    return config.accounting_storage_port or DAEMON_PORT
+    return config.accounting_storage_port or SLURMDBD_PORT
 
 
 def accounting_of(config: Config) -> Accounting:

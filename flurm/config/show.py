@@ -10,6 +10,7 @@ import re
 from typing import Any
 
 import flurm.config.show_fields as f
+from flurm.config.accounting import texts_for_clients
 from flurm.config.records import Config
 from flurm.config.show_combined import combined, memory_limit, user_id
 from flurm.config.slurmconf import SLURM_CONF
@@ -33,7 +34,8 @@ def values(
 
     version_name: the release that asks ("22.05"); release: what SLURM_VERSION shows, version_name + ".0" by default.
     """
-    shown = {key.field: _field(config, key, version_name) for key in SLURM_CONF.keys if key.field}
+    own = {} if config.slurm_conf else texts_for_clients(config, [each.host for each in config.all_controllers])
+    shown = {key.field: _field(config, key, version_name, own.get(key.name)) for key in SLURM_CONF.keys if key.field}
     shown |= combined(config, shown, version_name)
     return shown | {
         "last_update": now_s,
@@ -44,8 +46,8 @@ def values(
     }
 
 
-def _field(config: Config, key: Key, release: str) -> Any:
-    text = text_in_force(config, key)
+def _field(config: Config, key: Key, release: str, own: str | None) -> Any:
+    text = own or text_in_force(config, key)
     if text is None:
         text = key.default_in(release)
     if key.kind is PROGRAMS and not is_before(release, "24.05"):

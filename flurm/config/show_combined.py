@@ -14,6 +14,7 @@ from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.kinds import lower_words, yes_or_no
+from protocol.constants import SLURMDBD_PORT
 
 __all__ = ["combined", "memory_limit", "user_id"]
 
@@ -68,7 +69,7 @@ def _accounting(config: Config, shown: Mapping[str, Any]) -> dict[str, Any]:
     extra = config.slurm.get(key.name)
     found: dict[str, Any] = {"accounting_storage_tres": f"{key.default},{extra}" if extra else key.default}
     if (config.slurm.get("AccountingStorageType") or "").endswith("slurmdbd"):
-        port = shown["accounting_storage_port"] or 6819
+        port = shown["accounting_storage_port"] or SLURMDBD_PORT
         found |= {"accounting_storage_port": port, "accounting_storage_user": "N/A"}
     return found
 

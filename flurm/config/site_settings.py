@@ -10,9 +10,6 @@ import msgspec
 
 __all__ = ["SiteSettings"]
 
-DAEMON_PORT = 6819
-"""Where accounts are asked for, with AccountingStoragePort=0."""
-
 
 class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     """What slurm.conf, or [flurm.slurm], says. Times in seconds, 0: as long as it takes; words in lower case."""

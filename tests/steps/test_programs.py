@@ -24,7 +24,7 @@ executor = submitit.AutoExecutor(folder="logs/%j")
 job = executor.submit(lambda: os.environ["SLURM_STEP_ID"])
 print(executor.cluster, job.result(), [each.result() for each in executor.map_array(pow, [2, 3], [5, 2])])
 """
-    assert python(site, program).splitlines()[-1] == "slurm 0 [32, 9]"  # before that it misses sacct
+    assert python(site, program).splitlines()[-1] == "slurm 0 [32, 9]"  # this site names no accounting
 
 
 def test_psij(site):

@@ -39,6 +39,7 @@ from protocol.wire import Bits
 
 __all__ = [
     "REASONS",
+    "SHARED_APART",
     "Alike",
     "in_listing_order",
     "is_blocked",
@@ -47,6 +48,7 @@ __all__ = [
     "requested_cpus",
     "requested_memory",
     "requested_memory_mib",
+    "shared",
     "time_limit_min",
 ]
 

@@ -51,7 +51,6 @@ REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
 _AS_ALLOC = "FLURM's own nodes take it for Alloc"
-_NOTHING_THERE = "there is nothing of the kind to see yet"
 
 
 def _all(key: str, names: str, state: State = State.ACTS, note: str = "") -> tuple[Parameter, ...]:
@@ -79,7 +78,7 @@ PARAMETERS = (
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
     *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
-    *_all("PrivateData", "cloud", State.ACCEPTED, _NOTHING_THERE),
+    *_all("PrivateData", "cloud", State.ACCEPTED, "there is nothing of the kind to see yet"),
     *_all("PrologFlags", "Alloc Serial X11"),
     *_all("PrologFlags", "Contain DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
