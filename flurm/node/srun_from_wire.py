@@ -76,21 +76,7 @@ def srun_spec(
         user_name=credential.pw_name or identity.pw_name or "",
         home=credential.pw_dir or identity.pw_dir or "",
         shell=credential.pw_shell or identity.pw_shell or "",
-        srun=SrunAddress(
-            host=host,
-            io_port=message.io_port[node_id % len(message.io_port)],
-            resp_port=message.resp_port[node_id % len(message.resp_port)],
-            version=version,
-            opening=encode_init(
-                IoInit(
-                    version,
-                    node_id,
-                    outputs.count(None),
-                    0 if message.flags & LaunchFlag.PTY else errors.count(None),
-                    io_key(message.cred),
-                )
-            ),
-        ),
+        srun=_srun(message, host, version, node_id, outputs.count(None), errors.count(None)),
         task_ids=task_ids,
         argv=argv,
         is_multi_prog=bool(message.flags & LaunchFlag.MULTI_PROG),
@@ -122,6 +108,18 @@ def srun_spec(
         start_s=credential.job_start_time,
         end_s=credential.job_end_time,
         oom_kill_step=message.oom_kill_step if version >= Version.V24_11 else None,
+    )
+
+
+def _srun(message: LaunchTasks, host: str, version: int, node_id: int, outputs: int, errors: int) -> SrunAddress:
+    """Where srun waits for so many streams of this node."""
+    opening = IoInit(version, node_id, outputs, 0 if message.flags & LaunchFlag.PTY else errors, io_key(message.cred))
+    return SrunAddress(
+        host=host,
+        io_port=message.io_port[node_id % len(message.io_port)],
+        resp_port=message.resp_port[node_id % len(message.resp_port)],
+        version=version,
+        opening=encode_init(opening),
     )
 
 
