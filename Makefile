@@ -34,7 +34,8 @@ run: $(READY) ## the same, and stay in the foreground until interrupted
 slurm: ## install the Debian packages that tests with real Slurm need (as root; otherwise those tests are skipped)
 	@.ci/setup-debian
 
-test: $(READY) slurm ## all tests, WORKERS=4 files of them at a time: they mostly wait
+test: $(READY) slurm ## all tests, WORKERS=4 files of them at a time
+	@$(PY) -m compileall -q $(SOURCES)  # for the thousands of processes that may not write bytecode
 	$(PY) -m pytest $(TOGETHER)
 
 $(PROGRAMS): tests/steps/programs.txt | $(READY)

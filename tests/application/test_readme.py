@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.application.controllers import write_config
+from tests.thorough import thorough_only
 
 ROOT = Path(__file__).parents[2]
 DEBIANS = "/usr/bin/python3"
@@ -37,6 +38,7 @@ def python() -> str:
 
 
 @pytest.mark.timeout(300)
+@thorough_only
 def test_what_readme_says_installs_flurm_and_runs_a_job(tmp_path):
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "python3").symlink_to(python())

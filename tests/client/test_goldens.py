@@ -35,16 +35,12 @@ IN_THE_DEFAULT_RUN = {
     "attended-attached",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
-    "sbatch-hold",
     "scancel-by_id",
     "scontrol-ping",
     "scontrol-show_node",
-    "scontrol-show_partition",
     "scontrol_job-update_of_a_pending_job",
     "sinfo-an_idle_cluster",
-    "sinfo-formats",
     "squeue-default_and_long",
-    "squeue-formats",
 }
 CASES = [
     story

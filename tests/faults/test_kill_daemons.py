@@ -6,6 +6,7 @@ import pytest
 
 from protocol.constants import JobState
 from tests.faults.daemons import BASE_STATE, Daemons
+from tests.thorough import thorough_only
 
 RUNNING, WAITING = 20, 100
 
@@ -37,7 +38,13 @@ def code_of(number: int) -> int:
     return number % 120
 
 
-@pytest.mark.parametrize("kill", [kill_controller, kill_node, kill_both, kill_controller_twice])
+@pytest.mark.parametrize(
+    "kill",
+    [
+        kill_both,
+        *(pytest.param(each, marks=thorough_only) for each in (kill_controller, kill_node, kill_controller_twice)),
+    ],
+)
 def test_every_job_ends_with_its_own_exit_code(kill):
     with Daemons(max_batch_requeue=5) as cluster:
         cluster.await_node()

@@ -38,6 +38,7 @@ def shown(cluster, job, name):
     return found.group(1) if found else ""
 
 
+@thorough_only
 def test_jobs_go_on_while_leaders_come_and_go_and_end_with_their_own_exit_code(cluster):
     long = submit(cluster, "-w n1", "sleep 4; exit 7")
     cluster.await_that("it runs", lambda: shown(cluster, long, "JobState") == "RUNNING")
@@ -132,6 +133,7 @@ def test_members_are_added_and_removed_under_load_the_leader_too(cluster):
     cluster.await_that("all acknowledged jobs are listed", lambda: acknowledged <= set(cluster.job_ids()))
 
 
+@thorough_only
 def test_a_member_that_was_away_for_long_comes_back_by_a_snapshot(cluster):
     leader = cluster.await_leader()
     away = next(name for name in reversed(cluster.members) if name != leader)

@@ -12,7 +12,7 @@ from tests.faults import tree
 from tests.faults.controllers import Controllers, why_not
 from tests.raising import Kind
 from tests.slurm.sandbox import CLUSTER_DIR
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 LEADER, FOLLOWER = "leader", "follower"
 CASES = (
@@ -65,6 +65,7 @@ class Raising(Controllers):
 
 
 @pytest.mark.timeout(600)
+@thorough_only
 def test_who_raises_in_a_cluster_restarts_alone_or_with_whom_the_strategy_names():
     with Raising() as cluster:
         cluster.begin_submitting(2, 600)

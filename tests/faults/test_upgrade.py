@@ -11,6 +11,7 @@ import flurm
 from flurm.otp.release import PACKAGES
 from tests.faults.daemons import Daemons
 from tests.faults.load import Load
+from tests.thorough import thorough_only
 
 SOURCE = Path(flurm.__file__).parent.parent
 INSTALLED = flurm.__version__
@@ -179,6 +180,7 @@ def test_what_is_served_over_http_is_of_the_release_that_runs_and_the_doors_stay
         cluster.await_that("the page is the older one again", lambda: not is_newer())
 
 
+@thorough_only
 def test_what_cannot_be_upgraded_is_refused_with_the_reason(tmp_path):
     with Daemons() as cluster:
         records = {

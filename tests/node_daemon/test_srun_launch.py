@@ -22,6 +22,7 @@ from tests.node.node import wait_until
 from tests.node_daemon.conftest import USER, Cluster
 from tests.node_daemon.controller import Node
 from tests.node_daemon.srun import Srun, step_of
+from tests.thorough import thorough_only
 
 LAUNCH = MessageType.REQUEST_LAUNCH_TASKS
 INVALID, MISSING = Errno.ESLURMD_INVALID_JOB_CREDENTIAL, Errno.ESLURM_USER_ID_MISSING
@@ -234,6 +235,7 @@ def resident_kib(pid):
     return next(int(line.split()[1]) for line in open(f"/proc/{pid}/status") if line.startswith("VmRSS"))
 
 
+@thorough_only
 def test_tasks_by_the_hundred_have_their_files(own):
     cluster, _ = own
     many = Srun(cluster.signer, step_of(9), tasks=400)

@@ -13,7 +13,7 @@ from flurm.simulation.network import Network
 from flurm.simulation.recording import Recorder
 from flurm.simulation.shrink import shrink
 from tests.simulation.mutants import ENOUGH, MUTANTS, RARE
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 SEEDS = int(os.environ.get("FLURM_SIM_SEEDS", "100"))
 QUIET = Plan(seed=1, voters=("a", "b", "c"), spares=(), faults=(), duration_ms=500)
@@ -45,6 +45,7 @@ def test_a_plan_that_was_written_down_is_the_same_plan():
     assert msgspec.json.decode(msgspec.json.encode(plan), type=Plan) == plan
 
 
+@thorough_only
 def test_a_failing_plan_shrinks_to_the_faults_that_matter(monkeypatch):
     MUTANTS["vote_for_any_log"](monkeypatch)
     plan = next(plan for plan in map(plan_of, range(200)) if raft_world.run(plan).problem)

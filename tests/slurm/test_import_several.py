@@ -14,6 +14,7 @@ from tests.slurm.hosts import add_bridge, add_host
 from tests.slurm.migration import SBIN, Site
 from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 ADDRESSES = {"c1": "10.78.0.1", "c2": "10.78.0.2", "c3": "10.78.0.3"}
 NODES_ADDRESS = "10.78.0.254"
@@ -71,6 +72,7 @@ def site() -> Iterator[Site]:
         yield made
 
 
+@thorough_only
 def test_a_site_with_backup_controllers_goes_over_and_loses_nothing(site):
     c1, c2, c3 = (Host(site.sandbox, name) for name in ADDRESSES)
     for host in (c1, c2):

@@ -73,6 +73,7 @@ def test_what_is_no_recording_is_refused_with_its_line(tmp_path: Path):
         traces.load(broken)
 
 
+@thorough_only
 def test_a_run_as_it_should_be_is_accepted_and_a_commit_too_far_is_refused():
     too_far = tampered(14, "b", commit=4)
     assert traces.check([a_short_run(), too_far])[0] == traces.Refused(
