@@ -160,6 +160,7 @@ def test_this_checkout_is_measured_beside_another(capsys):
 
 @pytest.mark.slurm
 @pytest.mark.skipif(bool(LACKING), reason=f"needs {', '.join(LACKING)}")
+@thorough_only
 def test_a_short_run_measures_both_sides(tmp_path):
     file = tmp_path / "report.json"
     assert bench.main(["--quick", "--json", str(file)]) == 0

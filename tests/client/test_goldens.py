@@ -32,13 +32,11 @@ UNSAID = re.compile(
 """Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for."""
 IN_THE_DEFAULT_RUN = {
     "alloc-salloc",
-    "attended-attached",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
     "scancel-by_id",
     "scontrol-ping",
     "scontrol-show_node",
-    "scontrol_job-update_of_a_pending_job",
     "sinfo-an_idle_cluster",
     "squeue-default_and_long",
 }

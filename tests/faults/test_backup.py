@@ -11,6 +11,7 @@ import pytest
 
 from protocol.constants import JobState
 from tests.faults.daemons import BASE_STATE, Daemons
+from tests.thorough import thorough_only
 
 
 @pytest.fixture(scope="module")
@@ -20,6 +21,7 @@ def cluster():
         yield cluster
 
 
+@thorough_only
 def test_a_cluster_goes_on_elsewhere_from_a_backup_that_was_taken_while_it_ran(cluster, tmp_path):
     file, proof = tmp_path / "b.tar.gz", tmp_path / "ran"
     ended = cluster.client.submit("exit 3")

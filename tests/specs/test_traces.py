@@ -142,6 +142,7 @@ def places(run: Recording, fits: Callable[[MemberState], bool]) -> tuple[int, st
     return next((at, name) for at, step in enumerate(run.steps) for name, s in step.members.items() if fits(s))
 
 
+@thorough_only
 def test_a_simulated_run_is_accepted_and_refused_with_a_commit_taken_back(tmp_path: Path):
     run = a_simulated_run(tmp_path)
     place, name = places(run, lambda state: state.commit > 5)
