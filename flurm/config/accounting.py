@@ -12,7 +12,7 @@ from flurm.config.show_fields import ENFORCE_BITS
 from flurm.core.records.cluster import Accounting
 from protocol.constants import SLURMDBD_PORT
 
-__all__ = ["accounting_of", "daemon_addresses", "keeper_of", "texts_for_clients"]
+__all__ = ["accounting_of", "daemon_addresses", "has_extern_steps", "keeper_of", "texts_for_clients"]
 
 _DAEMON = "accounting_storage/slurmdbd"
 _OTHER_NAMES = {"all": 31, "1": 1, "2": 3, "accounts": 1}
@@ -41,7 +41,13 @@ def accounting_of(config: Config) -> Accounting:
         bits |= (known | _OTHER_NAMES).get(word.strip(), 0)
     enforced = tuple(word for word, its in known.items() if its and bits & its == its)
     stored = tuple(sorted(each.lower() for each in config.accounting_store_flags))
-    return Accounting(keeper, is_named, enforced, stored, config.track_wckey or "wckeys" in enforced)
+    tracks_wckeys = config.track_wckey or "wckeys" in enforced
+    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config))
+
+
+def has_extern_steps(config: Config) -> bool:
+    """Whether each job has a step for what runs on its nodes beside its other steps."""
+    return not config.prolog_flags.isdisjoint(("contain", "x11"))
 
 
 def daemon_addresses(config: Config) -> list[tuple[str, int]]:

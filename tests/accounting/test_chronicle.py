@@ -11,7 +11,7 @@ from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.records.enums import JobState, Reason
-from flurm.core.records.registry import MEMORY
+from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.steps import StepSpec
 from flurm.core.records.used import Gauge, Used
 from flurm.sched.admission import admitted
@@ -39,6 +39,21 @@ def test_what_a_steps_nodes_have_used_adds_up_once_also_after_the_end_of_its_job
     stats = step.stats
     assert (stats.tres_usage_in_max, stats.tres_usage_in_max_nodeid, stats.tres_usage_in_ave) == ("2=30", "2=1", "2=20")
     assert (step.tot_cpu_sec, step.elapsed) == (2, 5)
+
+
+def test_a_contained_job_has_an_extern_step_on_all_its_nodes(tmp_path):
+    ledger = Ledger(tmp_path, PrologFlags="Contain")
+    ledger.kill(ledger.start(user=ANN, min_nodes=2), ANN)
+    (job,) = ledger.sacct()
+    assert [(each.stepname, each.nodes, each.state) for each in job.steps] == [
+        ("extern", job.nodes, JobState.COMPLETED)
+    ]
+
+
+def test_a_job_on_one_node_has_the_energy_of_its_script(ledger):
+    job, drawn = ledger.start(digest="script"), Used(0, 0, (Gauge(ENERGY, "in", 70, (70, 0, 0), (70, 0, 0)),))
+    ledger.do(c.BatchEnded(job, ledger.job(job).node_names[0], 0, used=drawn, now_s=1005))
+    assert {"1=1", "3=70"} < {*ledger.sacct()[0].tres_alloc_str.split(",")}
 
 
 def test_runs_of_one_second_are_records_of_their_own(ledger):

@@ -9,13 +9,13 @@ from operator import attrgetter
 from flurm.accounting.reports import Report
 from flurm.bridge.shown import jobs as shown
 from flurm.bridge.shown.resources import Sizes
-from flurm.core.commands import KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
+from flurm.core.commands import AnyCommand, BatchEnded, KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.targets import describe
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
-from flurm.core.records.registry import NORMAL
+from flurm.core.records.registry import ENERGY, NORMAL
 from flurm.core.watching import Change
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
@@ -161,4 +161,15 @@ def _end(job: Job, state: int, change: Change) -> Report:
         job_state=int(state),
         req_uid=command.user_id if isinstance(command, KillJob | KillJobs) else INFINITE,
         submit_time=queued_s,
+        tres_alloc_str=_with_energy(job, command),
     )
+
+
+def _with_energy(job: Job, command: AnyCommand) -> str | None:
+    """A script's node has measured all that a job without further nodes has drawn."""
+    if isinstance(command, BatchEnded) and command.job_id == job.id and job.allocation and len(job.node_names) == 1:
+        held = job.allocation.held
+        for gauge in command.used.gauges:
+            if (gauge.tres, gauge.way) == (ENERGY, "in") and gauge.total:
+                return f"{_tres(held.cpus, held.memory_mib, 1)},{ENERGY}={gauge.total}"
+    return None

@@ -16,7 +16,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.resources import NOTHING
 from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
 from flurm.core.watching import Change
-from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
+from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbdStepComplete, DbdStepStart, StepId
@@ -31,6 +31,8 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     command, after = change.command, change.outcome.cluster
     if job.script.digest is not None:
         yield from _of_script(was, job, change)
+    if after.accounting.has_extern_steps and runs(was) != runs(job):
+        yield _of_extern(job, change)
     then, now = (
         {step.id: step for step in each.steps.get(job.id, NO_STEPS).running} for each in (change.before, after)
     )
@@ -54,6 +56,16 @@ def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
         yield _end(job, step.with_(exit_status=command.exit_status, used=command.used), command.now_s, is_told=True)
     elif runs(was) and not runs(job):
         yield _end(job, step, command.now_s, is_told=False)
+
+
+def _of_extern(job: Job, change: Change) -> Report:
+    """It begins and ends with a run of its job, and has all of that."""
+    cluster = change.outcome.cluster
+    step = Step(EXTERN_STEP, StepSpec(name="extern", num_tasks=len(job.node_names)), (), job.start_s)
+    if not runs(job) or job.allocation is None:
+        return _end(job, step, change.command.now_s, is_told=True)
+    shares = (StepShare(cluster.node_order[each.node], each.cores, each.held) for each in job.allocation.shares)
+    return _start(cluster, job, step.with_(shares=tuple(shares)))
 
 
 def _start(cluster: Cluster, job: Job, step: Step) -> Report:

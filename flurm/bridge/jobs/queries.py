@@ -11,6 +11,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import steps as show_steps
 from flurm.bridge.shown.jobs import in_listing_order
+from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import records_of
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
@@ -207,7 +208,7 @@ def step_info(request: wire.StepInfoRequest, context: Context) -> Answer:
     jobs = list(rights.listed_jobs(context, jobs, request.show_flags))
     return MessageType.RESPONSE_JOB_STEP_INFO, show_steps.steps_response(
         context.cluster, jobs, context.version, context.now_s, None if step == NO_VAL else step,
-        contained=not context.config.prolog_flags.isdisjoint(("contain", "x11")),
+        contained=has_extern_steps(context.config),
     )  # fmt: skip
 
 

@@ -87,6 +87,7 @@ class Accounting(Record, frozen=True):
     stored: tuple[str, ...] = ()
     """The words of AccountingStorageEnforce, with those that follow from them, and of AccountingStoreFlags."""
     tracks_wckeys: bool = False
+    has_extern_steps: bool = False
 
 
 class JoinToken(Record, frozen=True):
