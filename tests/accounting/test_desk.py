@@ -64,6 +64,28 @@ def test_a_coordinator_keeps_below_his_account(ledger):
         assert code(ledger.client(ANN), *request) == Errno.ESLURM_ACCESS_DENIED, request
 
 
+def test_a_coordinator_does_not_draw_a_strangers_jobs_into_his_account(ledger):
+    ledger.add("physics", "ann")
+    ledger.add("biology", "ben")
+    ledger.coordinate("physics", "ann")
+    his_default = w.DbdAssocs([w.DbAssocMembers(acct="physics", cluster="cluster", user="ben", is_def=1)])
+    assert code(ledger.client(ANN), Dbd.DBD_ADD_ASSOCS, his_default) == Errno.ESLURM_ACCESS_DENIED
+
+
+def test_a_coordinator_does_not_gain_an_account_by_way_of_another_cluster(ledger):
+    ledger.add("biology", "ben")
+    (root := ledger.client())(Dbd.DBD_ADD_CLUSTERS, w.DbdClusters([w.DbCluster(name="other")]))
+    root()
+    ledger.add("physics", "ann")
+    ledger.coordinate("physics", "ann")
+    below_his = w.DbdAssocs([w.DbAssocMembers(acct="biology", cluster="other", parent_acct="physics")])
+    assert code(ledger.client(ANN), Dbd.DBD_ADD_ASSOCS, below_his) == Errno.ESLURM_ACCESS_DENIED
+    root(Dbd.DBD_ADD_ASSOCS, below_his)
+    root()
+    himself = w.DbdAccountCoords(["biology"], named("ann"))
+    assert code(ledger.client(ANN), Dbd.DBD_ADD_ACCOUNT_COORDS, himself) == Errno.ESLURM_ACCESS_DENIED
+
+
 def test_an_operator_does_not_take_the_place_of_an_administrator(ledger):
     ledger.add("physics", "ann", level=2)
     ledger.add("physics", "boss", level=3)

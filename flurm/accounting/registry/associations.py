@@ -53,7 +53,8 @@ def add(row: Association, record: wire.DbAssocMembers, draft: Draft) -> bool:
     if registry.has(row):
         return False
     parent = row.account if row.user else (record.parent_acct or ROOT).lower()
-    if not draft.looks_after(parent, row.cluster):
+    is_anothers = not row.user and draft.clusters_with(row.account) and not draft.looks_after(row.account)
+    if is_anothers or not draft.looks_after(parent, row.cluster):
         raise denied()
     if registry.association(row.cluster, parent) is None:
         text = f"No parent account '{parent}' on cluster '{row.cluster}'"
@@ -109,7 +110,11 @@ def _with_qos(own: tuple[str, ...], given: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _make_default(row: Association, draft: Draft) -> None:
+    """The user's jobs then come under this account's coordinators, who take nobody from another's."""
     user = draft.registry.users[row.user]
+    before = user.default_accounts.get(row.cluster, row.account)
+    if not (draft.is_he(row.user) or draft.looks_after(before, row.cluster)):
+        raise denied()
     draft.put(user.with_(default_accounts=user.default_accounts | {row.cluster: row.account}))
 
 

@@ -55,10 +55,15 @@ class Draft:
         return self.user is not None and self.user.name == name
 
     def looks_after(self, account: str, cluster: str | None = None) -> bool:
-        """Whether he is an operator, or coordinates the account: on that cluster, or on any."""
-        clusters = [cluster] if cluster else self.registry.sites
-        is_coordinator = (self.registry.coordinates(self.user, each, account) for each in clusters)
-        return self.level >= AdminLevel.OPERATOR or any(is_coordinator)
+        """Whether he is an operator, or coordinates the account: on that cluster, or on all that have it."""
+        if self.level >= AdminLevel.OPERATOR:
+            return True
+        clusters = [cluster] if cluster else self.clusters_with(account)
+        return bool(clusters) and all(self.registry.coordinates(self.user, each, account) for each in clusters)
+
+    def clusters_with(self, account: str) -> list[str]:
+        """Those on which it has a place."""
+        return [each for each in self.registry.sites if self.registry.association(each, account)]
 
     def put(self, *rows: Row) -> None:
         """Have these in the places of their keys."""
