@@ -35,6 +35,7 @@ from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import expand
 from protocol.job_output import OutputPiece
+from protocol.messages import Allocation, AllocationInfoRequest
 from protocol.messages.common import StepId
 from protocol.messages.credentials import CredentialBody, LaunchCredential
 from protocol.messages.job_control import JobNotify
@@ -266,10 +267,22 @@ def _notify(exchange: Exchange, system: NodeSystem) -> Response:
 
 
 def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
-    """swait comes to a job's first node, where Slurm manages its steps. Here the controller does, and will call it."""
-    record = msgspec.structs.replace(exchange.record, host=exchange.peer)
+    """swait comes to a job's first node, where Slurm manages its steps. Here the controller does, and will call it.
+
+    It is for the job's owner. Where nothing of the job has come here yet, the controller says who that is.
+    """
+    record, call = msgspec.structs.replace(exchange.record, host=exchange.peer), system.env.controllers.call
+
+    def owner() -> int | None:
+        if (known := _owner_of_job(exchange, system)) is not None:
+            return known
+        asked = AllocationInfoRequest(record.step_id.job_id, record.step_id)
+        job = call(MessageType.REQUEST_JOB_ALLOCATION_INFO, asked, exchange.frame.version).body
+        return job.uid if isinstance(job, Allocation) else None
+
     try:
-        number = return_code(system.env.controllers.call(exchange.frame.msg_type, record, exchange.frame.version))
+        denial = refusal(Who.OWNER, exchange.identity.uid, system.env.settings.trusted_uids, owner)
+        number = denial or return_code(call(exchange.frame.msg_type, record, exchange.frame.version))
     except (rpc.Unreachable, ProtocolError):
         number = None
     return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
@@ -356,7 +369,7 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_ABORT_JOB: Served(_terminate, Who.CONTROLLER),
     MessageType.REQUEST_SUSPEND_INT: Served(_suspend, Who.CONTROLLER),
     MessageType.REQUEST_JOB_NOTIFY: Served(_notify, Who.OWNER),
-    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.OWNER, lasts=True),
+    MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.ANYBODY, lasts=True),  # it checks the owner
     MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
     MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
     MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),

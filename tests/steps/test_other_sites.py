@@ -45,6 +45,15 @@ def test_cpus_and_memory_are_bound_as_under_slurmctld(release):
         assert bound(FlurmCluster(release, BINDS, slurmd), release) == expected
 
 
+def test_swait_is_for_the_owner_also_at_a_node_that_has_not_heard_of_his_job():
+    need("26.05")
+    with FlurmCluster("26.05", ("SlurmctldParameters=enable_stepmgr",)) as cluster:
+        cluster.client("salloc -Q -w n[1-2] --no-shell", "alice")
+        his, anothers = (cluster.client("swait $(squeue -h -o %i)", user) for user in ("alice", "bob"))
+    assert his.exit == 0, his
+    assert anothers.exit and "Invalid user id" in anothers.stderr, anothers
+
+
 def test_swait_waits_for_steps_that_run_or_are_queued_also_off_the_first_node():
     need("26.05")
     script = """
