@@ -26,6 +26,7 @@ SCRIPT = """\
 srun -l sh -c 'touch begun$SLURM_PROCID; while [ ! -e go ]; do sleep 0.05; done; exit 3'; echo "exit $?"
 srun -n1 sleep 0.1 & srun -n1 echo after
 wait
+until [ -e enough ]; do sleep 0.05; done
 """
 
 
@@ -61,8 +62,9 @@ def test_a_step_ends_under_another_leader_and_those_who_wait_for_a_step_or_a_job
         assert "PENDING" in cluster.command(f"scontrol show step {job}")
 
         cluster.sandbox.write("/mnt/alice/go", "")
-        assert later.wait(30) == 0
+        assert later.wait(30) == 0, cluster.sandbox.read("/mnt/alice/later")
         assert sorted(cluster.sandbox.read("/mnt/alice/later").splitlines())[:2] == ["0: waited", "1: waited"]
+        cluster.sandbox.write("/mnt/alice/enough", "")
         cluster.await_that("the job has ended", lambda: not cluster.command(f"squeue -h -j {job}"))
         said = cluster.sandbox.read("/mnt/alice/out").splitlines()
         assert "exit 3" in said and "after" in said, said
