@@ -20,13 +20,12 @@ from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.core.jobs.accounts import association_of, cost_of
 from flurm.core.records.enums import JobState
-from flurm.core.records.registry import BILLING, STANDARD_TRES, Association, Registry
+from flurm.core.records.registry import AS_PARENT, BILLING, STANDARD_TRES, Association, Registry
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, NO_VAL64, MessageType, PrivateData
 
 __all__ = ["assoc_mgr_info", "share_info"]
 
-AS_PARENT = 0x7FFFFFFF
 _IDS = range(1, len(STANDARD_TRES) + 1)
 _ASSOCIATIONS, _USERS, _QOS = 1, 2, 4
 

@@ -7,6 +7,7 @@ from functools import lru_cache
 from operator import attrgetter
 
 from flurm.accounting.reports import Report
+from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown import jobs as shown
 from flurm.bridge.shown.resources import Sizes
 from flurm.core.commands import AnyCommand, BatchEnded, KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
@@ -22,6 +23,7 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
 from protocol.hostlist import fold
 from protocol.messages import DbdJobComplete, DbdJobStart
+from protocol.versions import NEWEST
 
 __all__ = ["index_of", "of", "places", "runs", "stored"]
 
@@ -96,7 +98,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         req_cpus=cpus,
         req_mem=shown.requested_memory(spec),
         restart_cnt=min(job.restarts, 0xFFFF),
-        sluid=index_of(job.id, job.submit_s),
+        sluid=sluid_of(job, NEWEST),
         std_err=script.std_err,
         std_in=script.std_in,
         std_out=script.std_out,

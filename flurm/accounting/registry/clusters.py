@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flurm.accounting import tres
 from flurm.accounting.registry import associations, shown, wckeys
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
 from flurm.core.records.registry import ROOT, Association, Site, Tres, with_site
@@ -103,7 +104,7 @@ def get_tres(cond: wire.DbTresCond, draft: Draft) -> wire.DbdTres:
 def add_tres(request: wire.DbdTres, draft: Draft) -> None:
     """DBD_ADD_TRES."""
     for record in request.items or ():
-        name = f"{name_of(record.type)}/{record.name}" if record.name else name_of(record.type)
+        name = tres.name(name_of(record.type), record.name)
         if name_of(name) not in map(str.lower, draft.registry.tres):
             last = max(_BEFORE_A_SITES_TRES, *(each.id for each in draft.registry.tres.values()))
             draft.change(Dbd.DBD_ADD_TRES, Tres(name, last + 1))

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from flurm.accounting import tres
 from flurm.accounting.registry import limits
 from flurm.core.records.bits import bits_of
 from flurm.core.records.registry import Association, Qos, Registry, Row, Site, Tres, User, WcKey
@@ -25,7 +26,7 @@ def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str]
     wckeys = {each.user: {cluster: each.name} for each in keys if each.is_def == 1}
     yield Site(cluster)
     for each in ask(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
-        yield Tres(f"{each.type}/{each.name}" if each.name else each.type, each.id)
+        yield Tres(tres.name(each.type, each.name), each.id)
     for each in ask(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
         preempts = tuple(bits_of(each.preempt_bitstr.mask)) if each.preempt_bitstr else ()
         yield Qos(

@@ -10,7 +10,7 @@ from flurm.accounting.registry import associations, choosing, wckeys
 from flurm.accounting.registry.draft import Draft, among, denied, lines, listed, name_of, unchanged, words
 from flurm.accounting.registry.shown import Shown
 from flurm.core.outcome import AdminLevel
-from flurm.core.records.registry import ROOT, Association, User, WcKey
+from flurm.core.records.registry import LEVELS, ROOT, Association, User, WcKey
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
@@ -18,8 +18,6 @@ from protocol.dbd_constants import AssocCondFlag
 from protocol.errno import Errno
 
 __all__ = ["add", "add_everywhere", "get", "modify", "remove"]
-
-LEVELS = {1: "None", 2: "Operator", 3: "Administrator"}
 
 
 def _chosen(cond: wire.DbUserCond, draft: Draft) -> list[User]:

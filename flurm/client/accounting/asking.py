@@ -14,7 +14,7 @@ from flurm.client import texts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.times import parse_moment
-from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.config.accounting import accounting_of, daemon_addresses, keeper_of
 from flurm.net.persistent import Connection, TurnedDown, connect
 from flurm.net.rpc import Unreachable
 from protocol import messages as wire
@@ -22,6 +22,10 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.errors import EncodeError
 
 __all__ = ["Accounts", "accounts", "moment", "parts", "uid_of"]
+
+_NO_PLUGIN = (
+    "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."
+)
 
 
 class Accounts:
@@ -38,7 +42,7 @@ class Accounts:
     def tres(self) -> dict[int, str]:
         """Names by id."""
         found = self.items(Dbd.DBD_GET_TRES, wire.DbTresCond())
-        return {each.id: f"{each.type}/{each.name}" if each.name else each.type for each in found}
+        return {each.id: tres.name(each.type, each.name) for each in found}
 
     @cached_property
     def qos(self) -> dict[int, str]:
@@ -63,14 +67,23 @@ class Accounts:
 @contextmanager
 def accounts(program: str, controller: Controller) -> Iterator[Accounts]:
     """What goes wrong meanwhile, a ValueError for a word that was typed too, is raised as CommandError."""
-    config = controller.config
-    if keeper_of(config) == "nobody":
-        raise CommandError("Slurm accounting storage is disabled")
     try:
-        with connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer) as connection:
-            yield Accounts(connection, config.cluster_name.lower())
+        with _connected(program, controller) as connection:
+            yield Accounts(connection, controller.config.cluster_name.lower())
     except (TurnedDown, Unreachable, EncodeError, ValueError) as error:
         raise CommandError(f"{program}: error: {str(error).strip()}") from error
+
+
+def _connected(program: str, controller: Controller) -> Connection:
+    """Where slurm.conf names no keeper FLURM's controller is one, and slurmctld hangs up."""
+    config = controller.config
+    if keeper_of(config) != "nobody":
+        try:
+            return connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer)
+        except Unreachable as error:
+            if accounting_of(config).is_named or not isinstance(error.__cause__, ConnectionResetError):
+                raise
+    raise CommandError(_NO_PLUGIN if program in ("sacctmgr", "sreport") else "Slurm accounting storage is disabled")
 
 
 def parts(text: str | None) -> list[Any]:

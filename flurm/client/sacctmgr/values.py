@@ -11,12 +11,12 @@ from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.client.times import parse_minutes
 from flurm.config.values import memory_mib
+from flurm.core.records.registry import AS_PARENT, LEVELS
 from protocol.constants import INFINITE, NO_VAL
 
 __all__ = ["OF_ACCOUNTS", "OF_ASSOCIATIONS", "OF_QOS", "OF_USERS", "Value"]
 
-_AS_PARENT = 0x7FFFFFFF
-_LEVELS = {"None": 1, "Operator": 2, "Administrator": 3}
+_LEVELS = {name: level for level, name in LEVELS.items()}
 
 
 class Kind(NamedTuple):
@@ -45,7 +45,7 @@ def _qos(text: str, asked: Accounts) -> list[str]:
 TEXT = Kind(lambda text, _: text.lower(), lambda value, _: value)
 COUNT = Kind(_count, lambda value, _: value if value < NO_VAL else None)
 SHARES = Kind(
-    lambda t, asked: _AS_PARENT if t == "parent" else _count(t, asked), lambda n, _: "parent" if n == _AS_PARENT else n
+    lambda t, asked: AS_PARENT if t == "parent" else _count(t, asked), lambda n, _: "parent" if n == AS_PARENT else n
 )
 MINUTES = Kind(
     lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
@@ -55,7 +55,7 @@ FACTOR = Kind(lambda text, _: float(INFINITE if text == "-1" else text), lambda 
 TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
 QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
 SOME_QOS = Kind(_qos, lambda ids, asked: ",".join(sorted(asked.qos.get(int(each), each) for each in ids or ())))
-LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: ["Not Set", *_LEVELS][value])
+LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: LEVELS.get(value, "Not Set"))
 
 
 class Value(NamedTuple):

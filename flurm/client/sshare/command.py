@@ -12,6 +12,7 @@ from flurm.client.accounting.table import Column
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import flag, parse, takes
+from flurm.core.records.registry import AS_PARENT
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import SharesRequest, SharesResponse
 
@@ -36,7 +37,7 @@ COLUMNS = (
     Column("User", 10, lambda row: row.name if row.user else None),
     Column("Partition", 12, lambda row: row.partition),
     Column("Cluster", 10, lambda row: row.cluster),
-    Column("RawShares", 10, lambda row: {NO_VAL: "", 0x7FFFFFFF: "parent"}.get(row.shares_raw, row.shares_raw)),
+    Column("RawShares", 10, lambda row: {NO_VAL: "", AS_PARENT: "parent"}.get(row.shares_raw, row.shares_raw)),
     Column("NormShares", 11, lambda row: _fraction(row.shares_norm)),
     Column("RawUsage", 11, lambda row: row.usage_raw),
     Column("NormUsage", 11, lambda row: _fraction(row.usage_norm)),

@@ -16,6 +16,10 @@ CPU, MEMORY, ENERGY, NODE, BILLING, DISK, VIRTUAL_MEMORY, PAGES = range(1, 9)
 STANDARD_TRES = ("cpu", "mem", "energy", "node", "billing", "fs/disk", "vmem", "pages")
 NORMAL = 1
 """The QOS that every registry begins with."""
+AS_PARENT = 0x7FFFFFFF
+"""The shares of an association that has its parent's."""
+LEVELS = {1: "None", 2: "Operator", 3: "Administrator"}
+"""What a user can be made, as sacctmgr calls it."""
 Limits = dict[str, int | float | dict[int, int]]
 """Those that are set, by their names on the wire; some are amounts by TRES id."""
 
