@@ -15,8 +15,10 @@ def start_real_slurmd(
 
     The text also becomes /etc/slurm/slurm.conf, for whatever the node's jobs run.
     """
-    sandbox.write("/etc/slurm/slurm.conf", slurm_conf_text)
-    sandbox.write("/etc/slurm/cgroup.conf", f"CgroupPlugin={'disabled' if foreign else 'cgroup/v1'}\n")
+    files = {"slurm.conf": slurm_conf_text, "cgroup.conf": f"CgroupPlugin={'disabled' if foreign else 'cgroup/v1'}\n"}
+    for name, text in files.items():
+        if sandbox.read(f"/etc/slurm/{name}") != text:  # another node's daemon may be reading it
+            sandbox.write(f"/etc/slurm/{name}", text)
     sandbox.run(["mkdir", "-p", f"{CLUSTER_DIR}/spool.{node}"])
     return sandbox.spawn(["slurmd", "-D", "-vvv", "-N", node], f"{CLUSTER_DIR}/real-{node}.out.log", foreign=foreign)
 
