@@ -1,6 +1,6 @@
 """Job manager: owns the rules of jobs.
 
-Calls    Request(SubmitJob | UpdateJob | KillJob | RequeueJob | TopJobs | BatchEnded | EpilogDone)
+Calls    Request(SubmitJob | UpdateJob | KillJob | RequeueJob | SuspendJob | BatchEnded | Reserve | SetCrontab ...)
              -> Reply | Unavailable
          Request(RegisterNode | UpdateNode | CreateNodes | DeleteNodes), passed on to the node manager, which answers
          Confirm, passed on to consensus, which answers
@@ -15,6 +15,7 @@ Errors   a refusal is a value; an exception is a bug and crashes the process, bu
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import Any
 
 import msgspec
@@ -34,10 +35,11 @@ from flurm.core.effects import JobEnded, ProgramsChanged, Rejected
 from flurm.core.jobs import acceptance
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import TriggerKind
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.raft.events import Read
+from flurm.sched import calendars
 from flurm.storage.state import blobs_of
 
 CONSENSUS = "flurm_consensus"
@@ -47,6 +49,7 @@ PASS_ON_AGAIN_S = 0.05
 COLLECT_EVERY_S = 3600
 PRIMARY_LEADS = TriggerKind.PRI_CTLD_RES_OP | TriggerKind.PRI_CTLD_RES_CTRL
 BACKUP_LEADS = TriggerKind.PRI_CTLD_FAIL | TriggerKind.BU_CTLD_AS_CTRL
+_CONFIGURED = attrgetter("fingerprint", "accounting", "scheduling")
 
 log = structlog.get_logger(__name__)
 
@@ -98,8 +101,7 @@ class JobManager(GenServer[ControllerEnvironment]):
                 if refusal is not None:
                     return refusal
                 state.submitted += 1
-                tasks = command.array.tasks.bit_count() if command.array is not None else 1
-                self.system.env.counters.jobs_submitted += tasks
+                self.system.env.counters.jobs_submitted += command.task_count
             if isinstance(command, c.RegisterNode | c.UpdateNode | c.CreateNodes | c.DeleteNodes):
                 self._pass_on(m.NodeRequest(command, sender))
             else:
@@ -172,6 +174,9 @@ class JobManager(GenServer[ControllerEnvironment]):
         if self.system.env.published.in_charge and keeps_up(self.system, CONSENSUS):
             with self._failures.of("times of jobs"):
                 self._look_at_the_clock(int(self.now_s()))
+            with self._failures.of("reservations, crontabs and turns"):
+                for command in calendars.due(self._cluster(), int(self.now_s())):
+                    self._execute(command)
             with self._failures.of("triggers for controllers"):
                 self._look_at_backups(state)
             for done in self._programs.untaken(self.now_s()):
@@ -233,7 +238,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             return
         config = self.system.env.config if reading is None else reading.config
         command = configure.command(config, now_s=int(self.now_s()), keep_changes=True)
-        if (command.fingerprint, command.accounting) != (cluster.fingerprint, cluster.accounting):
+        if _CONFIGURED(command) != _CONFIGURED(cluster):
             self._execute(command)
 
     def _pass_on(self, request: m.NodeRequest) -> None:
@@ -244,23 +249,8 @@ class JobManager(GenServer[ControllerEnvironment]):
             self.cast(NODE_MANAGER, request)
 
     def _look_at_the_clock(self, now_s: int) -> None:
-        found = due(self._cluster(), now_s)
-        if found.timed_out:
-            self._execute(c.ExpireJobs(now_s=now_s, ids=found.timed_out))
-        if found.past_deadline:
-            self._execute(c.ExpireJobs(now_s=now_s, ids=found.past_deadline, state=JobState.DEADLINE))
-        if found.purgeable:
-            self._execute(c.PurgeJobs(now_s=now_s, ids=found.purgeable))
-        if found.steps:
-            self._execute(c.ExpireSteps(now_s=now_s, steps=found.steps))
-        if found.reminders:
-            self._execute(c.RemindJobs(now_s=now_s, ids=found.reminders))
-        if found.triggers:
-            self._execute(c.RunTriggers(now_s=now_s))
-        if found.reboots:
-            self._execute(c.LookAtReboots(now_s=now_s))
-        if found.wake:
-            self._execute(c.Wake(now_s=now_s))
+        for command in due(self._cluster(), now_s).commands(now_s):
+            self._execute(command)
 
     def _collect_blobs(self, state: State) -> None:
         """Now and then, forget scripts and environments of jobs that are gone."""

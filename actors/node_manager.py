@@ -30,7 +30,7 @@ from actors.net.agents import Agents
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
-from flurm.core.effects import AskAgain, Effect, LaunchBatch, PingNodes, TerminateJob
+from flurm.core.effects import AskAgain, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
 from flurm.core.nodes import dynamic
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
@@ -245,6 +245,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
                 self._carry((LaunchBatch(job_id),), state)
+            elif job.pause.untold:
+                self._carry((PauseJob(job_id, job.pause.untold),), state)
             elif job.is_awaited and self.system.env.config.inactive_limit:
                 self._send(agent.Task(agent.Kind.LOOK_FOR_SUBMITTER, "", job_id), state)
 

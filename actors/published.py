@@ -6,12 +6,14 @@ stays when its process dies, until the next one sets it anew.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from actors.messages import Snapshots
 from flurm.bridge.shown.kept import KeptForms
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, Status
+from flurm.sched.verdict import Verdict
 from flurm.storage.state import State
 from flurm.storage.writer import Counters, LogWriter
 from protocol.schema import Record
@@ -94,6 +96,7 @@ class Published:
     """Wire forms of records, of the protocol encoder."""
     job_counters: JobCounters | None = None
     """Of the job manager."""
+    verdicts: Mapping[int, Verdict] = {}
     cycles: CycleTimes | None = None
     """Of the scheduler engine."""
     health: dict[str, Any] = {"status": "starting"}

@@ -1,15 +1,18 @@
 """Scheduler plugin process: a policy, asked for plans. One process each for fifo, backfill, fairshare and a site's own.
 
 Args     policy: "module:Class", a flurm.sched.policies.Policy
-Calls    MakePlan -> flurm.sched.plan.Plan | NoPlan
+Calls    MakePlan -> flurm.sched.plan.Plan | NoPlan | None
 Effects  none: a policy is pure, the engine proposes what it decides
-Errors   a policy that raises costs one cycle and begins afresh: what makes one raise is mostly there in the next cycle
+Errors   a policy that raises is passed over and begins afresh: what makes one raise is mostly there in the next cycle
          too, and restarts without end would take the supervisors along
 """
 
 from __future__ import annotations
 
 import importlib
+from collections.abc import Iterable, Mapping
+from importlib.metadata import entry_points
+from pkgutil import resolve_name
 from typing import Any
 
 import msgspec
@@ -28,6 +31,17 @@ BUILT_IN = {
 log = structlog.get_logger(__name__)
 
 
+def installed() -> dict[str, str]:
+    """The policies of other packages, by name (entry point group `flurm.schedulers`)."""
+    importlib.invalidate_caches()  # one may have been installed since this process began
+    return {point.name: point.value for point in entry_points(group="flurm.schedulers")}
+
+
+def policies_of(names: Iterable[str], others: Mapping[str, str]) -> list[Policy]:
+    """New ones, for whoever tries something out. Raises KeyError."""
+    return [resolve_name({**BUILT_IN, **others}[name])() for name in names]
+
+
 class State(msgspec.Struct):
     """The policy, which may remember what it has worked out of earlier snapshots."""
 
@@ -41,8 +55,7 @@ class SchedulerPlugin(GenServer):
     vsn = 1
 
     def init(self, args: dict[str, Any]) -> Ok:
-        module, _, name = args["policy"].partition(":")
-        return Ok(State(getattr(importlib.import_module(module), name)()))
+        return Ok(State(resolve_name(args["policy"])()))
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
         match request:

@@ -2,9 +2,10 @@
 
 Calls    RunCycle -> CycleReport; "status" -> dict
 Casts    Changed, from whoever changed something that may let a job start; TookCharge
-Effects  proposes ApplyPlan to the state manager; where no cycle succeeds for long, has consensus hand leadership over
-Errors   a plugin that fails or is late costs one cycle, never the engine; so does what a new engine would die of again
-         (`Failures`)
+Effects  proposes ApplyPlan, Reckon and Rank to the state manager; where no cycle succeeds for long, has consensus hand
+         leadership over
+Errors   for a plugin that fails or is late the next one plans (`Selection`); what a new engine would die of again costs
+         one cycle (`Failures`)
 
 A change plans at once; changes that arrive while a plan is on its way are gathered into the next one. The documented
 timer plans as well, because time itself lets jobs start.
@@ -23,18 +24,21 @@ from actors.environment import ControllerEnvironment
 from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
-from flurm.core import commands as c
 from flurm.core.records.cluster import Cluster
-from flurm.otp import GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender
+from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender
 from flurm.raft.events import TransferLeadership
+from flurm.sched import reckoning
 from flurm.sched.admission import admitted, that_complete
+from flurm.sched.selection import FIFO, Selection
+from flurm.sched.verdict import Plan
 
 CONSENSUS = "flurm_consensus"
 STATE_MANAGER = "flurm_state_manager"
 QUEUE_MANAGER = "flurm_queue_manager"
 PLUGIN_SUP = "flurm_sched_plugin_sup"
 PLUGIN_TIMEOUT_S = 30.0
-PROPOSAL_TIMEOUT_S = 30.0
+SITE_TIMEOUT_S = 3.0
+"""A site's own plugin has so long, and a millisecond for each job."""
 MAX_CYCLE_S = 60
 REST_PER_CYCLE = 4.0
 """A cycle is followed by so many times its own length without one: planning takes a fifth of the time at most."""
@@ -43,10 +47,6 @@ REST_UNASKED = 49.0
 because one more of them came, would take a tenth of the time."""
 MAX_REST_S = 10.0
 RETRY_S = 0.02
-FALLBACK = "flurm_sched_fifo"
-FAILURES_UNTIL_FALLBACK = 3
-TRY_AGAIN_S = 10.0
-"""A plugin that has given way to fifo has its next chance after so long, whether or not anything changes meanwhile."""
 HAND_OVER_S = 15.0
 """A controller whose cycles have all failed for so long has another one lead."""
 HAND_OVER_AGAIN_S = 600.0
@@ -86,13 +86,15 @@ class State(msgspec.Struct):
 
     plugin: str
     interval_s: float
+    selection: Selection
     planned: Cluster | None = None
     planned_s: int = 0
+    wake_s: int = 0
+    """When that plan is outdated though nothing has changed."""
     proposing: bool = False
     again: bool = False
     waiting: bool = False
-    failures_in_a_row: int = 0
-    try_again_s: float = 0.0
+    reckoning: bool = False
     resume_s: float = 0.0
     """When the next cycle may begin at the earliest."""
     resume_unasked_s: float = 0.0
@@ -112,7 +114,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         config = self.system.env.config
-        state = State(plugin=config.scheduler_plugin, interval_s=config.schedule_interval / 1000)
+        state = State(config.scheduler_plugin, config.schedule_interval / 1000, Selection(config.scheduler_plugins))
         before = self.system.env.published.cycles
         if isinstance(before, Statistics):  # a counter never falls
             state.statistics = msgspec.structs.replace(before, trouble=None)
@@ -144,11 +146,13 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
             case "cycle":
-                state.waiting = False
-                self._cycle(state)
+                state.waiting, state.again = False, state.proposing
+                if not state.proposing:
+                    self._cycle(state)
             case "timer":
                 self._follow_configuration(state)
                 self.send_after(state.interval_s, "timer")
+                self._reckon(state)
                 if not state.proposing and self.monotonic_s() >= state.resume_unasked_s:
                     self._cycle(state)
             case Response("plan") | ResponseDown("plan"):
@@ -158,6 +162,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                 if state.again:
                     state.again = False
                     self._cycle_soon(state)
+            case Response("reckoning") | ResponseDown("reckoning"):
+                state.reckoning = False
+            case Response(plugin) | ResponseDown(plugin):
+                state.selection.stuck.discard(plugin)
         return NoReply(state)
 
     def _follow_configuration(self, state: State) -> None:
@@ -165,7 +173,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         state.interval_s = config.schedule_interval / 1000
         if state.plugin != config.scheduler_plugin:
             log.info("another scheduler plugin", plugin=config.scheduler_plugin, before=state.plugin)
-            state.plugin, state.failures_in_a_row, state.planned = config.scheduler_plugin, 0, None
+            state.plugin, state.selection, state.planned = (
+                config.scheduler_plugin,
+                Selection(config.scheduler_plugins),
+                None,
+            )
             state.statistics.trouble = None
 
     def _cycle_soon(self, state: State) -> None:
@@ -194,72 +206,74 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             return m.CycleReport()
         cluster: Cluster = self.system.env.published.cluster
         now_s = int(self.now_s())
-        is_quiet = cluster is state.planned and now_s - state.planned_s < MAX_CYCLE_S
-        if is_quiet and not force and not self._may_try_again(state):
+        is_quiet = cluster is state.planned and state.planned_s <= now_s < state.wake_s
+        if is_quiet and not force and not state.selection.has_one_to_try(self.monotonic_s()):
             return m.CycleReport()
         if self.system.whereis(PLUGIN_SUP) is None:
             self._cycle_soon(state)  # it starts after this process, or is being restarted
             return m.CycleReport()
         began = self.monotonic_s()
-        plugin = self._plugin(state)
+        completing = that_complete(cluster, now_s, self.system.env.config.complete_wait)
         try:
-            self._ensure_plugins(plugin)
             order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), PLUGIN_TIMEOUT_S)
-            completing = that_complete(cluster, now_s, self.system.env.config.complete_wait)
             may_start = admitted(cluster, order, groups_of, completing)
-            plan = self.call(plugin, m.MakePlan(may_start.cluster, may_start.order, now_s), PLUGIN_TIMEOUT_S)
-            if isinstance(plan, m.NoPlan):
-                raise PolicyFailed(plan.why)
-        except (OtpError, NotInstalled, PolicyFailed) as error:
-            self._failed(state, error)
+            plugin, plan = self._first_plan(state, m.MakePlan(may_start.cluster, may_start.order, now_s))
+        except (OtpError, PolicyFailed) as error:
+            log.error("scheduling cycle failed", reason=str(error))
+            self._hand_over_if_due(state)
             return m.CycleReport()
-        if plugin == state.plugin:
-            state.failures_in_a_row, state.statistics.trouble = 0, None
         state.planned, state.planned_s = None if completing else cluster, now_s
-        ended = self.monotonic_s()
-        state.failing_since_s = None
-        duration_us = int((ended - began) * 1e6)
-        state.resume_s = ended + min(REST_PER_CYCLE * (ended - began), MAX_REST_S)
-        state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)
-        self._count(state.statistics, duration_us, len(order), len(plan.starts))
-        figures: dict[str, str | int] = {"plugin": plugin, "queue": len(order), "started": len(plan.starts)}
-        self.cast(TRACER, Spans((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, figures),)))
-        counters = self.system.env.counters
-        counters.scheduler.add(duration_us, len(order), len(order))
-        counters.jobs_started += len(plan.starts)
-        if state.plugin != "flurm_sched_fifo":
-            counters.backfill.add(duration_us, len(order), len(order), len(order), 0, now_s)
-        outlooks = (*plan.outlooks, *may_start.outlooks)
-        if plan.starts or outlooks:
+        state.wake_s = min(plan.wake_s or now_s + MAX_CYCLE_S, now_s + MAX_CYCLE_S)
+        duration_us = self._count(state, plugin, began, len(order), len(plan.starts))
+        if plan.considered or not may_start.order:
+            self.system.env.published.verdicts = plan.verdicts
+        plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks))
+        if plan.is_news:
             state.proposing = True
-            command = c.ApplyPlan(
-                now_s=now_s, starts=plan.starts, outlooks=outlooks, shape_version=cluster.shape_version
-            )
-            self.send_request(STATE_MANAGER, m.Request(command), "plan")
+            self.send_request(STATE_MANAGER, m.Request(plan.command(cluster, now_s)), "plan")
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
 
-    def _plugin(self, state: State) -> str:
-        """The configured plugin; after it has failed several times in a row, fifo, but for a try now and then."""
-        if state.failures_in_a_row < FAILURES_UNTIL_FALLBACK or self._may_try_again(state):
-            return state.plugin
-        return FALLBACK
+    def _first_plan(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
+        """That of the first plugin that has one. Raises PolicyFailed."""
+        selection = state.selection
+        for name in selection.in_order(self.monotonic_s()):
+            try:
+                plan = self._ask(name, request, selection)
+                selection.succeeded(name)
+            except (OtpError, NotInstalled, PolicyFailed) as error:
+                log.error("scheduler plugin failed, the next one is asked", plugin=name, reason=str(error))
+                plan, state.statistics.failures = None, state.statistics.failures + 1
+                selection.failed(name, str(error), self.monotonic_s())
+            state.statistics.trouble = selection.trouble
+            if plan is not None:
+                return name, plan
+        raise PolicyFailed("no plugin has made a plan")
 
-    def _may_try_again(self, state: State) -> bool:
-        """Whether a plugin that has given way may show that it works again."""
-        return state.failures_in_a_row >= FAILURES_UNTIL_FALLBACK and self.monotonic_s() >= state.try_again_s
+    def _ask(self, name: str, request: m.MakePlan, selection: Selection) -> Plan | None:
+        self._ensure_plugins(name)
+        patience_s = (
+            PLUGIN_TIMEOUT_S if name in BUILT_IN else min(PLUGIN_TIMEOUT_S, SITE_TIMEOUT_S + len(request.order) / 1000)
+        )
+        try:
+            plan = self.call(name, request, patience_s)
+        except CallTimeout:
+            selection.stuck.add(name)
+            self.send_request(name, request, name)  # its answer only tells that the plugin is back
+            raise
+        if plan is None or isinstance(plan, Plan):
+            return plan
+        raise PolicyFailed(plan.why if isinstance(plan, m.NoPlan) else f"{plan!r:.60} is no plan")
 
-    def _failed(self, state: State, error: Exception) -> None:
-        state.statistics.failures += 1
-        state.failures_in_a_row += 1
-        fallback = FALLBACK if state.failures_in_a_row >= FAILURES_UNTIL_FALLBACK else None
-        if fallback is not None:
-            state.try_again_s = self.monotonic_s() + TRY_AGAIN_S
-            instead = f", {fallback} plans instead" if state.plugin != fallback else ""
-            state.statistics.trouble = f"{state.plugin} fails{instead}: {error}"
-        if state.failures_in_a_row == FAILURES_UNTIL_FALLBACK:
-            self._cycle_soon(state)
-        log.error("scheduling cycle failed", plugin=state.plugin, reason=str(error), going_on_with=fallback)
-        self._hand_over_if_due(state)
+    def _reckon(self, state: State) -> None:
+        """Have usage and priorities brought up to date, one command after the other."""
+        env = self.system.env
+        if env.published.in_charge and not state.reckoning:
+            with env.failures.of("priorities"):
+                for command in reckoning.due(
+                    env.published.cluster, int(self.now_s()), env.config.fair_share_dampening_factor
+                ):
+                    state.reckoning = True
+                    self.send_request(STATE_MANAGER, m.Request(command), "reckoning")
 
     def _hand_over_if_due(self, state: State) -> None:
         """After a cycle that has failed: what keeps this controller from planning may not be there on another one."""
@@ -286,7 +300,19 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     if self.system.whereis(name) is None:  # else its supervisor has just restarted it
                         raise
 
-    def _count(self, statistics: Statistics, duration_us: int, depth: int, started: int) -> None:
+    def _count(self, state: State, plugin: str, began: float, depth: int, started: int) -> int:
+        """Note a cycle that has just succeeded; its microseconds."""
+        ended, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
+        duration_us = int((ended - began) * 1e6)
+        state.failing_since_s = None
+        state.resume_s = ended + min(REST_PER_CYCLE * (ended - began), MAX_REST_S)
+        state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)
+        figures: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
+        self.cast(TRACER, Spans((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, figures),)))
+        counters.scheduler.add(duration_us, depth, depth)
+        counters.jobs_started += started
+        if plugin != FIFO:
+            counters.backfill.add(duration_us, depth, depth, depth, 0, state.planned_s)
         statistics.cycles += 1
         statistics.last_us = duration_us
         statistics.longest_us = max(statistics.longest_us, duration_us)
@@ -295,6 +321,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         statistics.depth += depth
         statistics.queue_length = depth
         statistics.started += started
+        return duration_us
 
     def format_status(self, state: State) -> Any:
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}

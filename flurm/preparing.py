@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import difflib
 import errno
-import importlib
-from importlib.metadata import entry_points
 from pathlib import Path
 
 from actors.environment import ControllerSystem
@@ -16,7 +14,7 @@ from actors.net import job_submit
 from actors.net.descriptors import make_room
 from actors.net.joining.door import JoinDoor, own_files
 from actors.net.listener import Listener
-from actors.sched_plugin import BUILT_IN
+from actors.sched_plugin import BUILT_IN, installed
 from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.munge_key import read_key
@@ -75,13 +73,12 @@ def site_plugins(config: Config) -> dict[str, str]:
         job_submit.check(config)
     except ConfigError as error:
         raise StartFailed(str(error)) from error
-    importlib.invalidate_caches()  # one may have been installed since this process began
-    found = {point.name: point.value for point in entry_points(group="flurm.schedulers")}
+    found = installed()
     known = [*BUILT_IN, *found]
-    if config.scheduler_plugin not in known:
-        nearest = difflib.get_close_matches(config.scheduler_plugin, known, 1)
+    for name in (each for each in config.scheduler_plugins if each not in known):
+        nearest = difflib.get_close_matches(name, known, 1)
         hint = f"; did you mean {nearest[0]}?" if nearest else ""
-        raise StartFailed(f"scheduler_plugin = {config.scheduler_plugin}: known are {', '.join(known)}{hint}")
+        raise StartFailed(f"scheduler_plugin = {name}: known are {', '.join(known)}{hint}")
     return found
 
 

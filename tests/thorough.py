@@ -36,17 +36,17 @@ class Part:
 PARTS = {
     "config": Part(
         "flurm.toml, slurm.conf and its companions; FLURM in the place of slurmctld and slurmd",
-        15,
+        4,
         "config drop_in slurm/test_configless.py slurm/test_drop_in.py slurm/test_bare_machine.py",
     ),
     "clients": Part(
         "what Slurm's commands and FLURM's own print, and who may do what",
-        15,
+        22,
         "client bridge slurm",
     ),
     "jobs": Part(
         "the rules of jobs, nodes and partitions, scheduling, programs around jobs",
-        3,
+        1,
         "core sched job_submit programs slurm/test_hooks.py slurm/test_programs.py faults/test_programs.py",
     ),
     "nodes": Part(
@@ -57,7 +57,7 @@ PARTS = {
     ),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
-        18,
+        13,
         "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
         " faults/test_steps.py sim/test_steps.py",
     ),
@@ -65,6 +65,11 @@ PARTS = {
         "sacct, sacctmgr, sreport and sshare beside slurmdbd, on three databases; flurmdbd; taking a database over",
         10,
         "accounting",
+    ),
+    "scheduling": Part(
+        "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
+        10,
+        "scheduling",
     ),
     "controller": Part(
         "a controller from its start to its end: commands, console, pages, readers, the benchmark",
@@ -83,7 +88,7 @@ PARTS = {
     ),
     "upgrade": Part(
         "old state, old programs and imports from Slurm; releases that change or mix while all goes on",
-        6,
+        3,
         "upgrade importing slurm/test_import.py slurm/test_import_several.py faults/test_upgrade.py"
         " faults/test_rolling.py application/test_rolling.py application/test_upgrade_place.py",
     ),

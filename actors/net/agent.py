@@ -213,6 +213,13 @@ def _signal(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     return Sent(task, attempt, reached=True, done=True)
 
 
+def _pause(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
+    job = cluster.jobs[task.job_id]
+    yield from _call(node, MessageType.REQUEST_SUSPEND_INT, launch.pause(job), env)
+    told = c.PauseTold(job.id, node.name, job.pause.turn, now_s=_now_s(env))
+    return Sent(task, attempt, reached=True, done=True, commands=(told,))
+
+
 def _launch_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     job, signer = cluster.jobs[task.job_id], env.authority.launch_signer
     step = cluster.steps[job.id].find(task.step_id or 0)
@@ -341,6 +348,7 @@ _DO = {
     Kind.LAUNCH: _launch,
     Kind.TERMINATE: _terminate,
     Kind.SIGNAL: _signal,
+    Kind.PAUSE: _pause,
     Kind.LAUNCH_STEP: _launch_step,
     Kind.EXPIRE_STEP: _expire_step,
     Kind.NOTIFY: _notify,

@@ -21,6 +21,7 @@ from flurm.core.effects import (
     LaunchStep,
     News,
     NotifyJob,
+    PauseJob,
     PingNodes,
     RebootNode,
     SignalJob,
@@ -41,6 +42,7 @@ class Kind(enum.Enum):
     LAUNCH = "launch"
     TERMINATE = "terminate"
     SIGNAL = "signal"
+    PAUSE = "pause"
     LAUNCH_STEP = "launch step"
     EXPIRE_STEP = "expire step"
     NOTIFY = "notify"
@@ -96,6 +98,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             return [Task(Kind.TERMINATE, name, job_id, restarts) for name in nodes]
         case SignalJob(job_id, nodes):
             return [Task(Kind.SIGNAL, name, job_id, signal=effect) for name in nodes]
+        case PauseJob(job_id, nodes):
+            return [Task(Kind.PAUSE, name, job_id) for name in nodes]
         case LaunchStep(job_id, step_id, nodes):
             return [Task(Kind.LAUNCH_STEP, name, job_id, step_id=step_id) for name in nodes]
         case ExpireStep(job_id, step_id, nodes):
@@ -140,6 +144,8 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
             return job is not None and job.state is JobState.RUNNING
         case Kind.SIGNAL:
             return job is not None and job.state in (JobState.RUNNING, JobState.SUSPENDED)
+        case Kind.PAUSE:
+            return job is not None and not job.is_completing and job.id in node.jobs and task.node in job.pause.untold
         case Kind.LAUNCH_STEP:
             step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
             return step is not None and task.node in step.unlaunched

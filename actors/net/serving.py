@@ -31,9 +31,8 @@ from flurm.bridge import replies
 from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import allocations, steps
-from flurm.bridge.jobs.control import job_to_change
+from flurm.bridge.jobs.hooked import to_look_at
 from flurm.bridge.jobs.hooks import Verdict
-from flurm.bridge.jobs.owner import owner_of
 from flurm.bridge.orders import Notify, Order, ReadAccounts
 from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
@@ -50,7 +49,6 @@ from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame, frame_parts
 from protocol.messages import (
-    JobDescription,
     NodeRegistration,
     ReturnCode,
     ReturnCodeText,
@@ -257,7 +255,7 @@ class Service:
             return self._reply(frame, *replies.to_wire(request.form, call, context))
         if not isinstance(call, Call | Order):
             if isinstance(call[1], WillRunResponse):
-                call[1].job_submit_user_msg = verdict.message
+                call[1].job_submit_user_msg = verdict.message or call[1].job_submit_user_msg
             return self._reply(frame, *call)
         if isinstance(exchange.record, NodeRegistration):
             self._loads[exchange.record.node_name or ""] = Load(exchange.record.cpu_load, exchange.record.free_mem)
@@ -315,23 +313,17 @@ class Service:
                 self._clock.sleep(APPLIED_POLL_S)
 
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
-        """What job submit plugins say of a submission, of a test of one, or of a change of a job; one in a name that is
-        not the user's own is refused without them."""
-        record = exchange.record
-        if not context.config.job_submit_plugins or not isinstance(record, JobDescription):
-            return Verdict()
-        if isinstance(owner_of(record, context), Rejected):
-            return Verdict()
+        """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
         if exchange.verdict is None:
-            job = None
-            if exchange.frame.msg_type == MessageType.REQUEST_UPDATE_JOB:
-                job = job_to_change(record, context)
-                if job is None:
-                    return Verdict()
-            with self.pool.waiting(system):
-                exchange.verdict = self._hooks.look(record, job, context)
-            if exchange.verdict.failure is not None:
-                self.env.failures.tell("job submit plugins", exchange.verdict.failure)
+            verdict = Verdict()
+            for record, job in to_look_at(exchange.frame.msg_type, exchange.record, context):
+                with self.pool.waiting(system):
+                    verdict = self._hooks.look(record, job, context)
+                if verdict.failure is not None:
+                    self.env.failures.tell("job submit plugins", verdict.failure)
+                if verdict.code:
+                    break
+            exchange.verdict = verdict
         return exchange.verdict
 
     def failure(self, exchange: Exchange, error: Exception) -> Reply | None:
@@ -374,6 +366,7 @@ class Service:
             introduce_blobs=store.blobs.introduce,
             counters=self.env.counters,
             kept=self.published.kept,
+            verdicts=self.published.verdicts,
             started_s=self.env.started_s,
             peer=exchange.peer,
             authority=self._authority,

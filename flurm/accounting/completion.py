@@ -18,7 +18,8 @@ Facts = dict[str, Any]
 _LINE = (
     "JobId={jobid} UserId={username}({user_id}) GroupId={groupname}({group_id}) Name={job_name} JobState={state} "
     "Partition={partition} TimeLimit={limit} StartTime={@start} EndTime={@end} NodeList={nodes} NodeCnt={total_nodes} "
-    "ProcCnt={total_cpus} WorkDir={work_dir} ReservationName= Tres={tres_req} Account={account} QOS={qos} "
+    "ProcCnt={total_cpus} WorkDir={work_dir} ReservationName={reservation_name} Tres={tres_req} "
+    "Account={account} QOS={qos} "
     "WcKey={wc_key} Cluster={cluster} SubmitTime={@submit} EligibleTime={@eligible} {array}"
     "DerivedExitCode={derived_ec} ExitCode={exit_code} "
 )
@@ -44,6 +45,7 @@ def facts_of(cluster: Cluster, job: Job) -> Facts:
         "state": job.state.name,
         "batch": "yes" if info.batch_flag else "no",
         "constraints": job.spec.features,
+        "reservation_name": job.spec.reservation,
         "wc_key": job.spec.wckey,
         "@submit": job.submit_s,
         "@eligible": job.eligible_s,

@@ -17,6 +17,7 @@ from flurm.core.commands import (
     DeleteNodes,
     DeletePartition,
     RebootNodes,
+    SetUsage,
     UpdateNode,
     UpdatePartition,
 )
@@ -39,6 +40,7 @@ from protocol.constants import (
     PreemptMode,
     ShutdownOp,
 )
+from protocol.dbd_constants import UpdateType
 from protocol.field_constants import RebootFlag
 
 __all__ = [
@@ -320,5 +322,17 @@ def set_dampening_factor(record: wire.SetFsDampeningFactor, context: Context) ->
 
 
 def accounts_changed(record: object, context: Context) -> Mapped:
-    """ACCOUNTING_UPDATE_MSG and its kin: what a daemon says is new is not believed, but asked for."""
+    """ACCOUNTING_UPDATE_MSG and its kin: what a daemon says is new is not believed, but asked for. Only
+    sacctmgr's RawUsage= comes this way alone."""
+    told = {each.type: each.objects or () for each in getattr(record, "update_list", ())}
+    associations = tuple(each.id for each in told.get(UpdateType.REMOVE_ASSOC_USAGE, ()))
+    if (qos := dict(map(_usage_of, told.get(UpdateType.UPDATE_QOS_USAGE, ())))) or associations:
+        return for_jobs(SetUsage(context.uid, associations, qos, now_s=context.now_s))
     return ReadAccounts() if context.cluster.accounting.keeper == "daemon" else Rejected(Refusal.INVALID_ARGUMENT)
+
+
+def _usage_of(told: wire.DbQos | wire.DbQosWithUsage) -> tuple[int, float]:
+    if isinstance(told, wire.DbQos):
+        return told.id, 0.0
+    whole = (told.usage.usage_raw or "").partition(".")[0]
+    return told.qos.id, float(whole[:20]) if whole.isdecimal() else 0.0

@@ -13,6 +13,7 @@ from flurm.bridge import users
 from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
 from flurm.config.accounting import accounting_of
 from flurm.config.records import Config, NodeConfig, PartitionConfig
+from flurm.config.scheduling import scheduling_of
 from flurm.core.commands import Configure
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
@@ -60,6 +61,7 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
         fingerprint=_fingerprint(settings, config),
         keep_changes=keep_changes,
         accounting=accounting_of(config),
+        scheduling=scheduling_of(config),
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from flurm.bridge import users
@@ -14,6 +14,7 @@ from flurm.bridge.shown.steps import Names
 from flurm.config.configless import ConfigFiles
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
+from flurm.sched.verdict import Verdict
 from protocol.auth import Authority
 
 
@@ -59,6 +60,8 @@ class Context:
     peer: tuple[str, int] = ("", 0)
     counters: show_stats.Counters = field(default_factory=show_stats.Counters)
     kept: KeptForms = field(default_factory=KeptForms)
+    verdicts: Mapping[int, Verdict] = field(default_factory=dict)
+    """Of the last scheduling pass."""
     started_s: int = 0
     """When this controller took charge."""
     controller_index: int = 0

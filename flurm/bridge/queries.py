@@ -39,8 +39,6 @@ __all__ = [
     "node_info_single",
     "partition_info",
     "ping",
-    "priority_factors",
-    "reservation_info",
     "stats_info",
     "topology_config",
     "topology_info",
@@ -156,12 +154,8 @@ def _empty(msg_type: MessageType, make: Callable[[int], Record]) -> Callable[[ob
     return lambda request, context: (msg_type, make(context.now_s))
 
 
-reservation_info = _empty(
-    MessageType.RESPONSE_RESERVATION_INFO, lambda now_s: wire.ReservationInfoResponse(0, now_s, [])
-)
 front_end_info = _empty(MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, []))
 topology_config = _empty(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
 federation_info = _empty(MessageType.RESPONSE_FED_INFO, lambda now_s: wire.DbFederation())
 burst_buffer_info = _empty(MessageType.RESPONSE_BURST_BUFFER_INFO, lambda now_s: wire.BurstBufferInfoResponse())
 burst_buffer_status = _empty(MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse())
-priority_factors = _empty(MessageType.RESPONSE_PRIORITY_FACTORS, lambda now_s: wire.PriorityFactorsResponse([]))

@@ -7,7 +7,7 @@ from enum import Enum, auto
 
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
-from flurm.core.effects import Done, Rejected, Reply, Result, Results, Submitted
+from flurm.core.effects import CrontabSet, Done, Rejected, Reply, Reserved, Result, Results, Submitted
 from flurm.core.jobs.targets import describe, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -26,6 +26,8 @@ class Form(Enum):
     """A number; for array tasks with different outcomes a list of them."""
     TEXT = auto()
     """The same; from 23.02 on with a text, even an empty one."""
+    NEWER_TEXT = auto()
+    """A number; a text beside it only from 23.02 on."""
     ONE_NUMBER = auto()
     """One number even for an array: success where any task took it."""
     JOBS = auto()
@@ -78,6 +80,10 @@ def to_wire(form: Form, reply: Reply, context: Context) -> Answer:
     match reply:
         case Submitted(job_id, message):
             return MessageType.RESPONSE_SUBMIT_BATCH_JOB, _submitted(job_id, message)
+        case Reserved(name):
+            return MessageType.RESPONSE_CREATE_RESERVATION, wire.ReservationName(name)
+        case CrontabSet():
+            return MessageType.RESPONSE_UPDATE_CRONTAB, _crontab_set(reply)
         case Rejected(code, text):
             return _code(form, code_of(code), text, context)
         case Results(results) if form is Form.JOBS:
@@ -98,7 +104,8 @@ def code_of(refusal: Refusal) -> int:
 
 
 def _code(form: Form, code: int, text: str | None, context: Context) -> Answer:
-    if text or (form is Form.TEXT and context.version >= Version.V23_02):
+    is_newer = context.version >= Version.V23_02
+    if (text and (is_newer or form is not Form.NEWER_TEXT)) or (form is Form.TEXT and is_newer):
         return MessageType.RESPONSE_SLURM_RC_MSG, wire.ReturnCodeText(return_code=code, err_msg=text)
     return number(code)
 
@@ -111,6 +118,13 @@ def _common_code(results: tuple[Result, ...]) -> int:
 def _submitted(job_id: int, message: str | None) -> wire.SubmitResponse:
     step = wire.StepId(job_id=job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL)
     return wire.SubmitResponse(job_id=job_id, step=step, job_submit_user_msg=message)
+
+
+def _crontab_set(reply: CrontabSet) -> wire.CrontabUpdateResponse:
+    if reply.refusal is None:
+        return wire.CrontabUpdateResponse(jobids=list(reply.job_ids))
+    lines = "{}-{}".format(*reply.lines) if reply.lines else None
+    return wire.CrontabUpdateResponse(reply.refusal.text, failed_lines=lines, return_code=code_of(reply.refusal.code))
 
 
 def _array_errors(results: tuple[Result, ...]) -> wire.JobArrayErrors:

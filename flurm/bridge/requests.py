@@ -17,10 +17,10 @@ from enum import StrEnum
 from typing import Any, NamedTuple
 
 from flurm.bridge import administration as admin
-from flurm.bridge import queries, rights, shares, tokens, triggers
+from flurm.bridge import queries, reservations, rights, shares, tokens, triggers
 from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
-from flurm.bridge.jobs import allocations, broadcast, control, steps, submission, will_run
+from flurm.bridge.jobs import allocations, broadcast, control, crontabs, priorities, steps, submission, will_run
 from flurm.bridge.jobs import queries as job_queries
 from flurm.bridge.nodes import power_saving, reports
 from flurm.bridge.replies import Form, number
@@ -31,6 +31,7 @@ from flurm.bridge.rights import (
     ANYBODY,
     CLIENTS,
     DAEMONS,
+    HIMSELF,
     JOBS_SEEN,
     NODES_SEEN,
     OPERATORS,
@@ -38,6 +39,8 @@ from flurm.bridge.rights import (
     OWNER,
     OWNER_ALONE,
     PARTITIONS_SEEN,
+    RESERVATIONS_SEEN,
+    RESERVERS,
     Right,
 )
 from flurm.core.effects import Rejected
@@ -95,10 +98,8 @@ def refusal(msg_type: int, context: Context) -> Rejected | None:
 
 _EINVAL = errno.EINVAL
 _NOT_BUILT = Refused(Errno.ESLURM_NOT_SUPPORTED, "not built")
-_NO_RESERVATION = Refused(Errno.ESLURM_RESERVATION_INVALID, "there are no reservations, so none has that name")
 _NO_FEDERATION = Refused(Errno.ESLURM_ACCESS_DENIED, "there is no federation")
 _NO_PERSISTENCE = Refused(_EINVAL, "there is no federation, and srun keeps no connection")
-_NO_CRONTAB = Refused(Errno.SLURM_ERROR, "scrontab is not built")
 
 _UNKNOWN = Request(ANYBODY, Refused(_EINVAL, "unknown"), By.ASKED)
 
@@ -112,6 +113,8 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_KILL_JOBS: Request(OWNER, control.kill_many, By.IN_CHARGE, Form.JOBS),
     MessageType.REQUEST_CANCEL_JOB_STEP: Request(OWNER, control.cancel_step, By.IN_CHARGE, Form.ONE_NUMBER),
     MessageType.REQUEST_JOB_REQUEUE: Request(OWNER, control.requeue, By.IN_CHARGE),
+    MessageType.REQUEST_SUSPEND: Request(OPERATORS_2002, control.suspend, By.IN_CHARGE),
+    MessageType.REQUEST_UPDATE_CRONTAB: Request(HIMSELF, crontabs.write, By.IN_CHARGE, stores=True),
     MessageType.REQUEST_TOP_JOB: Request(OWNER, control.top, By.IN_CHARGE),
     MessageType.REQUEST_JOB_NOTIFY: Request(OWNER, control.notify, By.IN_CHARGE),
     MessageType.REQUEST_JOB_STEP_CREATE: Request(OWNER_ALONE, steps.create, By.IN_CHARGE),
@@ -130,8 +133,9 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_STEP_LAYOUT: Request(JOBS_SEEN, job_queries.step_layout, By.INFORMED),
     MessageType.REQUEST_JOB_SBCAST_CRED: Request(OWNER, broadcast.credential, By.INFORMED),
     MessageType.REQUEST_BATCH_SCRIPT: Request(OWNER, job_queries.batch_script, By.INFORMED),
+    MessageType.REQUEST_CRONTAB: Request(OWNER, crontabs.read, By.INFORMED),
     MessageType.REQUEST_JOB_WILL_RUN: Request(ANYBODY, will_run.answer, By.SURE),
-    MessageType.REQUEST_PRIORITY_FACTORS: Request(ANYBODY, queries.priority_factors, By.INFORMED),
+    MessageType.REQUEST_PRIORITY_FACTORS: Request(JOBS_SEEN, priorities.answer, By.INFORMED),
     # nodes and partitions
     MessageType.REQUEST_NODE_INFO: Request(NODES_SEEN, queries.node_info, By.SURE),
     MessageType.REQUEST_NODE_INFO_SINGLE: Request(NODES_SEEN, queries.node_info_single, By.SURE),
@@ -147,6 +151,11 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_TOPO_CONFIG: Request(ANYBODY, queries.topology_config, By.INFORMED),
     MessageType.REQUEST_HOSTLIST_EXPANSION: Request(ANYBODY, queries.hostlist, By.INFORMED),
     MessageType.REQUEST_FRONT_END_INFO: Request(ANYBODY, queries.front_end_info, By.INFORMED),
+    # reservations
+    MessageType.REQUEST_RESERVATION_INFO: Request(RESERVATIONS_SEEN, reservations.info, By.INFORMED),
+    MessageType.REQUEST_CREATE_RESERVATION: Request(OPERATORS, reservations.create, By.IN_CHARGE, Form.NEWER_TEXT),
+    MessageType.REQUEST_UPDATE_RESERVATION: Request(OPERATORS, reservations.update, By.IN_CHARGE, Form.NEWER_TEXT),
+    MessageType.REQUEST_DELETE_RESERVATION: Request(RESERVERS, reservations.delete, By.IN_CHARGE),
     # what node daemons report
     MessageType.MESSAGE_NODE_REGISTRATION_STATUS: Request(DAEMONS, reports.register, By.IN_CHARGE, Form.RESOURCES),
     MessageType.REQUEST_COMPLETE_PROLOG: Request(DAEMONS, reports.prolog_complete, By.IN_CHARGE),
@@ -179,7 +188,6 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_SET_SUSPEND_EXC_STATES: Request(ADMINS_13, power_saving.exclude_states, By.IN_CHARGE),
     # what a cluster may have besides
     MessageType.REQUEST_LICENSE_INFO: Request(ANYBODY, queries.license_info, By.INFORMED),
-    MessageType.REQUEST_RESERVATION_INFO: Request(ANYBODY, queries.reservation_info, By.INFORMED),
     MessageType.REQUEST_ASSOC_MGR_INFO: Request(ANYBODY, shares.assoc_mgr_info, By.INFORMED),
     MessageType.REQUEST_SHARE_INFO: Request(ANYBODY, shares.share_info, By.INFORMED),
     MessageType.REQUEST_FED_INFO: Request(ANYBODY, queries.federation_info, By.INFORMED),
@@ -187,12 +195,6 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.INFORMED),
     # what nothing here carries out
     MessageType.REQUEST_HET_JOB_ALLOCATION: Request(ANYBODY, _NOT_BUILT, By.INFORMED),
-    MessageType.REQUEST_SUSPEND: Request(OPERATORS_2002, _NOT_BUILT, By.INFORMED),
-    MessageType.REQUEST_CREATE_RESERVATION: Request(OPERATORS, _NOT_BUILT, By.INFORMED),
-    MessageType.REQUEST_UPDATE_RESERVATION: Request(OPERATORS, _NO_RESERVATION, By.INFORMED),
-    MessageType.REQUEST_DELETE_RESERVATION: Request(OPERATORS, _NO_RESERVATION, By.INFORMED),
-    MessageType.REQUEST_CRONTAB: Request(ANYBODY, _NO_CRONTAB, By.INFORMED),
-    MessageType.REQUEST_UPDATE_CRONTAB: Request(ANYBODY, _NO_CRONTAB, By.INFORMED),
     MessageType.REQUEST_UPDATE_FRONT_END: Request(
         OPERATORS, Refused(Errno.ESLURM_INVALID_NODE_NAME, "there are no front-end nodes"), By.INFORMED
     ),

@@ -32,6 +32,7 @@ __all__ = [
     "ANYBODY",
     "CLIENTS",
     "DAEMONS",
+    "HIMSELF",
     "JOBS_SEEN",
     "NODES_SEEN",
     "OPERATORS",
@@ -39,6 +40,8 @@ __all__ = [
     "OWNER",
     "OWNER_ALONE",
     "PARTITIONS_SEEN",
+    "RESERVATIONS_SEEN",
+    "RESERVERS",
     "Right",
     "Who",
     "closed_partitions",
@@ -60,6 +63,8 @@ class Who(StrEnum):
     ANYBODY = "anybody"
     OWNER = "the job's owner, operators"
     OWNER_ALONE = "the job's owner"
+    HIMSELF = "each for himself; root and SlurmUser for all"
+    RESERVERS = "operators; with USER_DELETE, its users"
     OPERATORS = "operators"
     ADMINISTRATORS = "administrators"
     DAEMONS = "node daemons (root, SlurmUser)"
@@ -78,6 +83,8 @@ class Right(NamedTuple):
 ANYBODY = Right(Who.ANYBODY)
 OWNER = Right(Who.OWNER)
 OWNER_ALONE = Right(Who.OWNER_ALONE)
+HIMSELF = Right(Who.HIMSELF)
+RESERVERS = Right(Who.RESERVERS)
 CLIENTS = Right(Who.CLIENTS)
 ALLOWED = Right(Who.ALLOWED, Refusal.ACCESS_DENIED)
 DAEMONS = Right(Who.DAEMONS, Refusal.USER_ID_MISSING)
@@ -88,6 +95,7 @@ OPERATORS_2002 = Right(Who.OPERATORS, Refusal.ACCESS_DENIED)
 """Slurm's controllers refuse the same with one of three numbers."""
 JOBS_SEEN = Right(Who.ANYBODY, private=PrivateData.JOBS)
 """Others' jobs are hidden one by one."""
+RESERVATIONS_SEEN = Right(Who.ANYBODY, private=PrivateData.RESERVATIONS)
 NODES_SEEN = Right(Who.ANYBODY, Refusal.ACCESS_DENIED, PrivateData.NODES)
 PARTITIONS_SEEN = Right(Who.ANYBODY, Refusal.ACCESS_DENIED, PrivateData.PARTITIONS)
 
@@ -115,7 +123,7 @@ def in_words(right: Right) -> str:
     if not right.private:
         return right.who
     word = (right.private.name or "").lower()
-    return f"{right.who}; PrivateData={word}: {'operators' if right.refusal else 'own jobs only'}"
+    return f"{right.who}; PrivateData={word}: {'operators' if right.refusal else f'own {word} only'}"
 
 
 def is_daemon(context: Context) -> bool:

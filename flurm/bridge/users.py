@@ -56,6 +56,12 @@ def uid_of(name: str) -> int | None:
     return entry.pw_uid if entry else None
 
 
+def gid_of(name: str) -> int | None:
+    """The number of the group of this name."""
+    found = _or_none(grp.getgrnam, name)
+    return None if found is None else found.gr_gid
+
+
 def ids_of(name: str) -> tuple[int, int] | None:
     """uid and gid of a login name or of a number, None where there is none."""
     if name.isdecimal():

@@ -22,7 +22,7 @@ BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
 CLIENT_COMMANDS = (
     "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
-    "sacct", "sacctmgr", "sreport", "sshare",
+    "sacct", "sacctmgr", "sreport", "sshare", "sprio", "scrontab",
 )  # fmt: skip
 DAEMON_COMMANDS = {name: f"flurm.cli.{name}" for name in ("slurmctld", "slurmd", "slurmdbd")}
 """Module of each daemon that takes Slurm's command line."""
@@ -35,6 +35,8 @@ COMMANDS = {
     "submit": "Submit a command as a batch job.",
     "queue": "List the jobs that wait or run.",
     "show": "Show all that is known of a job.",
+    "why": "Tell why a job waits.",
+    "plan": "The timetable that is to be expected.",
     "logs": "Show what a batch job has written.",
     "wait": "Wait for jobs.",
     "cancel": "Cancel jobs.",
@@ -58,7 +60,7 @@ COMMANDS = {
     "release": "Make and compare releases.",
     "eval": "Evaluate one expression in the running controller.",
     "remote_console": "A Python prompt in the running controller.",
-    "simulate": "The whole tree on simulated machines, with faults that a seed decides.",
+    "simulate": "The whole tree on simulated machines, with faults; or a workload on a configuration.",
     "wire": "Decode, check, show and record Slurm messages.",
     "cert": "Certificates with which controllers prove themselves to each other.",
     "check-config": "Tell what is wrong with a slurm.conf, and what will differ under FLURM.",

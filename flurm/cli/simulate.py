@@ -14,6 +14,8 @@ from typing import Any
 import click
 import msgspec
 
+from flurm.cli.main import config_option
+
 HASH_SEED = "0"
 MOST_MINUTES = 1e6
 
@@ -40,6 +42,13 @@ MOST_MINUTES = 1e6
 @click.option("--jobs", type=click.IntRange(1), default=1, show_default=True, help="Processes to run seeds in.")
 @click.option("--trace", type=click.Path(path_type=Path), help="Write each run's jobs into this directory.")
 @click.option("--trail", is_flag=True, help="Print what was logged in a run that fails.")
+@click.option(
+    "--workload",
+    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    help="Instead: replay these jobs (Standard Workload Format, or what sacct prints) on the cluster of --config.",
+)
+@click.option("--shares", default="", metavar="NAME=N,...", help="Of the workload's users and accounts; else 1 each.")
+@config_option
 def command(
     seed: int,
     seeds: int,
@@ -49,10 +58,18 @@ def command(
     jobs: int,
     trace: Path | None,
     trail: bool,
+    workload: Path | None,
+    shares: str,
+    config_path: Path | None,
 ) -> None:
     """Run controllers, nodes and clients through faults and check what must hold. A run that fails is shown with its
     seed and with the fewest faults that make it fail; `--plan` with those repeats it. What `--trace` writes is what
     `python -m specs.job_traces` checks."""
+    if workload is not None:
+        from flurm.cli.workload import replay
+
+        replay(workload, config_path, shares)
+        return
     if math.isnan(minutes):
         raise click.UsageError("--minutes: nan is no time")
     _fix_hashes()

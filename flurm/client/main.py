@@ -25,7 +25,7 @@ __all__ = ["COMMANDS", "run"]
 
 COMMANDS = (
     "sacct", "sacctmgr", "salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "sinfo", "squeue", "sreport",
-    "srun", "sshare",
+    "srun", "sshare", "sprio", "scrontab",
 )  # fmt: skip
 _TELLING_TIMES = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}

@@ -274,6 +274,11 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         return max(self.node_down_threshold, -(-self.heartbeat_timeout // self.heartbeat_interval))
 
     @property
+    def scheduler_plugins(self) -> tuple[str, ...]:
+        """Those that `scheduler_plugin` names, the first to be asked first."""
+        return tuple(name.strip() for name in self.scheduler_plugin.split(","))
+
+    @property
     def max_node_count(self) -> int:
         """Most nodes, dynamic ones included (MaxNodeCount).
 

@@ -62,6 +62,42 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     requeue_exit: tuple[int, ...] = ()
     requeue_exit_hold: tuple[int, ...] = ()
 
+    priority_weight_age: int = 0
+    priority_weight_assoc: int = 0
+    priority_weight_fair_share: int = 0
+    priority_weight_job_size: int = 0
+    priority_weight_partition: int = 0
+    priority_weight_qos: int = 0
+    priority_weight_tres: str | None = None
+    priority_flags: str = ""
+    priority_favor_small: bool = False
+    priority_usage_reset_period: str = "NONE"
+    fair_share_dampening_factor: int = 1
+    priority_calc_period: int | None = 5
+    priority_decay_half_life: int | None = 7 * 24 * 60
+    priority_max_age: int | None = 7 * 24 * 60
+    preempt_exempt_time: int | None = 0
+    resv_over_run: int = 0
+    bf_window: int = 0
+    """The six up to here are in minutes."""
+    bf_job_part_count_reserve: int | None = None
+    bf_max_job_part: int = 0
+    bf_max_job_test: int = 0
+    bf_max_job_user: int = 0
+    bf_min_age_reserve: int = 0
+    bf_min_prio_reserve: int = 0
+    sched_max_job_start: int = 0
+    assoc_limit_stop: bool = False
+    preempt_reorder_count: int = 1
+    preempt_send_user_signal: bool = False
+    preempt_strict_order: bool = False
+    preempt_youngest_first: bool = False
+    scheduler_time_slice: int = 30
+    resv_prolog: str | None = None
+    resv_epilog: str | None = None
+    scron_enable: bool = False
+    scron_explicit_scancel: bool = False
+
     suspend_exc_nodes: tuple[str, ...] = ()
     suspend_exc_parts: tuple[str, ...] = ()
     suspend_exc_states: tuple[str, ...] = ()

@@ -2,6 +2,8 @@
 
 As slurmctld reads it: a tree that is none is refused; nodes that are not configured, or that no switch or several leaf
 switches reach, are odd and no more.
+
+Under topology/block each block is a leaf, neighbours make the larger sizes of BlockSizes, and one switch is above all.
 """
 
 from __future__ import annotations
@@ -11,30 +13,58 @@ from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.slurmconf.companions import TOPOLOGY_CONF
-from flurm.config.slurmconf.parser import Record, read
+from flurm.config.slurmconf.parser import Record, Setting, read
 from flurm.core.records.nodes import Switch
+from flurm.core.records.record import UNLIMITED
 from protocol.hostlist import HostlistError, expand, fold, in_order
 
 __all__ = ["FILE", "switches_beside"]
 
 FILE = "topology.conf"
-_TREE = "topology/tree"
+_TREE, _BLOCK = "topology/tree", "topology/block"
 
 
 def switches_beside(slurm_conf: str, plugin: str | None, nodes: list[str], warnings: list[str]) -> tuple[Switch, ...]:
-    """The switches in the topology.conf beside a slurm.conf, in file order; none unless the plugin is the tree's.
+    """The switches in the topology.conf beside a slurm.conf, in file order; none without a plugin that has some.
 
     nodes: the names of all that are configured, in their order. Raises ConfigError.
     """
-    if plugin is None or plugin.lower() != _TREE:
+    if plugin is None or plugin.lower() not in (_TREE, _BLOCK):
         return ()
     path = Path(slurm_conf).with_name(FILE)
     if not path.is_file():
-        warnings.append(f"{path}: there is none, though TopologyPlugin={_TREE}: all nodes are equally far apart")
+        warnings.append(f"{path}: there is none, though TopologyPlugin={plugin}: all nodes are equally far apart")
         return ()
     parsed = read(str(path), TOPOLOGY_CONF).checked()
     warnings += parsed.warnings
+    if plugin.lower() == _BLOCK:
+        named = {name for each in parsed.records["BlockName"] for name in _names(each.text("Nodes") or "", each)}
+        if missing := [name for name in nodes if name not in named]:
+            warnings.append(f"{FILE}: nodes in no block: {fold(missing)}")
+        return _blocks(
+            parsed.records["BlockName"], next((each for each in parsed.settings if each.key == "BlockSizes"), None)
+        )
     return _Tree(parsed.records["SwitchName"], nodes, warnings).switches()
+
+
+def _blocks(records: list[Record], given: Setting | None) -> tuple[Switch, ...]:
+    members = {each.name.value: _names(each.text("Nodes") or "", each) for each in records}
+    if not any(members.values()):
+        return ()
+    smallest = min(filter(None, map(len, members.values())))
+    sizes = [smallest << power for power in range(len(members).bit_length())]
+    if given is not None:
+        sizes = sorted(int(each) if each.isdecimal() else 0 for each in given.value.split(","))
+        if not 0 < sizes[0] <= smallest or any(each % sizes[0] for each in sizes):
+            raise given.wrong(f"expected a size of at most {smallest} nodes, and multiples of it")
+    found, names = [], list(members)
+    for level, size in enumerate(sizes):
+        for group in (names[first : first + size // sizes[0]] for first in range(0, len(names), size // sizes[0])):
+            if len(group) > 1 or not level:
+                found.append(
+                    Switch(fold(group), level, fold([n for each in group for n in members[each]]), block_size=size)
+                )
+    return (*found, Switch("", len(sizes), fold([n for each in members.values() for n in each]), block_size=UNLIMITED))
 
 
 class _Tree:

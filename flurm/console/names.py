@@ -16,6 +16,7 @@ from typing import Any
 from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.net import agent
+from actors.sched_plugin import policies_of
 from flurm import __version__
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
@@ -27,6 +28,7 @@ from flurm.console.processes import Observer, Recon, Sys, find
 from flurm.console.refused import Refused
 from flurm.console.releases import Releases
 from flurm.console.show import plain
+from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.places.free import Free
@@ -150,6 +152,13 @@ class Scheduler(_Part):
     def run_cycle(self) -> dict[str, Any]:
         """Plan now, whether anything changed or not."""
         return plain(self._system.call("flurm_scheduler_engine", m.RunCycle(), CYCLE_S))
+
+    def timetable(self, days: float = 1) -> dict[str, Any]:
+        """What would run when, if no job came and each ran to its time limit."""
+        env = self._system.env
+        return timetable(
+            self._cluster, self._now_s(), days, policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
+        )
 
     def debug_job(self, job_id: int) -> str:
         """Why a job waits, from the data that decides it."""

@@ -18,13 +18,27 @@ from flurm.core.around import (
     triggers,  # fmt: skip
 )
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
-from flurm.core.jobs import accounts, control, dependents, lifecycle, step_times, steps, submission
+from flurm.core.jobs import (
+    accounts,
+    control,
+    dependents,
+    lifecycle,
+    plans,
+    recurring,
+    step_times,
+    steps,
+    submission,
+    suspension,
+)
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.outcome import Outcome
+from flurm.core.policy import priority, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.reservations import changes as reservations
+from flurm.core.reservations import upkeep
 
 
 def _wake(cluster: Cluster, command: c.Wake) -> Outcome:
@@ -45,7 +59,18 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.KillStep: steps.kill,
     c.UpdateStep: step_times.update,
     c.ExpireSteps: step_times.expire,
-    c.ApplyPlan: lifecycle.apply_plan,
+    c.ApplyPlan: plans.carry_out,
+    c.Reckon: usage.reckon,
+    c.Rank: priority.rank,
+    c.SetUsage: usage.set_usage,
+    c.SuspendJob: suspension.by_hand,
+    c.TakeTurns: suspension.take_turns,
+    c.PauseTold: suspension.told,
+    c.Reserve: reservations.reserve,
+    c.Unreserve: reservations.unreserve,
+    c.TendReservations: upkeep.tend,
+    c.SetCrontab: recurring.set_crontab,
+    c.Recur: recurring.recur,
     c.LaunchDone: lifecycle.launch_done,
     c.BatchEnded: lifecycle.batch_ended,
     c.EpilogDone: lifecycle.epilog_done,

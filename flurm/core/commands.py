@@ -13,11 +13,14 @@ from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.cluster import Accounting, Settings
+from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
+from flurm.core.records.reservations import Wish
+from flurm.core.records.scheduling import Ranking, Scheduling
 from flurm.core.records.steps import Srun, StepSpec
 from flurm.core.records.triggers import Trigger
 from flurm.core.records.used import NOTHING_USED, Used
@@ -47,6 +50,11 @@ class SubmitJob(Command, frozen=True):
     """Refuse what no partition can run as it is configured, and dependencies on jobs that never were, rather than let
     the job wait."""
 
+    @property
+    def task_count(self) -> int:
+        """How many jobs it makes."""
+        return 1 if self.array is None else self.array.tasks.bit_count()
+
 
 class UpdateJob(Command, frozen=True):
     """Change fields of a job or of array tasks. Reply: Done, Rejected or Results."""
@@ -75,6 +83,7 @@ class KillJob(Command, frozen=True):
     """--full: the batch script too, not only its steps."""
     steps_only: bool = False
     array_only: bool = False
+    spares_crontabs: bool = False
 
 
 class KillJobs(Command, frozen=True):
@@ -86,6 +95,7 @@ class KillJobs(Command, frozen=True):
     batch_only: bool = False
     whole_job: bool = False
     steps_only: bool = False
+    spares_crontabs: bool = False
 
 
 class RequeueJob(Command, frozen=True):
@@ -182,6 +192,22 @@ class Start(Record, frozen=True):
     partition: str
     task_id: int | None = None
     by: str = "Main"
+    revision: int | None = None
+    """Of the job that was planned for."""
+    reservation: str | None = None
+    time_limit_min: int | None = None
+    """Where it makes do with less than it would like (--time-min)."""
+
+
+class Preemption(Record, frozen=True):
+    """Another decision: this run gives way to a job that waits, in a mode of `flurm.core.policy.precedence`."""
+
+    job_id: int
+    restarts: int
+    to: int
+    mode: str
+    grace_s: int = 0
+    has_borrowed: bool = False
 
 
 class Outlook(Record, frozen=True):
@@ -205,6 +231,92 @@ class ApplyPlan(Command, frozen=True):
     outlooks: tuple[Outlook, ...] = ()
     shape_version: int | None = None
     """Of the cluster that was planned on: where nodes have changed since, the plan's node numbers mean nothing."""
+    terms_version: int | None = None
+    preemptions: tuple[Preemption, ...] = ()
+    site_factors: dict[int, int] = {}
+
+
+class Reckon(Command, frozen=True):
+    """Charge running jobs, and let usage fade until this part of it is left. Reply: Done."""
+
+    since_s: int
+    left: float
+    ranking: Ranking
+
+
+class Rank(Command, frozen=True):
+    """Work out the priorities of these jobs anew. Reply: Done."""
+
+    ids: tuple[int, ...]
+    is_last: bool = True
+
+
+class SetUsage(Command, frozen=True):
+    """Forget what associations have used, and say what QOS have; by their ids. Reply: Done."""
+
+    user_id: int
+    associations: tuple[int, ...] = ()
+    qos: dict[int, float] = {}
+
+
+class SuspendJob(Command, frozen=True):
+    """Stop a job, or let it go on. Reply: Done, Rejected or Results."""
+
+    user_id: int
+    target: Target
+    resumes: bool = False
+
+
+class TakeTurns(Command, frozen=True):
+    """It is time for suspended jobs to go on, or for others to stop. Reply: Done."""
+
+
+class PauseTold(Command, frozen=True):
+    """A node has stopped a job, or let it go on. Reply: Done."""
+
+    job_id: int
+    node: str
+    turn: int
+
+
+class Reserve(Command, frozen=True):
+    """Make a reservation, which may leave its name open, or change one. Reply: Reserved, Done or Rejected."""
+
+    user_id: int
+    name: str
+    wish: Wish
+    is_new: bool = False
+
+
+class Unreserve(Command, frozen=True):
+    """Delete a reservation. Reply: Done or Rejected."""
+
+    user_id: int
+    name: str
+    is_his: bool = False
+    """The leader has found him among its users."""
+
+
+class TendReservations(Command, frozen=True):
+    """Time has come for these reservations. Reply: Done."""
+
+    utc_offsets_s: dict[str, int]
+
+
+class SetCrontab(Command, frozen=True):
+    """Give a user another crontab, or none. Reply: CrontabSet or Rejected."""
+
+    user_id: int
+    owner: int
+    text: str = ""
+    entries: tuple[tuple[Recurrence, SubmitJob], ...] = ()
+    blobs: dict[str, bytes] = {}
+
+
+class Recur(Command, frozen=True):
+    """When jobs of crontabs are to begin next, by id. Reply: Done."""
+
+    begins: dict[int, int]
 
 
 class LaunchDone(Command, frozen=True):
@@ -455,6 +567,7 @@ class Configure(Command, frozen=True):
     keep_changes: bool = False
     """A plain restart keeps what administrators changed at run time (states, reasons, partition states)."""
     accounting: Accounting = Accounting()
+    scheduling: Scheduling = Scheduling()
 
 
 class ChangeRegistry(Command, frozen=True):
@@ -490,6 +603,8 @@ AnyCommand = (
     | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | RebootNodes | LookAtReboots | RebootTold
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
+    | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
+    | SetCrontab | Recur
 )  # fmt: skip
 
 _encoder = encoding.encoder()
@@ -498,7 +613,7 @@ _decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.decoder(AnyCommand)
 
 def blobs_in(command: AnyCommand) -> dict[str, bytes]:
     """The contents that a command brings along, by digest."""
-    return command.blobs if isinstance(command, SubmitJob | CreateStep) else {}
+    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab) else {}
 
 
 def encode(command: AnyCommand) -> bytes:

@@ -15,12 +15,13 @@ from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import is_dynamic, members, renumbered
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import expand
+from flurm.core.policy.priority import lined_up
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import with_site
-from flurm.core.records.tables import put
+from flurm.core.records.tables import put, recounted
 from flurm.core.records.triggers import TriggerKind
 
 _CONFIGURED = (
@@ -34,13 +35,17 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     fresh = not cluster.nodes and not cluster.jobs
     changed = _of_cluster(command.fingerprint) != _of_cluster(cluster.fingerprint) or not command.keep_changes
     cluster, effects = _drop_nodes(cluster, command)
+    if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
+        cluster = lined_up(cluster)
     cluster = cluster.with_(
         settings=command.settings,
         fingerprint=command.fingerprint,
         shape_version=cluster.shape_version + 1,
         configured_s=command.now_s,
         accounting=command.accounting,
+        scheduling=command.scheduling,
     )
+    cluster = recounted(cluster)
     if command.accounting.keeper == "controllers":
         cluster = cluster.with_(own_registry=with_site(cluster.own_registry, command.settings.cluster_name.lower()))
     if fresh:

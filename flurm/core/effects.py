@@ -40,6 +40,13 @@ class SignalJob(msgspec.Struct, frozen=True):
     """Where given, to this step alone."""
 
 
+class PauseJob(msgspec.Struct, frozen=True):
+    """Have these nodes stop a job or let it go on, as its state says."""
+
+    job_id: int
+    nodes: tuple[str, ...]
+
+
 class LaunchStep(msgspec.Struct, frozen=True):
     """Have these nodes start their tasks of a step that no srun attends."""
 
@@ -129,6 +136,7 @@ Effect = (
     LaunchBatch
     | TerminateJob
     | SignalJob
+    | PauseJob
     | LaunchStep
     | ExpireStep
     | CallSruns
@@ -182,4 +190,18 @@ class Results(Record, frozen=True, tag=True):
     results: tuple[Result, ...]
 
 
-Reply = Done | Submitted | StepCreated | Rejected | Results
+class Reserved(Record, frozen=True, tag=True):
+    """There is a reservation of this name now."""
+
+    name: str
+
+
+class CrontabSet(Record, frozen=True, tag=True):
+    """The jobs of a crontab; or why nothing has changed, and which lines are to blame."""
+
+    job_ids: tuple[int, ...] = ()
+    refusal: Rejected | None = None
+    lines: tuple[int, int] | None = None
+
+
+Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results

@@ -49,7 +49,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a dependency that has failed stays so when the job that it is about is forgotten (`flurm.core.jobs.dependencies`);
 - who holds his job while the administrator holds it does not make that hold his own (`flurm.core.jobs.control`);
 - each task of an array waits for its own counterpart (`--dependency=aftercorr`, `flurm.core.jobs.dependencies`);
-- the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.lifecycle`);
+- the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.plans`);
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
   (`flurm.core.nodes.registration`);
@@ -61,6 +61,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
+- jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
 """
 

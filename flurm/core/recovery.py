@@ -1,6 +1,6 @@
 """What is still to be done in the world, read off the state: the effects that a restart takes up again."""
 
-from flurm.core.effects import Effect, LaunchBatch, RebootNode, TerminateJob
+from flurm.core.effects import Effect, LaunchBatch, PauseJob, RebootNode, TerminateJob
 from flurm.core.jobs.step_ends import called
 from flurm.core.jobs.step_queue import drained, launches
 from flurm.core.jobs.step_times import end_in_time
@@ -10,8 +10,8 @@ from flurm.core.records.enums import JobState
 
 
 def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
-    """Launches not yet accepted, ends not yet confirmed, sruns that may not have heard that they are to ask again,
-    steps whose time is up, and nodes that do not know yet that they are to reboot."""
+    """Launches not yet accepted, ends and pauses not yet confirmed, sruns that may not have heard that they are to ask
+    again, steps whose time is up, and nodes that do not know yet that they are to reboot."""
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
@@ -19,6 +19,8 @@ def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(TerminateJob(job_id, tuple(cluster.names_in(job.completing))))
         elif job.state is JobState.RUNNING and job.launch == "wanted":
             effects.append(LaunchBatch(job_id))
+        elif job.pause.untold:
+            effects.append(PauseJob(job_id, job.pause.untold))
     for job_id, steps in cluster.steps.items():
         effects += called(job_id, steps.waiting)
         effects += drained(job_id, steps)

@@ -77,7 +77,7 @@ class Asking:
             nodes=tuple(node for node in nodes.node_array if node is not None and node.name),
             partitions=tuple(partitions.partition_array),
             steps=tuple(steps),
-            reservations=tuple(each.name or "" for each in reservations.reservation_array),
+            reservations=tuple(reservations.reservation_array),
             scripts=dict(self._scripts),
             environments=dict(self._environments),
         )

@@ -6,7 +6,7 @@ it is open to him again. Groups are what the host's database says, so whoever as
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from flurm.core.commands import Outlook
@@ -16,8 +16,17 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
+from flurm.core.records.reservations import Reservation, lets_in
 
-__all__ = ["Admitted", "admitted", "closed_to", "has_allowed_group", "that_complete"]
+__all__ = [
+    "Admitted",
+    "admitted",
+    "closed_to",
+    "has_allowed_group",
+    "is_in_its_groups",
+    "that_complete",
+    "with_members",
+]
 
 GroupsOf = Callable[[int], frozenset[str]]
 """uid -> the names of all his groups."""
@@ -62,6 +71,7 @@ def admitted(
     cluster: Cluster, order: tuple[int, ...], groups_of: GroupsOf, completing: frozenset[str] = frozenset()
 ) -> Admitted:
     """The queue without what may not start; for partitions that are `completing` see `that_complete`."""
+    cluster = with_members(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
     restricted = {
         name for name, each in cluster.partitions.items()
         if each.root_only or each.disable_root_jobs or each.allow_groups is not None
@@ -89,6 +99,22 @@ def admitted(
         if len(open_) < len(named):
             jobs[job_id] = job.with_(spec=job.spec.with_(partitions=open_))
     return Admitted(cluster.with_(jobs=jobs.finish()), tuple(kept), tuple(outlooks))
+
+
+def is_in_its_groups(reservation: Reservation, user_id: int, groups_of: GroupsOf) -> bool:
+    """Whether the groups of a reservation let a user in."""
+    return not reservation.groups or lets_in(reservation.groups, groups_of(user_id))
+
+
+def with_members(cluster: Cluster, user_ids: Iterable[int], groups_of: GroupsOf) -> Cluster:
+    """The cluster with those of these users in the place of its reservations' groups who are in them."""
+    grouped = [each for each in cluster.reservations.values() if each.groups]
+    asking = sorted(set(user_ids)) if grouped else []
+    for each in grouped:
+        if uids := {str(uid): uid for uid in asking if is_in_its_groups(each, uid, groups_of)}:
+            known = each.with_(groups=(), users=tuple(uids), uids=uids)
+            cluster = cluster.with_(reservations=cluster.reservations.set(each.name, known))
+    return cluster
 
 
 def _named(job: Job) -> tuple[str, ...]:

@@ -5,14 +5,16 @@ from __future__ import annotations
 import msgspec
 
 from flurm.core.places.names import compress
-from flurm.core.places.placement import Free, place
+from flurm.core.places.placement import Free, place, wanted_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.plan import Pass, Plan, plan
+from flurm.sched.plan import Plan, plan
 from flurm.sched.queue import partitions_to_try, queue_order
+from flurm.sched.shapes import shape_of
+from flurm.sched.why import why
 
 
 class Explanation(msgspec.Struct, frozen=True):
@@ -36,30 +38,22 @@ def explain(cluster: Cluster, job_id: int, now_s: int, *, depth: int = 1) -> Exp
         return Explanation(job_id, (f"Job {job_id} does not wait: it is {JobState(job.state).name}.",))
     order = queue_order(cluster, now_s)
     if job_id not in order:
-        return Explanation(job_id, tuple(_not_queued(job, now_s)), reason=str(job.reason))
+        return Explanation(job_id, (why(cluster, job, {}, now_s),), reason=str(job.reason))
     position = order.index(job_id)
     decided = plan(cluster, order, now_s, depth=depth)
     sentences = [f"Job {job_id} is number {position + 1} of {len(order)} in the queue, with priority {job.priority}."]
     for name in partitions_to_try(cluster, job):
         sentences += _in_partition(cluster, job, cluster.partitions[name], now_s) if name in cluster.partitions else []
     starts_now, reason, start_s = _fate(decided, job)
+    sentences[1:1] = [] if starts_now else [why(cluster, job, decided.verdicts, now_s)]
     sentences.append(_verdict(starts_now, reason, start_s, now_s))
     return Explanation(job_id, tuple(sentences), position, starts_now, reason, start_s)
 
 
-def _not_queued(job: Job, now_s: int) -> list[str]:
-    if job.priority == 0:
-        return [f"Job {job.id} is held by the {job.hold or 'user'}: `scontrol release {job.id}` lets it go."]
-    if job.dependencies:
-        kinds = ", ".join(f"{d.kind}:{d.job_id}" if d.job_id else d.kind for d in job.dependencies)
-        return [f"Job {job.id} waits for other jobs ({kinds})."]
-    return [f"Job {job.id} asked not to begin for another {job.spec.begin_s - now_s} seconds."]
-
-
 def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> list[str]:
     """What the partition as such says to the job: its state, its limits, its nodes now and when idle."""
-    probe = Pass(cluster, now_s, depth=0)
-    shape = probe.shape_of(job.spec, partition)
+    free = Free.of(cluster)
+    shape = shape_of(cluster, free.layout, wanted_of(job.spec), partition)
     demand, name = shape.demand, partition.name
     if not partition.starts_jobs:
         return [f"Partition {name} starts no jobs: it is {'DOWN' if partition.state else 'INACTIVE'}."]
@@ -67,22 +61,18 @@ def _in_partition(cluster: Cluster, job: Job, partition: Partition, now_s: int) 
         return [f"Partition {name} cannot run it as configured: {shape.standing.reason}."]
     most = "" if demand.max_nodes >= UNLIMITED else f", at most {demand.max_nodes}"
     wants = f"{demand.cpus} CPUs on at least {demand.min_nodes} nodes{most}"
-    usable = shape.eligible & probe.timeline.free.usable
-    down = compress(probe.layout.names_in(shape.eligible & ~usable))
-    fits = place(demand, probe.timeline.free, shape.eligible) is not None
+    usable = shape.eligible & free.usable
+    down = compress(free.layout.names_in(shape.eligible & ~usable))
+    fits = place(demand, free, shape.eligible) is not None
     said = [
         f"In partition {name} it needs {wants}, for {shape.duration_s // 60} minutes.",
         f"{shape.eligible.bit_count()} of {partition.node_mask.bit_count()} nodes could serve it, {usable.bit_count()} "
-        f"of them are in service{f' (not {down})' if down else ''}; they have {_free_cores(probe, usable)} free cores.",
+        f"of them are in service{f' (not {down})' if down else ''}; they have {free.cores_in(usable)} free cores.",
     ]
     if fits:
         return [*said, "By free resources alone it could start now."]
-    idle = place(demand, Free.empty(probe.layout, probe.timeline.free.usable), shape.eligible) is not None
+    idle = place(demand, Free.empty(free.layout, free.usable), shape.eligible) is not None
     return [*said, "Its nodes are busy." if idle else "Without the nodes that are out of service it can never start."]
-
-
-def _free_cores(probe: Pass, mask: int) -> int:
-    return probe.timeline.free.cores_in(mask)
 
 
 def _fate(decided: Plan, job: Job) -> tuple[bool, str | None, int]:

@@ -15,8 +15,10 @@ from flurm.core.places.placement import Free, Layout, Wanted, demand_of, eligibl
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.sched.plan import duration_s
+from flurm.core.reservations.access import names_in
 from flurm.sched.queue import partitions_to_try
+from flurm.sched.reserved import Calendar, Fence
+from flurm.sched.shapes import duration_s
 from flurm.sched.timeline import Timeline
 
 
@@ -33,12 +35,15 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
     """The earliest start of a request over its partitions, or why it has none."""
     job = request if isinstance(request, Job) else Job(0, request, partition=_default(cluster))
     layout = Layout(cluster)
+    calendar, reservation = Calendar(cluster, now_s), next(iter(names_in(job.spec)), None)
+    fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
     best: Forecast | None = None
     refusal = Refusal.INVALID_PARTITION_NAME
     for name in partitions_to_try(cluster, job):
         if name not in cluster.partitions:
             continue
-        found = _in_partition(cluster, layout, wanted_of(job.spec), name, max(now_s, job.spec.begin_s))
+        opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
+        found = _in_partition(cluster, layout, wanted_of(job.spec), name, max(opens_s, job.spec.begin_s), fence)
         if isinstance(found, Refusal):
             refusal = found
         elif best is None or found.start_s < best.start_s:
@@ -46,7 +51,9 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
     return refusal if best is None else best
 
 
-def _in_partition(cluster: Cluster, layout: Layout, wanted: Wanted, name: str, now_s: int) -> Forecast | Refusal:
+def _in_partition(
+    cluster: Cluster, layout: Layout, wanted: Wanted, name: str, now_s: int, fence: Fence
+) -> Forecast | Refusal:
     partition = cluster.partitions[name]
     known = {feature for node, _ in layout.kinds for feature in (*node.features, *(node.active_features or ()))}
     refusal = features.check(wanted.features, known)
@@ -64,7 +71,7 @@ def _in_partition(cluster: Cluster, layout: Layout, wanted: Wanted, name: str, n
     eligible = eligible_for(layout, demand, partition)
     if demand.required:
         eligible &= demand.required
-    found = timeline.earliest(demand, eligible, duration_s(wanted, partition))
+    found = timeline.earliest(demand, eligible & fence.within, duration_s(wanted, partition), fence=fence)
     if found is None:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     start_s, allocation, _ = found

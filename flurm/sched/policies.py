@@ -7,11 +7,18 @@ may remember what it has seen to save work, never to decide: the same cluster, o
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import ClassVar
 
+import msgspec
+
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
 from flurm.sched import fairshare
 from flurm.sched.plan import Plan, plan
+
+MOST_FACTOR = 0x7FFFFFFD
+_DECIDING = attrgetter("jobs", "nodes", "partitions", "settings", "scheduling", "registry", "ranking", "reservations")
 
 
 class Policy:
@@ -24,20 +31,30 @@ class Policy:
         self._order: tuple[int, ...] = ()
         self._quiet_until_s: int | None = None
 
-    def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
+    def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
         """What starts now and why the rest waits."""
-        seen = (cluster.jobs, cluster.nodes, cluster.partitions, cluster.settings)
+        seen = _DECIDING(cluster)
         if self._is_quiet(seen, now_s) and order == self._order:
             return Plan(wake_s=self._quiet_until_s)
         decided = self.decide(cluster, order, now_s)
-        nothing_new = not decided.starts and not decided.outlooks
-        self._seen, self._order = (seen if nothing_new else ()), order
+        if decided is None:
+            return None
+        if type(self).site_factor is not Policy.site_factor:
+            jobs = [cluster.jobs[job_id] for job_id in order]
+            given = ((job, max(-MOST_FACTOR, min(int(self.site_factor(cluster, job)), MOST_FACTOR))) for job in jobs)
+            if changed := {job.id: factor for job, factor in given if factor != job.spec.site_factor}:
+                decided = msgspec.structs.replace(decided, site_factors=changed)
+        self._seen, self._order = (() if decided.is_news else seen), order
         self._quiet_until_s = decided.wake_s
         return decided
 
-    def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
-        """The policy itself: a pure function."""
+    def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
+        """The policy itself: a pure function. None leaves the pass to the next plugin."""
         raise NotImplementedError
+
+    def site_factor(self, cluster: Cluster, job: Job) -> int:
+        """What is added to the priority of a job that waits."""
+        return job.spec.site_factor
 
     def _is_quiet(self, seen: tuple[object, ...], now_s: int) -> bool:
         """Whether the last pass decided nothing and saw these very tables, and no begin time has come since."""
@@ -69,7 +86,8 @@ class Backfill(Policy):
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """See Policy."""
-        return plan(cluster, order, now_s, depth=self.depth)
+        depth = cluster.scheduling.backfilling.depth or self.depth
+        return plan(cluster, order, now_s, depth=depth)
 
 
 class Fairshare(Backfill):
@@ -83,7 +101,7 @@ class Fairshare(Backfill):
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """See Policy."""
-        return plan(cluster, fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s, depth=self.depth)
+        return super().decide(cluster, fairshare.reorder(cluster, order, now_s, self.half_life_s), now_s)
 
 
 BUILT_IN: dict[str, type[Policy]] = {policy.name: policy for policy in (Fifo, Backfill, Fairshare)}

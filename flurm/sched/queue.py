@@ -1,6 +1,7 @@
 """The order of the pending queue, and which of its jobs are to be considered at all.
 
-As in Slurm without multifactor priorities: jobs of partitions of a higher tier first, then by priority, then by age.
+As in Slurm: jobs in reservations first, then those whose QOS preempts others, then by the tier of their partitions, by
+priority, and by age.
 """
 
 from __future__ import annotations
@@ -9,26 +10,43 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 
+_RESERVED = 1 << 29
+_PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
+
 
 def queue_order(cluster: Cluster, now_s: int) -> tuple[int, ...]:
     """Ids of all pending jobs that may be considered now, the first to start first. Array records are one entry."""
     tiers = {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
-    keys = []
-    for job_id in cluster.pending:
-        job = cluster.jobs[job_id]
+    keys, might = [], _might(cluster)
+    for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):  # mostly that is their order already
         if is_ready(job, now_s):
             named = job.spec.partitions or (job.partition,)
             tier = tiers.get(named[0], 0) if len(named) == 1 else max([tiers.get(name, 0) for name in named])
-            keys.append((-tier, -job.priority, job.submit_s, job_id))
+            tier += might.get(job.spec.qos, 0) + (_RESERVED if job.spec.reservation else 0)
+            keys.append((-tier, -job.priority, job.submit_s, job.id))
     keys.sort()
     return tuple([key[3] for key in keys])
+
+
+def _might(cluster: Cluster) -> dict[str | None, int]:
+    """By QOS, above any tier: more than of each that it preempts, or the next of those would take the room it made."""
+    every = list(cluster.registry.qos.values()) if cluster.scheduling.preempting.by == "qos" else []
+    levels: dict[int, int] = {}
+    for _ in every:
+        before = levels
+        levels = {
+            each.id: max((before.get(i, 0) + 1 for i in each.preempts if i != each.id), default=0) for each in every
+        }
+        if levels == before:
+            break
+    return {each.name: levels[each.id] << 16 for each in every}
 
 
 def is_ready(job: Job, now_s: int) -> bool:
     """Whether nothing but resources and limits keeps the job: not held, begin time reached, dependencies gone."""
     if job.priority == 0 or job.dependencies or job.spec.begin_s > now_s:
         return False
-    return job.state is JobState.PENDING and (job.flags is JobFlag.NONE or job.is_pending)
+    return job.state is _PENDING and (job.flags is _NO_FLAGS or job.is_pending)
 
 
 def next_begin_s(cluster: Cluster, now_s: int) -> int | None:

@@ -9,23 +9,28 @@ from __future__ import annotations
 
 from bisect import insort
 from collections.abc import Callable
+from functools import reduce
+from operator import or_
 from typing import NamedTuple
 
 from flurm.core.places.placement import Demand, Free, place
 from flurm.core.places.quotas import held_by
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Allocation, NodeShare
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
+from flurm.sched.reserved import OPEN, Fence
 
 YEAR_S = 365 * 24 * 3600
 """What counts as the duration of a job without a time limit."""
 
 MOST_PROBES = 100
-"""Moments that are tried one by one after the first possible one; then the job goes behind all promises."""
+"""Moments that are tried one by one after the first possible one; of the rest as many are picked."""
 
 
 ClosedAt = Callable[[int], int]
+Releases = dict[int, list[Allocation | Job]]
 
 
 def _nothing(_: int) -> int:
@@ -54,28 +59,62 @@ class Timeline:
         self.free = free
         self.promises: list[Promise] = []
         self._cluster = cluster
-        self._releases: dict[int, list[Allocation]] | None = None
+        self._releases: Releases | None = None
         self._started: list[tuple[int, Allocation]] = []
         self._shadows: dict[int, Free] = {}
+        self._followers: list[Free] = []
+        self.taken: dict[int, int] = {}
+        """By node: the cores that this pass has given out."""
+        self.contested: set[int] = set()
+        """Nodes where suspended jobs wait for their cores, which are kept for them."""
+        self.active = list(map(cluster.jobs.__getitem__, cluster.active))
+        for job in [job for job in self.active if job.pause.since_s and _goes_on(job)]:
+            for share in job.allocation.shares if job.allocation and job.allocation.is_idle else ():
+                free.close(share.node, share.cores)
+                self.contested.add(share.node)
+
+    def follower(self, of: Free | None = None) -> Free:
+        """A copy of what is free, from which all is taken too that starts from now on."""
+        self._followers.append((of or self.free).copy())
+        return self._followers[-1]
+
+    def promised_before(self, end_s: int) -> int:
+        """The nodes of promises that begin until then."""
+        return reduce(or_, (promise.nodes for promise in self.promises if promise.start_s < end_s), 0)
 
     def start(self, allocation: Allocation, duration_s: int) -> None:
         """A job takes its place now."""
         self.free.take(allocation)
-        for shadow in self._shadows.values():
+        for share in allocation.shares:
+            self.taken[share.node] = self.taken.get(share.node, 0) | share.cores
+        for shadow in (*self._shadows.values(), *self._followers):
             shadow.take(allocation)
         end_s = self.now_s + duration_s
+        self._leave_less(allocation, self.now_s, end_s)
         if self._releases is None:
             self._started.append((end_s, allocation))
         else:
             self._releases.setdefault(end_s, []).append(allocation)
 
     def promise(self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, then: Free) -> None:
-        """Keep a place that `earliest` found. `then` is what it found to be free at that moment."""
+        """Keep a place that `earliest` found. `then` is what it found to be free at that moment.
+
+        Its cores are shared with nobody: until then they may be a job's that shares none.
+        """
+        allocation = allocation.with_(shared_in=None)
+        self._leave_less(allocation, start_s, start_s + duration_s)
         spare = {share.node: then.memory[share.node] - share.held.memory_mib for share in allocation.shares}
         cores = sum(share.cores.bit_count() for share in allocation.shares)
         promised = Promise(start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores)
         insort(self.promises, promised, key=lambda p: p[:3])
         self._shadows.clear()
+
+    def _leave_less(self, allocation: Allocation, start_s: int, end_s: int) -> None:
+        """Promises that begin meanwhile have so much less memory to spare."""
+        for promise in self.promises:
+            for share in allocation.shares if start_s <= promise.start_s < end_s else ():
+                if share.node in promise.spare:
+                    promise.spare[share.node] -= share.held.memory_mib
 
     def keep_planned(self, cluster: Cluster) -> None:
         """Keep the nodes that waiting jobs were promised by earlier passes, whole, from their expected start on."""
@@ -107,7 +146,7 @@ class Timeline:
         return shadow
 
     def earliest(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None, fence: Fence = OPEN
     ) -> tuple[int, Allocation, Free] | None:
         """When and where the demand fits first, and what is free then; None where it never does. `closed_at` has the
         candidates that are out of the question at a moment."""
@@ -118,19 +157,21 @@ class Timeline:
         later = {*moments[passed:], *(promise.end_s for promise in self.promises)}
         probes = [first_s, *sorted(moment for moment in later if moment > first_s)]
         if len(probes) > MOST_PROBES:
-            behind_all_s = max(promise.end_s for promise in self.promises) if self.promises else probes[-1]
-            probes = [*probes[:MOST_PROBES], max(probes[MOST_PROBES - 1], behind_all_s)]
+            step = -(-len(probes) // MOST_PROBES)
+            probes = [*probes[:MOST_PROBES], *probes[MOST_PROBES::step], probes[-1]]
+        if fence.others:
+            probes = sorted({*probes, *(end_s for each in (first_s, probes[-1]) for _, end_s in fence.windows(each))})
         for moment in probes:
             while passed < len(moments) and moments[passed] <= moment:
-                _give(free, releases[moments[passed]])
+                self._give(free, releases[moments[passed]])
                 passed += 1
             open_ = candidates & ~closed_at(moment)
             if self._is_too_full(demand, free, open_, moment):
                 continue
-            window = self._window(free, moment, moment + duration_s)
-            allocation = place(demand, window, open_)
+            then, window = self._window(free, moment, moment + duration_s)
+            allocation = fence.place(demand, window, open_, moment, moment + duration_s)
             if allocation is not None:
-                return moment, allocation, window
+                return moment, allocation, then
         return None
 
     def _first_fit(
@@ -138,7 +179,7 @@ class Timeline:
         demand: Demand,
         candidates: int,
         moments: list[int],
-        releases: dict[int, list[Allocation]],
+        releases: Releases,
         closed_at: ClosedAt,
     ) -> tuple[Free, int]:
         """What is free when the demand fits first, promises aside, and how many moments of release have passed then."""
@@ -147,15 +188,15 @@ class Timeline:
             return free, 0
         low, high = 1, len(moments)
         while low < high:
-            middle = (low + high) // 2
+            middle = min((low + high) // 2, 2 * low + 16)  # mostly it is among the first
             probe = free.copy()
             for moment in moments[low - 1 : middle]:
-                _give(probe, releases[moment])
+                self._give(probe, releases[moment])
             if place(demand, probe, candidates & ~closed_at(moments[middle - 1])) is not None:
                 high = middle
             else:
                 free, low = probe, middle + 1
-        _give(free, releases[moments[low - 1]])
+        self._give(free, releases[moments[low - 1]])
         return free, low
 
     def _is_too_full(self, demand: Demand, free: Free, candidates: int, moment: int) -> bool:
@@ -167,28 +208,39 @@ class Timeline:
         left = free.cores_in(candidates & free.usable) - promised
         return left * free.layout.most_threads < demand.cpus
 
-    def _window(self, free: Free, start_s: int, end_s: int) -> Free:
+    def _window(self, free: Free, start_s: int, end_s: int) -> tuple[Free, Free]:
+        """What promises leave at the start, and what they leave all the time until the end."""
         met = [promise for promise in self.promises if promise.start_s < end_s and promise.end_s > start_s]
         if not met:
-            return free
-        window = free.copy()
-        for promise in met:
-            window.take(promise.allocation)
-        return window
+            return free, free
+        then = free.copy()
+        for promise in (each for each in met if each.start_s <= start_s):
+            then.take(promise.allocation)
+        window = then.copy()
+        for promise in (each for each in met if each.start_s > start_s):
+            window.take(promise.allocation, promise.spare)
+        return then, window
 
-    def _release_times(self) -> tuple[list[int], dict[int, list[Allocation]]]:
+    def _release_times(self) -> tuple[list[int], Releases]:
         """The moments at which resources come back, in order, and what comes back at each."""
         if self._releases is None:
             self._releases = {}
-            for job_id in self._cluster.active:
-                job = self._cluster.jobs[job_id]
-                if (held := held_by(self._cluster, job)) is not None:
-                    self._releases.setdefault(max(job.end_s, self.soon_s), []).append(held)
+            for job in self.active:
+                end_s = job.expected_end_s(self.now_s) if job.pause.since_s else job.end_s
+                self._releases.setdefault(end_s if end_s > self.soon_s else self.soon_s, []).append(job)
             for end_s, allocation in self._started:
                 self._releases.setdefault(end_s, []).append(allocation)
         return sorted(self._releases), self._releases
 
+    def _give(self, free: Free, released: list[Allocation | Job]) -> None:
+        for each in released:
+            if isinstance(each, Allocation):
+                free.give(each)
+            elif each.allocation is not None and each.allocation.is_idle and _goes_on(each):
+                free.give(Allocation(each.allocation.shares))
+            elif (held := held_by(self._cluster, each)) is not None:
+                free.give(held)
 
-def _give(free: Free, allocations: list[Allocation]) -> None:
-    for allocation in allocations:
-        free.give(allocation)
+
+def _goes_on(job: Job) -> bool:
+    return job.state is JobState.SUSPENDED and not job.pause.by_hand

@@ -10,4 +10,5 @@ here sleeps, opens a file or draws randomness that a seed did not decide.
 ``invariants``  what must hold at every step
 ``shrink``      the fewest faults with which a run still fails
 ``tree``        the whole tree of several controllers, with nodes and clients
+``workload``    jobs of the past under a scheduling policy, without faults
 """

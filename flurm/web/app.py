@@ -91,7 +91,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
         return JSONResponse([viewer.span(span) for span in system.call(TRACER, asked)])
 
     def page(request: Request) -> Response:
-        return HTMLResponse(render(status(), system.tree(), viewer.nodes(), viewer.jobs(MOST_JOBS)))
+        return HTMLResponse(render(status(), system.tree(), viewer.nodes(), viewer.jobs(MOST_JOBS), viewer.why))
 
     return [
         Route("/", page),

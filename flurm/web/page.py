@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from html import escape
 from typing import Any
 
@@ -21,7 +22,9 @@ th{font-weight:600;color:#5b6b7b}td.n{font-variant-numeric:tabular-nums}
 MOST_JOBS = 200
 
 
-def render(status: dict[str, Any], tree: list[dict[str, Any]], nodes: list[Node], jobs: list[Job]) -> str:
+def render(
+    status: dict[str, Any], tree: list[dict[str, Any]], nodes: list[Node], jobs: list[Job], why: Callable[[Job], str]
+) -> str:
     """The whole page, of the nodes and jobs that whoever looks may see."""
     healthy = status.get("status") == "healthy"
     return (
@@ -32,7 +35,7 @@ def render(status: dict[str, Any], tree: list[dict[str, Any]], nodes: list[Node]
         f"<p class=muted>FLURM {escape(status['version'])} on {escape(status['controller'])}, "
         f"{escape(status['address'])}, "
         f"{escape(str(status.get('consensus', '')))}, up {status['uptime_s']:.0f} s</p>"
-        f"{_nodes(nodes)}{_jobs(jobs)}{_tree(tree)}</html>"
+        f"{_nodes(nodes)}{_jobs(jobs, why)}{_tree(tree)}</html>"
     )
 
 
@@ -54,10 +57,10 @@ def _nodes(nodes: list[Node]) -> str:
     return _table("Nodes", ("Node", "State", "CPUs", "Memory", "Reason"), rows)
 
 
-def _jobs(jobs: list[Job]) -> str:
+def _jobs(jobs: list[Job], why: Callable[[Job], str]) -> str:
     rows = []
     for job in jobs:
-        where = ",".join(job.node_names) if job.node_names else f"({job.reason})"
+        where = ",".join(job.node_names) if job.node_names else f"({job.reason}) {why(job)}"
         rows.append((
             escape(label(job)), escape(job.script.name), escape(str(job.spec.user_name or job.spec.user_id)),
             escape(job.partition), job.state.name.lower(), escape(where),

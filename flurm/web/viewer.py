@@ -17,6 +17,7 @@ from actors.environment import ControllerSystem
 from actors.tracer import Span
 from flurm.bridge import rights
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.will_run import why_for
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -50,7 +51,10 @@ class Viewer:
     def context(self) -> Context:
         """Who asks, and the cluster that he asks about."""
         cluster = self._system.env.published.known_cluster or Cluster()
-        return Context(cluster, NEWEST, self._uid, self._uid, int(time.time()), self._system.env.config)
+        env = self._system.env
+        return Context(
+            cluster, NEWEST, self._uid, self._uid, int(time.time()), env.config, verdicts=env.published.verdicts
+        )
 
     @property
     def is_administrator(self) -> bool:
@@ -73,6 +77,10 @@ class Viewer:
         jobs = context.cluster.jobs
         ids = [*context.cluster.active, *context.cluster.pending]
         return list(islice(rights.listed_jobs(context, (jobs[job_id] for job_id in ids)), most))
+
+    def why(self, job: Job) -> str:
+        """What a job waits for."""
+        return why_for(job, self.context)
 
     def health(self, health: dict[str, Any]) -> dict[str, Any]:
         """What the health checker says: to strangers what failed on the disk, but not with which file."""

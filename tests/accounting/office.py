@@ -40,6 +40,8 @@ _LOCATIONS = {
 }
 _MARIADB = "--no-defaults --datadir=/mnt/db --tmpdir=/mnt/db --user=root --innodb-log-file-size=32M"
 """A server that starts removes the temporary tables of all that share its tmpdir."""
+_TOPOLOGY = "topology.conf: "
+"""Before a line of that file."""
 _AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
 
 
@@ -64,7 +66,8 @@ def why_not(release: str) -> str | None:
 class Office(Sandbox):
     """Cluster testc is known there. `conf`: further lines of slurm.conf; PrivateData is slurmdbd.conf's too."""
 
-    def __init__(self, cast: Cast, release: str = "22.05", conf: tuple[str, ...] = ()) -> None:
+    def __init__(self, cast: Cast, release: str = "22.05", conf: tuple[str, ...] = (), nodes=NODES) -> None:
+        self.nodes = nodes
         self.cast, self.release, self.conf, self.foreign = cast, release, conf, release != "22.05"
         super().__init__(roots.BY_RELEASE[release].ensure() if self.foreign else None)
         try:
@@ -83,7 +86,11 @@ class Office(Sandbox):
             "JobAcctGatherType=jobacct_gather/linux",
             "SlurmdTimeout=300",
         )
-        self.write("/etc/slurm/slurm.conf", slurm_conf(more=(*own, *self.conf)))
+        self.write(
+            "/etc/slurm/slurm.conf", slurm_conf(more=(*own, *(e for e in self.conf if not e.startswith(_TOPOLOGY))))
+        )
+        if topology := [each.removeprefix(_TOPOLOGY) for each in self.conf if each.startswith(_TOPOLOGY)]:
+            self.write("/etc/slurm/topology.conf", "\n".join([*topology, ""]))
         self.run("mount -t tmpfs tmpfs /etc/munge")
         self.start_database()
         if not is_embedded:
@@ -93,7 +100,7 @@ class Office(Sandbox):
             self.start_keeper(cast.keeper)
             self.does("sacctmgr -i add cluster testc")
         if cast.controller or is_embedded:
-            self._start_cluster(NODES if cast.controller else ())
+            self._start_cluster(self.nodes if cast.controller else ())
 
     def start_database(self) -> None:
         """Start its server, also again."""

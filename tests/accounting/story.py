@@ -14,10 +14,12 @@ from __future__ import annotations
 
 import re
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests.accounting.office import Cast, Office
 from tests.slurm.cluster import ALL_RELEASES
+from tests.slurm.sandbox import Outcome
 
 HERE = Path(__file__).parent
 WITH_JOBS = ("jobs", "enforced")
@@ -27,34 +29,43 @@ _HUNG_UP = "response to message type: DBD_FINI"
 _LINE = re.compile(r"(?:@(\S+) )?(?:(alice|bob): )?(.*)")
 
 
-def lines_of(name: str) -> list[str]:
-    """Those that say something."""
-    return [line for line in (HERE / "stories" / name).read_text().splitlines() if line and line[0] != "#"]
+def conf_in(story: Path) -> tuple[str, ...]:
+    """Its lines of slurm.conf."""
+    return tuple(line[5:] for line in story.read_text().splitlines() if line.startswith("conf "))
+
+
+def commands_in(story: Path, release: str) -> Iterator[tuple[str, str]]:
+    """Who types what; root has no name."""
+    for line in story.read_text().splitlines():
+        only, user, command = _LINE.fullmatch(line).groups()
+        is_meant = only in (None, release) or (only.endswith("+") and release >= only[:-1])
+        if is_meant and command and not command.startswith(("conf ", "#")):
+            yield user or "", command
+
+
+def on_a_terminal(user: str, command: str, done: Outcome) -> str:
+    """A command and what came of it."""
+    errors = (f"! {each}" for each in done.stderr.splitlines() if not each.endswith(_HUNG_UP))
+    shown = [f"{user}$ {command}", *done.stdout.splitlines(), *errors, *([f"[{done.exit}]"] if done.exit else [])]
+    return "".join(f"{line.rstrip()}\n" for line in shown)
 
 
 def office_for(name: str, cast: Cast, release: str) -> Office:
     """One that is configured as the story wants it."""
-    return Office(cast, release, tuple(line[5:] for line in lines_of(name) if line.startswith("conf ")))
+    return Office(cast, release, conf_in(HERE / "stories" / name))
 
 
 def play(name: str, office: Office) -> str:
     """What a terminal would show."""
-    shown = []
-    for line in lines_of(name):
-        only, user, command = _LINE.fullmatch(line).groups()
-        is_meant = only in (None, office.release) or (only.endswith("+") and office.release >= only[:-1])
-        if not is_meant or command.startswith("conf "):
-            continue
+    shown = ""
+    for user, command in commands_in(HERE / "stories" / name, office.release):
         if command == "past":
             office.does(f"python -m tests.accounting.past {office.release}", host=True)
         elif command.startswith("until "):
             office.until(command.removeprefix("until "))
         else:
-            done = office.tries(command, user or "root")
-            shown += [f"{user or ''}$ {command}", *done.stdout.splitlines()]
-            errors = (f"! {each}" for each in done.stderr.splitlines() if not each.endswith(_HUNG_UP))
-            shown += [*errors, *([f"[{done.exit}]"] if done.exit else [])]
-    return "".join(f"{line.rstrip()}\n" for line in shown)
+            shown += on_a_terminal(user, command, office.tries(command, user or "root"))
+    return shown
 
 
 def golden(name: str, release: str) -> Path:

@@ -20,7 +20,7 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
 from protocol.constants import NICE_OFFSET, NO_VAL, JobReason
 from protocol.constants import JobFlag as BitFlag
-from protocol.messages import AllocationComplete, NodeInfo
+from protocol.messages import AllocationComplete, NodeInfo, ReservationInfo
 from tests.bridge import importing, recorded
 from tests.bridge.importing import NOW_S, running, step, taken, waiting
 from tests.bridge.test_show_jobs import CASES, NOT_KEPT_IN_STATE
@@ -174,10 +174,17 @@ def test_a_group_that_the_host_does_not_give_the_user_is_named_and_a_job_that_wa
     assert all("not in the group" in note.text for note in imported.differs)
 
 
-def test_a_job_for_a_reservation_is_held_and_the_reservation_noted():
-    imported = taken([waiting(70000, resv_name="maint")], reservations=("maint",))
-    assert imported.cluster.jobs[70000].hold == "admin"
-    assert [note.about for note in imported.left] == ["reservation maint"]
+def test_reservations_are_taken_and_a_job_for_one_that_is_gone_is_held():
+    jobs = [waiting(70000, resv_name="maint"), waiting(70001, resv_name="gone")]
+    cluster = taken(jobs, reservations=(ReservationInfo(name="maint", node_list="n1", users="root"),)).cluster
+    assert [cluster.jobs[each].hold for each in (70000, 70001)] == [None, "admin"]
+    assert cluster.reservations["maint"].nodes == ("n1",)
+
+
+def test_a_suspended_job_stays_so_without_its_cores():
+    cluster = taken([running(70000, job_state=2, priority=0)]).cluster
+    assert cluster.jobs[70000].pause.by_hand and not cluster.nodes["n1"].used_cores
+    assert cluster.next_priority == taken().cluster.next_priority
 
 
 @pytest.mark.parametrize(
@@ -209,10 +216,10 @@ def test_an_unknown_environment_is_the_users_at_login_and_is_noted():
 
 
 def test_steps_generic_resources_and_repetitions_that_end_are_noted():
-    jobs = [running(70000, gres_total="gpu:1", bitflags=int(BitFlag.CRON_JOB)), running(70001, job_state=2)]
+    jobs = [running(70000, gres_total="gpu:1", bitflags=int(BitFlag.CRON_JOB))]
     texts = [str(note) for note in taken(jobs, steps=(step(70000, 0), step(70000, 0xFFFFFFFB))).differs]
-    assert len(texts) == 4, texts
-    assert [word for word in ("gpu:1", "scrontab", "suspended", "step 0") if not any(word in t for t in texts)] == []
+    assert len(texts) == 3, texts
+    assert [word for word in ("gpu:1", "scrontab", "step 0") if not any(word in t for t in texts)] == []
 
 
 def test_jobs_go_on_counting_their_steps():

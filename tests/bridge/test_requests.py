@@ -231,7 +231,6 @@ def test_top_names_jobs(release):
 
 def test_what_is_not_offered_says_so():
     not_supported = number(Errno.ESLURM_NOT_SUPPORTED)
-    assert mapped("REQUEST_SUSPEND", wire.SuspendJob(job_id_str="5"), ROOT) == not_supported
     assert mapped("REQUEST_SUSPEND", wire.SuspendJob(job_id_str="5")) == Rejected(Refusal.ACCESS_DENIED)
     assert mapped("REQUEST_HET_JOB_ALLOCATION", None) == not_supported
 

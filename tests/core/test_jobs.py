@@ -364,7 +364,7 @@ def test_the_state_machine_ends_every_job():
     while frontier:
         reachable |= frontier
         frontier = {after for (state, _), after in TRANSITIONS.items() if state in frontier} - reachable
-    assert set(JobState) - reachable == {JobState.PREEMPTED, JobState.BOOT_FAIL}
+    assert set(JobState) - reachable == {JobState.BOOT_FAIL}
 
 
 def test_a_user_gets_no_job_out_of_the_administrators_hold():

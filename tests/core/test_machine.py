@@ -110,7 +110,7 @@ def test_a_snapshot_of_an_unknown_version_is_refused_before_anything_else_of_it_
 @pytest.mark.parametrize(
     ("command", "named"),
     [
-        ({"type": "Reserve", "now_s": 1}, "Reserve"),
+        ({"type": "Teleport", "now_s": 1}, "Teleport"),
         ({"type": "Wake", "now_s": 1, "gently": True}, "gently"),
         ({"type": "SubmitJob", "now_s": 1, "spec": {"name": "a", "colour": "red"}}, "colour"),
     ],

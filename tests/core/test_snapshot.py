@@ -7,7 +7,7 @@ import pytest
 from immutables import Map
 
 from flurm.core import commands, machine, snapshot
-from flurm.core.records.cluster import Cluster
+from flurm.core.records.cluster import Accounting, Cluster
 from flurm.core.records.encoding import encoder
 from flurm.core.records.record import is_index
 from flurm.core.snapshot import dump, load, parts
@@ -34,6 +34,7 @@ def test_a_cluster_comes_back_as_it_was(jobs, monkeypatch):
 def test_every_index_is_made_anew():
     """One that `reindexed` forgets is empty in a cluster that was read."""
     world = World()
+    world.cluster = world.cluster.with_(accounting=Accounting(enforced=("limits",)))
     world.kill(world.submit(comment="x" * 20_000))
     world.submit(dependency=f"afterany:{world.start()}")
     world.submit(array="0-3", begin_s=world.now_s + 9)
@@ -60,7 +61,7 @@ def with_part(cluster, table, rows):
 @pytest.mark.parametrize(
     ("table", "rows", "named"),
     [
-        ("reservations", [["night", {}]], "reservations"),
+        ("teleports", [["night", {}]], "teleports"),
         ("jobs", [[99, {"id": 99, "spec": {"favourite_colour": "red"}}]], "favourite_colour"),
         ("nodes", [["n9", {"name": "n9", "index": "nine"}]], "Expected `int`"),
     ],

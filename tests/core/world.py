@@ -88,7 +88,7 @@ class World:
         """One scheduling pass; the ids of jobs that it started."""
         before = set(self.cluster.active)
         decided = plan(self.cluster, queue_order(self.cluster, self.now_s), self.now_s)
-        self.do(c.ApplyPlan(now_s=self.now_s, starts=decided.starts, outlooks=decided.outlooks))
+        self.do(decided.command(self.cluster, self.now_s))
         return sorted(set(self.cluster.active) - before)
 
     def start(self, **asked: Any) -> int:

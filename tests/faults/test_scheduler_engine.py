@@ -122,7 +122,7 @@ def fallen_back(monkeypatch):
     try:
         system.start(Supervisor(children=children))
         system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
-        assert [env.asked.get(timeout=10) for _ in range(4)] == ["broken", "broken", "broken", "works"]
+        assert [env.asked.get(timeout=10) for _ in range(6)] == ["broken", "works"] * 3
         yield system
     finally:
         system.stop()
@@ -152,7 +152,7 @@ def test_a_plugin_that_nobody_has_installed_here_costs_cycles_and_no_process():
         engine = system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
         assert engine
         before = system.whereis("flurm_scheduler_engine")
-        until(lambda: env.published.cycles is not None and env.published.cycles.cycles)
+        until(lambda: env.published.cycles is not None and env.published.cycles.trouble)
         assert system.whereis("flurm_scheduler_engine") == before
         assert "no package here has a scheduler plugin site" in env.published.cycles.trouble
     finally:

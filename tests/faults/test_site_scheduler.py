@@ -10,6 +10,7 @@ import pytest
 
 from protocol.constants import MessageType
 from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 PAGE = (Path(__file__).parents[2] / "docs" / "hooks.md").read_text()
 POLICY = textwrap.dedent(PAGE[PAGE.index("    # site_policy.py") : PAGE.index("`cluster` is the whole state")])
@@ -77,8 +78,28 @@ def test_one_that_is_installed_while_the_cluster_runs_plans_after_a_reconfigurat
         tree = cluster.ask_http("/api/tree")
         cluster.await_end({cluster.client.submit("true") for _ in range(5)})
         cluster.await_that("it is told", lambda: "scheduler_failure" in cluster.ask_http("/health"))
-        assert "shortest fails, flurm_sched_fifo plans instead" in cluster.run("status").stdout
+        assert "shortest fails, flurm_sched_backfill plans instead" in cluster.run("status").stdout
         assert {name for name, _ in restarts(cluster.ask_http("/api/tree")) - restarts(tree)} <= {"shortest"}
+
+
+@thorough_only
+def test_one_that_never_returns_costs_a_few_seconds_once(packages):
+    install(packages).write_text(POLICY.replace("return super()", "return __import__('time').sleep(600) or super()"))
+    with Daemons(scheduler_plugin="shortest") as cluster:
+        cluster.await_node()
+        cluster.await_end({cluster.client.submit("true")})
+        cluster.await_end({cluster.client.submit("true")})
+        assert "shortest fails, flurm_sched_backfill plans instead" in cluster.run("status").stdout
+        assert cluster.evaluate("scheduler.status()")["failures"] == 1
+
+
+def test_the_next_plans_where_the_first_declines(packages):
+    install(packages).write_text(POLICY.replace("return super()", "return None and super()"))
+    with Daemons(scheduler_plugin="shortest, flurm_sched_fairshare") as cluster:
+        cluster.await_node()
+        cluster.await_end({cluster.client.submit("true")})
+        assert cluster.evaluate("scheduler.status()")["failures"] == 0
+        assert "flurm_sched_fairshare" in str(cluster.ask_http("/api/trace"))
 
 
 def test_one_that_is_not_there_is_refused_and_nothing_changes():

@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Callable, Iterator
 
 from flurm.accounting import reports
-from flurm.accounting.chronicle import deeds, jobs, nodes, steps
+from flurm.accounting.chronicle import deeds, jobs, nodes, reservations, steps
 from flurm.accounting.reports import Own, Report, Text
 from flurm.core.commands import ChangeRegistry, SubmitJob, Wake
 from flurm.core.effects import Done, Submitted
@@ -53,6 +53,8 @@ def _of_records(change: Change) -> Iterator[Report]:
     after, enforced = change.outcome.cluster, change.outcome.cluster.accounting.enforced
     if after.nodes is not change.before.nodes:
         yield from nodes.of(change)
+    if after.reservations is not change.before.reservations:
+        yield from reservations.of(change)
     for key in change.touched if "nojobs" not in enforced else ():
         if isinstance(key, int) and (job := after.jobs.get(key)) is not None:
             was = change.before.jobs.get(key)

@@ -7,7 +7,7 @@ from typing import Any
 
 from flurm.accounting.reports import Deed, Own, Report
 from flurm.core import commands as c
-from flurm.core.effects import Rejected, Reply, Results
+from flurm.core.effects import CrontabSet, Rejected, Reply, Results
 from flurm.core.records.encoding import plain
 from flurm.core.records.record import UNLIMITED
 from flurm.core.watching import Change
@@ -21,10 +21,12 @@ ACTIONS: dict[type, str] = {
     c.RebootNodes: "reboot node", c.CreatePartition: "create partition", c.UpdatePartition: "update partition",
     c.DeletePartition: "delete partition", c.SetTrigger: "set trigger", c.ClearTriggers: "clear trigger",
     c.CreateJoinToken: "create token", c.RevokeJoinToken: "revoke token", c.CloseQueue: "drain cluster",
-    c.OpenQueue: "resume cluster", c.Ordered: "order", c.Configure: "configure",
+    c.OpenQueue: "resume cluster", c.Ordered: "order", c.Configure: "configure", c.SuspendJob: "suspend job",
+    c.Reserve: "update reservation", c.Unreserve: "delete reservation", c.SetUsage: "set usage",
+    c.SetCrontab: "set crontab",
 }  # fmt: skip
 _TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
-_NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", *_TARGETS}
+_NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", *_TARGETS}
 MOST_DETAILS = 1000
 
 
@@ -46,6 +48,8 @@ def of(change: Change) -> Iterator[Report]:
 def _action(command: Any) -> str:
     if isinstance(command, c.UpdateJob) and command.priority in (0, UNLIMITED):
         return "release job" if command.priority else "hold job"
+    if getattr(command, "resumes", False) or getattr(command, "is_new", False):
+        return "resume job" if isinstance(command, c.SuspendJob) else "create reservation"
     action = ACTIONS[type(command)]
     return action if getattr(command, "signal", 9) == 9 else action.replace("cancel", "signal")
 
@@ -59,6 +63,7 @@ def _pairs(values: dict[str, Any]) -> str:
 
 
 def _outcome(reply: Reply) -> str:
+    reply = reply.refusal or reply if isinstance(reply, CrontabSet) else reply
     parts = reply.results if isinstance(reply, Results) else [reply] if isinstance(reply, Rejected) else []
     return (
         ", ".join(sorted({each.code.name.lower().replace("_", " ") if each.code else "done" for each in parts}))

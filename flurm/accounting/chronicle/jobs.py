@@ -13,6 +13,7 @@ from flurm.bridge.shown.resources import Sizes
 from flurm.core.commands import AnyCommand, BatchEnded, KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.targets import describe
+from flurm.core.policy.tres import billing
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
@@ -22,7 +23,7 @@ from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
 from protocol.hostlist import fold
-from protocol.messages import DbdJobComplete, DbdJobStart
+from protocol.messages import DbdJobComplete, DbdJobStart, DbdJobSuspend
 from protocol.versions import NEWEST
 
 __all__ = ["index_of", "of", "places", "runs", "stored"]
@@ -60,17 +61,33 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
             return
         if _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies):
             return
+        if runs(was) and was.state is not job.state and JobState.SUSPENDED in (was.state, job.state):
+            yield Dbd.DBD_JOB_SUSPEND, _pause(was, command.now_s, cluster)
+            if runs(job):
+                return
         if runs(was) and was.queued_s != job.queued_s:
             has_lost_a_node = isinstance(command, NodesMissing | RegisterNode | UpdateNode)
             how = (
                 JobStateFlag.RESIZING if runs(job) else JobState.NODE_FAIL if has_lost_a_node else JobStateFlag.REQUEUE
             )
             end_s = job.queued_s if runs(job) else command.now_s
-            yield _end(was.with_(exit_status=job.exit_status, end_s=end_s), how, change)
+            yield _end(
+                was.with_(exit_status=job.exit_status, end_s=end_s),
+                JobState.PREEMPTED if job.preempted_s and not runs(job) else how,
+                change,
+            )
     if not (runs(was) and job.state.is_finished):
         yield Dbd.DBD_JOB_START, _start(cluster, job, was or job)
     if job.state.is_finished:
         yield _end(job, job.state, change)
+
+
+def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
+    association, queued_s = association_of(cluster, was.spec, was.partition), was.queued_s or was.submit_s
+    state = JobState.SUSPENDED if was.state is JobState.RUNNING else JobState.RUNNING
+    return DbdJobSuspend(
+        association.id if association else 0, index_of(was.id, queued_s), was.id, state, queued_s, now_s
+    )
 
 
 def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
@@ -88,7 +105,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         gid=spec.group_id,
         job_id=job.id,
         job_state=int(job.state),
-        state_reason_prev=shown.REASONS.get(was.reason, 0),
+        state_reason_prev=shown.reason_number(was, NEWEST),
         licenses=spec.licenses,
         mcs_label=spec.mcs_label,
         name=script.name,
@@ -105,7 +122,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         submit_line=script.submit_line,
         submit_time=queued_s,
         timelimit=shown.time_limit_min(job, partition),
-        tres_req_str=_tres(cpus, memory_mib, spec.min_nodes),
+        tres_req_str=_tres(cluster, job, cpus, memory_mib, spec.min_nodes),
         uid=spec.user_id,
         wckey=spec.wckey,
         work_dir=script.work_dir,
@@ -113,6 +130,8 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     told.script_hash, told.env_hash = stored(cluster, script)
     shared = shown.shared(partition, NO_VAL16 if spec.exclusive is None else spec.exclusive)
     told.exclusive, told.oversubscribe = shown.SHARED_APART.get(shared, (0, 0))
+    if spec.reservation and (reservation := cluster.reservations.get(spec.reservation)):
+        told.resv_id, told.resv_req = reservation.id, spec.reservation
     _tell_array(told, job)
     _tell_allocation(told, cluster, job)
     return told
@@ -124,8 +143,9 @@ def _sizes(fingerprint: str, shape_version: int) -> Sizes:
     return {}
 
 
-def _tres(cpus: int, memory_mib: int, nodes: int) -> str:
-    return f"1={cpus},2={memory_mib},4={nodes},5={cpus}" if memory_mib else f"1={cpus},4={nodes},5={cpus}"
+def _tres(cluster: Cluster, job: Job, cpus: int, memory_mib: int, nodes: int) -> str:
+    cost = billing(cluster, job.partition, cpus, memory_mib, nodes, job.spec.licenses)
+    return f"1={cpus},2={memory_mib},4={nodes},5={cost}" if memory_mib else f"1={cpus},4={nodes},5={cost}"
 
 
 def _tell_array(told: DbdJobStart, job: Job) -> None:
@@ -144,7 +164,7 @@ def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
         told.partition, told.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
         told.nodes, told.node_inx = fold(job.node_names), places(cluster, job.node_names)
         told.alloc_nodes = len(job.node_names)
-        told.tres_alloc_str = _tres(held.cpus, held.memory_mib, told.alloc_nodes)
+        told.tres_alloc_str = _tres(cluster, job, held.cpus, held.memory_mib, told.alloc_nodes)
 
 
 def _end(job: Job, state: int, change: Change) -> Report:
@@ -163,15 +183,15 @@ def _end(job: Job, state: int, change: Change) -> Report:
         job_state=int(state),
         req_uid=command.user_id if isinstance(command, KillJob | KillJobs) else INFINITE,
         submit_time=queued_s,
-        tres_alloc_str=_with_energy(job, command),
+        tres_alloc_str=_with_energy(cluster, job, command),
     )
 
 
-def _with_energy(job: Job, command: AnyCommand) -> str | None:
+def _with_energy(cluster: Cluster, job: Job, command: AnyCommand) -> str | None:
     """A script's node has measured all that a job without further nodes has drawn."""
     if isinstance(command, BatchEnded) and command.job_id == job.id and job.allocation and len(job.node_names) == 1:
         held = job.allocation.held
         for gauge in command.used.gauges:
             if (gauge.tres, gauge.way) == (ENERGY, "in") and gauge.total:
-                return f"{_tres(held.cpus, held.memory_mib, 1)},{ENERGY}={gauge.total}"
+                return f"{_tres(cluster, job, held.cpus, held.memory_mib, 1)},{ENERGY}={gauge.total}"
     return None

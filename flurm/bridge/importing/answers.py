@@ -8,7 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.bridge.importing.saved import Saved
-from protocol.messages import JobInfo, NodeInfo, PartitionInfo, StepId
+from protocol.messages import JobInfo, NodeInfo, PartitionInfo, ReservationInfo, StepId
 
 __all__ = ["Answers", "Note"]
 
@@ -41,7 +41,7 @@ class Answers(msgspec.Struct, frozen=True):
     nodes: tuple[NodeInfo, ...] = ()
     partitions: tuple[PartitionInfo, ...] = ()
     steps: tuple[StepId, ...] = ()
-    reservations: tuple[str, ...] = ()
+    reservations: tuple[ReservationInfo, ...] = ()
     scripts: Mapping[int, bytes] = {}
     environments: Mapping[int, tuple[bytes, ...]] = {}
     """`NAME=value` each."""

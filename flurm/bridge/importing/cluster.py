@@ -16,6 +16,7 @@ from flurm.bridge.importing import saved, states
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks
 from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, request_of
+from flurm.bridge.importing.reservations import reservation_of
 from flurm.bridge.importing.waiting import held, with_reasons
 from flurm.bridge.jobs.owner import doubt, doubted
 from flurm.core.apply import apply
@@ -27,6 +28,7 @@ from flurm.core.records.jobs import HIGHEST_PRIORITY, Job
 from flurm.core.records.occupancy import mark_completing, occupy
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.tables import put, put_node
+from flurm.core.reservations.access import names_in
 from protocol.constants import BATCH_STEP, JobStateFlag
 from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo, StepId
@@ -70,10 +72,10 @@ def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> I
     build = _Building(apply(Cluster(), configure).cluster)
     _take_nodes(build, answers)
     _take_partitions(build, answers)
+    _take_reservations(build, answers)
     _take_jobs(build, answers, user_name)
     build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
     build.differs += notes
-    build.left += [Note(f"reservation {name}", "FLURM has no reservations") for name in answers.reservations]
     running = [step for step in answers.steps if step.job_id in build.cluster.active and _is_numbered(step)]
     build.differs += [
         Note(f"job {step.job_id}", f"its step {step.step_id} runs on and is no longer shown") for step in running
@@ -88,6 +90,16 @@ def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> I
     return Imported(
         cluster, build.blobs, tuple(build.taken), tuple(build.differs), tuple(build.left), build.told_in_part
     )
+
+
+def _take_reservations(build: _Building, answers: Answers) -> None:
+    for place, info in enumerate(answers.reservations):
+        known, about = reservation_of(info, place, answers.asked_s), f"reservation {info.name}"
+        table = build.cluster.reservations.set(known.name, known)
+        build.cluster = build.cluster.with_(reservations=table, next_reservation=known.id + 1)
+        build.taken.append(f"{about}: {info.node_list or info.licenses}")
+        if info.burst_buffer or "gres" in (info.tres_str or ""):
+            build.differs.append(Note(about, "keeps its nodes, cores and licenses, and nothing else"))
 
 
 def _next_steps(running: list[StepId]) -> Map[int, JobSteps]:
@@ -182,8 +194,8 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
         build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
         return
     job = _with_blobs(build, answers, job, info)
-    if job.spec.reservation and job.is_pending:
-        build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which FLURM has not: held"))
+    if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
+        build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
         job = held(job)
     if job.is_pending and kept is None and _lacks_arguments(info, answers):
         text = "its script takes arguments, which slurmctld does not tell: held; submit it again, or release it"
@@ -292,14 +304,12 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
         notes.append("an allocation of salloc or srun: it holds its nodes until they end it")
     elif runs and job.script.digest is None:
         notes.append("slurmctld does not give its script: it runs on, and is not requeued")
-    if job.state is JobState.SUSPENDED:
-        notes.append("suspended, and FLURM cannot resume it: resume it before the import, or cancel it")
     if runs and (info.gres_total or any(info.gres_detail_str)):
         notes.append(f"holds {info.gres_total or 'generic resources'}, which FLURM does not count")
     if runs and job.reason is Reason.NONE and job.launch == "wanted":
         notes.append("was about to be launched, and is launched again")
     if not job.state.is_finished and info.bitflags & BitFlag.CRON_JOB:
-        notes.append("of scrontab: runs this time, and is not repeated")
+        notes.append("of scrontab: runs this time, and again once its owner has given his crontab anew")
     if runs and info.het_job_id:
         notes.append(f"part of heterogeneous job {info.het_job_id}: goes on as a job of its own")
     return notes

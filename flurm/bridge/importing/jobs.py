@@ -14,7 +14,7 @@ from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.jobs.fields import split, told
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
+from flurm.core.records.jobs import NO_PAUSE, ArrayTask, Job, JobSpec, Pause, Script
 from protocol.constants import (
     MEM_PER_CPU,
     NO_VAL,
@@ -145,7 +145,8 @@ def job_of(info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array
     allocation = allocation_of(info, cluster) if info.nodes and (holds or state.is_finished) else None
     if allocation is None and holds:
         raise LookupError(f"job {job_id_of(info)} runs on {info.nodes}")
-    waits = state is JobState.PENDING
+    waits, stands = state is JobState.PENDING, state is JobState.SUSPENDED
+    allocation = allocation and allocation.with_(is_idle=stands)
     mask = allocation.node_mask if allocation is not None and completing else 0
     return Job(
         id=job_id_of(info),
@@ -155,7 +156,8 @@ def job_of(info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array
         flags=JobFlag(info.job_state & _KEPT_FLAGS),
         reason=_reason(info.state_reason),
         reason_text=info.state_desc,
-        priority=info.priority,
+        priority=info.priority or int(stands),
+        pause=Pause(info.suspend_time, info.pre_sus_time, stands and not info.priority) if holds else NO_PAUSE,
         hold=_hold(info) if waits and not info.priority else None,
         array=array,
         partition=spec.partitions[0] if spec.partitions else "",

@@ -58,7 +58,7 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return refusal
     if fields.get("features") and not is_expression(str(fields["features"])):
         return Rejected(Refusal.INVALID_FEATURE)
-    if fields.get("reservation"):
+    if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
     if fields.get("licenses") and not are_valid(str(fields["licenses"]), context.cluster.settings.licenses):
         return Rejected(Refusal.INVALID_LICENSES)

@@ -12,7 +12,8 @@ from flurm.bridge.jobs.asked import LINE, asked, dependencies_of
 from flurm.bridge.jobs.owner import owner_of, vouched_for
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.orders import Notify
-from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, TopJobs, UpdateJob
+from flurm.bridge.reservations import refusal_by_groups
+from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import records_named
 from flurm.core.jobs.control import may_touch
@@ -31,10 +32,11 @@ from protocol.constants import (
     NO_VAL,
     JobStateFlag,
     KillFlag,
+    SuspendOp,
 )
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["cancel_step", "job_to_change", "kill", "kill_many", "notify", "requeue", "top", "update"]
+__all__ = ["cancel_step", "job_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
 
 _THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,9})")
 _HOLD_KINDS = {ALLOC_SID_ADMIN_HOLD: "admin", ALLOC_SID_USER_HOLD: "user"}
@@ -86,6 +88,8 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     if changes.get("burst_buffer"):
         return Rejected(Refusal.NOT_SUPPORTED)
     refusal = _check_times(changes, jobs, context)
+    for job in jobs[:1]:
+        refusal = refusal or refusal_by_groups(changes.get("reservation"), job.spec.user_id, context.cluster)
     if refusal is not None:
         return refusal
     if changes.get("partitions") and jobs:
@@ -164,8 +168,13 @@ def _kill(target: Target | None, record: wire.KillStep, context: Context, *, bat
             batch_only=batch_only or bool(record.flags & KillFlag.JOB_BATCH),
             whole_job=bool(record.flags & KillFlag.FULL_JOB),
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
+            spares_crontabs=_spares_crontabs(record.flags, context),
         )
     )
+
+
+def _spares_crontabs(flags: int, context: Context) -> bool:
+    return context.config.scron_explicit_scancel and not flags & KillFlag.CRON
 
 
 def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
@@ -194,6 +203,7 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
             batch_only=bool(record.flags & KillFlag.JOB_BATCH),
             whole_job=bool(record.flags & KillFlag.FULL_JOB),
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
+            spares_crontabs=_spares_crontabs(record.flags, context),
         )
     )
 
@@ -267,6 +277,14 @@ def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
             launch_failed=failed, incomplete=bool(record.flags & INCOMPLETE),
         )
     )  # fmt: skip
+
+
+def suspend(record: wire.SuspendJob, context: Context) -> Mapped:
+    """REQUEST_SUSPEND: scontrol suspend and resume."""
+    target = _target(record.job_id_str, record.job_id or record.step_id.job_id, context)
+    if target is None or context.cluster.machine_version < 2:
+        return Rejected(Refusal.INVALID_JOB_ID if target is None else Refusal.NOT_SUPPORTED)
+    return for_jobs(SuspendJob(context.uid, target, record.op == SuspendOp.RESUME, now_s=context.now_s))
 
 
 def top(record: wire.TopJob, context: Context) -> Mapped:

@@ -150,6 +150,7 @@ FIELDS = (
 ELSEWHERE = {
     "argv": "a list; clients are shown the command",
     "bit_flags": "some follow from how the job stands",
+    "cronspec": "from a crontab",
     "digest": "made of the script",
     "environment_digest": "made of the environment",
     "group_id": "from the credential",

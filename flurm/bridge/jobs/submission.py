@@ -14,6 +14,7 @@ from flurm.bridge.jobs.admission import host_of_client, keep_open_partitions
 from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
 from flurm.bridge.jobs.owner import owner_of
+from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import parse_array
@@ -23,7 +24,7 @@ from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, JobFlag
 from protocol.messages import JobDescription
 
-__all__ = ["MAX_SCRIPT_BYTES", "request_of", "submit"]
+__all__ = ["MAX_SCRIPT_BYTES", "command_of", "request_of", "submit"]
 
 MAX_SCRIPT_BYTES = 4 << 20
 """max_script_size of slurm.conf(5)."""
@@ -33,6 +34,12 @@ _STEPMGR = int(JobFlag.STEPMGR_ENABLED)
 
 def submit(record: JobDescription, context: Context) -> Mapped:
     """REQUEST_SUBMIT_BATCH_JOB."""
+    command = command_of(record, context)
+    return command if isinstance(command, Rejected) else for_jobs(command)
+
+
+def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected:
+    """The submission of a batch job."""
     request = request_of(record, context)
     if isinstance(request, Rejected):
         return request
@@ -52,17 +59,15 @@ def submit(record: JobDescription, context: Context) -> Mapped:
     environment = b"\0".join(_bytes(item) for item in record.environment if item is not None)
     (script_digest, environment_digest), new = context.introduce_blobs([text, environment])
     spec, script = request
-    return for_jobs(
-        SubmitJob(
-            now_s=context.now_s,
-            spec=spec,
-            script=script.with_(digest=script_digest, size=len(text), environment_digest=environment_digest),
-            array=array,
-            dependencies=dependencies or (),
-            hold=record.priority == 0,
-            blobs=new,
-            strict=releases.refuses_what_never_fits(context.version),
-        )
+    return SubmitJob(
+        now_s=context.now_s,
+        spec=spec,
+        script=script.with_(digest=script_digest, size=len(text), environment_digest=environment_digest),
+        array=array,
+        dependencies=dependencies or (),
+        hold=record.priority == 0,
+        blobs=new,
+        strict=releases.refuses_what_never_fits(context.version),
     )
 
 
@@ -89,6 +94,7 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
             return Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
         return Rejected(Refusal.NOT_SUPPORTED)
     refusal = keep_open_partitions(fields, context, owner.uid)
+    refusal = refusal or refusal_by_groups(fields.get("reservation"), owner.uid, context.cluster)
     if refusal is not None:
         return refusal
     fields.setdefault("requeue", context.config.job_requeue)

@@ -23,10 +23,12 @@ from protocol.constants import (
     EXTERN_STEP,
     MEM_PER_CPU,
     NO_VAL,
+    NO_VAL16,
     SELECT_CONS_TRES,
     JobStateFlag,
     KillFlag,
     MessageType,
+    SuspendOp,
 )
 from protocol.credential import unsigned_or_token
 from protocol.errno import Errno
@@ -97,7 +99,7 @@ def batch_launch(
         cpu_bind=spec.cpu_bind,
         cpu_bind_type=_or(spec.cpu_bind_type, 0),
         cpus_per_task=spec.cpus_per_task or 1,
-        restart_cnt=job.restarts,
+        restart_cnt=min(job.restarts, 0xFFFF),
         num_cpu_groups=len(groups),
         cpus_per_node=groups,
         cpu_count_reps=repetitions,
@@ -265,6 +267,8 @@ def termination(
     if cluster is not None and job.allocation is not None:
         body = credential_of(job, cluster, now_s, version=version)
         record.has_slurm_cred, record.slurm_cred = 1, unsigned_or_token(body, version, signer, now_s)
+    if job.preempted_s and job.state in (JobState.PREEMPTED, JobState.PENDING):
+        return MessageType.REQUEST_KILL_PREEMPTED, record
     expired = job.state is JobState.TIMEOUT and not job.exit_status
     return MessageType.REQUEST_KILL_TIMELIMIT if expired else MessageType.REQUEST_TERMINATE_JOB, record
 
@@ -296,6 +300,13 @@ def signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTasks:
         step = _ALL_STEPS_22_05 if version <= Version.V22_05 else NO_VAL
     step_id = wire.StepId(job_id=job.id, step_id=step, step_het_comp=NO_VAL)
     return wire.SignalTasks(step_id=step_id, flags=int(flags), signal=effect.signal)
+
+
+def pause(job: Job) -> wire.SuspendStep:
+    """The record of REQUEST_SUSPEND_INT: stop, or go on."""
+    step_id = wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL)
+    op = SuspendOp.SUSPEND if job.state is JobState.SUSPENDED else SuspendOp.RESUME
+    return wire.SuspendStep(job_core_spec=NO_VAL16, job_id=job.id, step_id=step_id, op=op)
 
 
 def notice(job_id: int, text: str) -> wire.JobNotify:

@@ -17,6 +17,8 @@ from flurm.bridge.jobs.fields import form, show_script
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
 from flurm.core.jobs.dependencies import describe as describe_dependencies
 from flurm.core.places.names import BadNodeList, node_mask
+from flurm.core.policy import precedence
+from flurm.core.policy.tres import billing
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job, JobSpec, Script
@@ -45,6 +47,7 @@ __all__ = [
     "is_blocked",
     "is_hidden",
     "job_info",
+    "reason_number",
     "requested_cpus",
     "requested_memory",
     "requested_memory_mib",
@@ -87,8 +90,8 @@ def job_info(
     info.batch_host = job.batch_host
     info.bitflags = _bitflags(job)
     info.mail_user = spec.mail_user or user_name(spec.user_id)
-    info.priority = job.priority
-    info.restart_cnt = job.restarts
+    info.priority = 0 if job.pause.by_hand else job.priority
+    info.restart_cnt = min(job.restarts, 0xFFFF)
     show_script(info, script)
     info.std_err = _in_work_dir(script, script.std_err)
     info.std_in = _in_work_dir(script, script.std_in) or "/dev/null"
@@ -126,6 +129,7 @@ def _form_of(
         info.select_jobinfo = SELECT_CONS_TRES
         info.show_flags = show_flags
         info.start_protocol_ver = spec.protocol_version or version
+        info.cronspec = spec.cronspec
         info.has_accrue_time = True
         info.oom_kill_step = NO_VAL16
         info.req_node_inx = _node_request(cluster, spec.required_nodes)
@@ -176,9 +180,7 @@ def time_limit_min(job: Job, partition: Partition | None) -> int:
 
 def requested_cpus(job: Job) -> int:
     """CPUs that a job asks for."""
-    spec = job.spec
-    cpus = max(spec.min_cpus, (spec.num_tasks or 1) * (spec.cpus_per_task or 1), spec.min_nodes, 1)
-    return min(cpus, _MOST_CPUS)
+    return min(job.spec.cpus, _MOST_CPUS)
 
 
 _MOST_CPUS = NO_VAL - 1
@@ -192,10 +194,19 @@ def requested_memory(spec: JobSpec) -> int:
     return spec.memory_per_node_mib or 0
 
 
+def reason_number(job: Job, version: int) -> int:
+    """Why it waits; for a limit that a release has no number for, that there is one."""
+    general = REASONS.get(job.reason, 0)
+    own = REASONS.get(job.reason_text or "", general) if job.reason is Reason.LIMIT else general
+    return own if version >= Version.V24_11 or own <= REASONS[Reason.RESERVATION_DELETED] else general
+
+
 def _show_state(info: JobInfo, job: Job, version: int) -> None:
     info.job_state = int(job.state) | int(job.flags)
-    info.state_reason = REASONS.get(job.reason, 0)
-    info.state_desc = job.reason_text
+    info.state_reason = reason_number(job, version)
+    info.state_desc = (
+        None if job.reason is Reason.LIMIT and info.state_reason != REASONS[job.reason] else job.reason_text
+    )
     signal_number = job.exit_status & 0x7F
     if job.state is JobState.FAILED and job.reason in _ENDED_BADLY and signal_number:
         if version <= Version.V22_05:
@@ -248,7 +259,8 @@ def _show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partitio
     spec = job.spec
     cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
     cpus_per_node, _ = sizes_of(cluster, mask, sizes)
-    info.tres_req_str = tres_text(cpus, requested_memory_mib(cluster, job, sizes), spec.min_nodes)
+    size = cpus, requested_memory_mib(cluster, job, sizes), spec.min_nodes
+    info.tres_req_str = tres_text(*size, billing=billing(cluster, job.partition, *size, spec.licenses))
     info.num_cpus = cpus
     info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
     info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
@@ -313,8 +325,15 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     info.nodes = fold(job.node_names)
     info.node_inx = node_bits(cluster, allocation.node_mask)
     info.num_cpus, info.num_nodes = held.cpus, nodes
-    info.billable_tres = float(held.cpus)
-    info.tres_alloc_str = tres_text(held.cpus, held.memory_mib, nodes)
+    info.billable_tres = cost = billing(cluster, partition, held.cpus, held.memory_mib, nodes, job.spec.licenses)
+    info.tres_alloc_str = tres_text(held.cpus, held.memory_mib, nodes, billing=cost)
+    info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s
+    if (
+        cluster.scheduling.preempting.by != "none"
+        and job.start_s
+        and precedence.mode_of(cluster, job) != precedence.OFF
+    ):
+        info.preemptable_time = job.start_s + precedence.exempt_s(cluster, job)
 
 
 def _node_request(cluster: Cluster, text: str | None) -> Bits | None:
@@ -343,7 +362,7 @@ def _command(script: Script, version: int) -> str | None:
 
 def _bitflags(job: Job) -> int:
     spec = job.spec
-    flags = spec.bit_flags
+    flags = spec.bit_flags if spec.cronspec is None else spec.bit_flags | JobFlag.CRON_JOB
     if spec.account is None:
         flags |= _DEFAULT_ACCOUNT
     if spec.qos is None:

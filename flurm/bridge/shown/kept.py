@@ -72,7 +72,7 @@ class _Basis:
 
     @staticmethod
     def _known_by(cluster: Cluster) -> tuple[object, ...]:
-        return cluster.partitions, cluster.settings, cluster.node_order, cluster.shape_version
+        return cluster.partitions, cluster.settings, cluster.scheduling, cluster.node_order, cluster.shape_version
 
     @staticmethod
     def _sizes_in(cluster: Cluster) -> list[tuple[int, ...]]:

@@ -12,8 +12,11 @@ __all__ = ["response"]
 def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
     """Every license that is configured, and what jobs hold of it, in the order of their names."""
     held = licenses.used(cluster)
+    reserved = licenses.wanted(
+        ",".join(each.licenses or "" for each in cluster.reservations.values() if each.has_begun)
+    )
     shown = [
-        LicenseInfo(lic_array_name=name, lic_array_total=total, lic_array_in_use=held.count(name))
+        LicenseInfo(name, total, held.count(name), reserved.count(name))
         for name, total in sorted(licenses.parse(cluster.settings.licenses).items())
     ]
     return LicenseInfoResponse(len(shown), now_s, shown)

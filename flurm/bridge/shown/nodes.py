@@ -54,7 +54,18 @@ def nodes_response(
             infos.append(None)
         else:
             infos.append(_EMPTY)
-    return NodeInfoResponse(len(infos), now_s, infos, Bits(count, hidden))
+    return NodeInfoResponse(len(infos), now_s, _with_reservations(cluster, infos), Bits(count, hidden))
+
+
+def _with_reservations(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
+    """Nodes say that they are reserved, or under maintenance, while they are."""
+    begun = sorted((each for each in cluster.reservations.values() if each.has_begun), key=lambda each: each.id)
+    by_name = {info.name: info for info in infos if info is not None} if begun else {}
+    for each in begun:
+        for info in filter(None, map(by_name.get, each.nodes)):
+            info.node_state |= int(NodeStateFlag.RES | (NodeStateFlag.MAINT if each.has("MAINT") else 0))
+            info.resv_name = each.name
+    return infos
 
 
 def _unknown_load(version: int) -> Load:
@@ -82,7 +93,7 @@ def one_node_response(
     if node is None or hidden >> node.index & 1:
         return NodeInfoResponse(0, now_s, [], None)
     load = loads(node.name) or _unknown_load(version)
-    return NodeInfoResponse(1, now_s, [node_info(node, load, show_flags)], None)
+    return NodeInfoResponse(1, now_s, _with_reservations(cluster, [node_info(node, load, show_flags)]), None)
 
 
 def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = frozenset()) -> int:
@@ -112,7 +123,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0) -> NodeInfo:
     load = load or _UNKNOWN_LOAD
     features = ",".join(node.features) or None
     active = features if node.active_features is None else ",".join(node.active_features) or None
-    used_tres = tres_text(node.used.cpus, node.used.memory_mib, billing=False) if node.used.cpus else None
+    used_tres = tres_text(node.used.cpus, node.used.memory_mib, billing=0) if node.used.cpus else None
     return NodeInfo(
         name=node.name,
         node_hostname=node.hostname or node.name,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flurm.bridge.shown.resources import node_bits, node_list, tres_text
+from flurm.core.policy.tres import billing
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Partition
 from protocol.constants import (
@@ -81,7 +82,11 @@ def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
         nodes=node_list(cluster, partition.node_mask),
         node_inx=node_bits(cluster, partition.node_mask),
         billing_weights_str=partition.billing_weights,
-        tres_fmt_str=tres_text(cpus, memory_mib, len(nodes)) if nodes else None,
+        tres_fmt_str=tres_text(
+            cpus, memory_mib, len(nodes), billing=billing(cluster, partition.name, cpus, memory_mib, len(nodes))
+        )
+        if nodes
+        else None,
     )
 
 

@@ -34,15 +34,15 @@ def memory_text(mebibytes: int) -> str:
     return f"{amount:.0f}{_UNITS[unit]}" if amount.is_integer() else f"{amount:.2f}{_UNITS[unit]}"
 
 
-def tres_text(cpus: int, memory_mib: int, nodes: int | None = None, *, billing: bool = True) -> str:
-    """TRES as text; no memory where it is 0, no nodes where they are None."""
+def tres_text(cpus: int, memory_mib: int, nodes: int | None = None, *, billing: int | None = None) -> str:
+    """TRES as text; no memory where it is 0, no nodes where they are None; billed by its CPUs where nothing is said."""
     parts = [f"cpu={cpus}"]
     if memory_mib:
         parts.append(f"mem={memory_text(memory_mib)}")
     if nodes is not None:
         parts.append(f"node={nodes}")
-    if billing:
-        parts.append(f"billing={cpus}")
+    if billing != 0:
+        parts.append(f"billing={billing or cpus}")
     return ",".join(parts)
 
 

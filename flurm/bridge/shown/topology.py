@@ -4,7 +4,14 @@ from __future__ import annotations
 
 from flurm.core.records.cluster import Cluster
 from protocol.constants import TopologyPlugin
-from protocol.messages import Topology, TopologyInfoResponse, TopologyOldSwitch, TopologySwitch, TopologyTree
+from protocol.messages import (
+    Topology,
+    TopologyBlock,
+    TopologyInfoResponse,
+    TopologyOldSwitch,
+    TopologySwitch,
+    TopologyTree,
+)
 
 __all__ = ["response"]
 
@@ -12,7 +19,14 @@ __all__ = ["response"]
 def response(cluster: Cluster) -> TopologyInfoResponse:
     """Every switch, in both layouts: that of releases until 23.02 and that with a plugin's number from 23.11 on."""
     switches = cluster.settings.switches
-    old = [TopologyOldSwitch(each.level, each.link_speed, each.name, each.nodes, each.switches) for each in switches]
+    old = [TopologyOldSwitch(e.level, e.link_speed, e.name, e.nodes, e.switches) for e in switches if e.name]
+    if switches and switches[0].block_size:
+        blocks = [
+            TopologyBlock(e.level > 0, place, e.name, e.nodes, e.block_size)
+            for place, e in enumerate(switches)
+            if e.name
+        ]
+        return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=TopologyPlugin.BLOCK, blocks=blocks))
     new = [TopologySwitch(each.level, each.link_speed, each.name, each.nodes, each.switches) for each in switches]
     plugin = TopologyPlugin.TREE if switches else TopologyPlugin.FLAT
     return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=plugin, switches=new))

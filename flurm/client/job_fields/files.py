@@ -169,7 +169,7 @@ FIELDS = (
         squeue=Column("BURST_BUFFER"), json=Key(13), show=only("BurstBuffer")),
     JobField("burst_buffer", option=takes("bbf"), read=_read_burst_buffer),
     JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), json=Key(14)),
-    JobField("cronspec", show=line("CronJob", lambda spec: f"Yes CrontabSpec={spec}" if spec else None)),
+    JobField("cronspec", show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=maybe("kill_on_invalid_dep"), read=_end_for_dependency,
         json=Key(12, "flags", lambda flags: [word for flag, word in _FLAGS if flags & flag]),
         show=line("KillOInInvalidDependent", _dependency_part)),

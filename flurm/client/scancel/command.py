@@ -130,6 +130,8 @@ def understand(argv: list[str]) -> Request:
         flags |= KillFlag.FULL_JOB
     if "hurry" in options:
         flags |= KillFlag.HURRY
+    if "cron" in options:
+        flags |= KillFlag.CRON
     if state := options.get("state"):
         _check_state(state)
     if user := options.get("user"):

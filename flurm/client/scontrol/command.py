@@ -9,21 +9,25 @@ from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import flag, parse, takes
+from flurm.client.scontrol import reservations
 from flurm.client.scontrol.jobs import JOB_COMMANDS, change_jobs
 from flurm.client.scontrol.show import Settings, ping, show
-from flurm.client.scontrol.update import understand
-from flurm.client.shortened import find
+from flurm.client.scontrol.update import pairs_of, understand
+from flurm.client.shortened import Word, find
 from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import MessageType
 from protocol.messages import (
     JobDescription,
     NodeUpdate,
     PartitionUpdate,
+    ReservationName,
+    ReservationUpdate,
     SetDebugFlags,
     SetDebugLevel,
     ShutdownRequest,
     StepUpdate,
 )
+from protocol.schema import Record
 
 __all__ = ["OPTIONS", "run"]
 
@@ -45,6 +49,7 @@ OPTIONS = (
     flag("version", "V"),
     flag("yaml", ""),
 )
+_RESERVATION = Word("ReservationName", 3)
 _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
 
@@ -145,6 +150,13 @@ def _update(words: list[str], controller: Callable[[], Controller]) -> int:
     change = understand(words, time.time())
     if isinstance(change.record, JobDescription):
         return change_jobs(change, controller())
+    if isinstance(change.record, ReservationUpdate):
+        try:
+            controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
+        except Refused as error:
+            raise CommandError(f"Error updating the reservation: {error}\nslurm_update error: {error}") from error
+        print("Reservation updated.")
+        return 0
     return _simple(controller(), _UPDATES[type(change.record)], change.record, "slurm_update error")
 
 
@@ -156,7 +168,15 @@ _UPDATES = {
 
 
 def _create(words: list[str], controller: Callable[[], Controller]) -> int:
-    """create nodename=...: the words go to the controller as one line."""
+    """create nodename=...: the words go to the controller as one line. Or create reservation ..."""
+    if words and _RESERVATION.is_meant(words[0].partition("=")[0]):
+        wish = reservations.change(pairs_of(words if "=" in words[0] else words[1:]))
+        if wish.users and wish.groups:
+            both = "Users and Groups are mutually exclusive.  You can have one or the other, but not both."
+            raise CommandError(f"scontrol: error: {both}  No reservation created.")
+        made = _asked(controller(), MessageType.REQUEST_CREATE_RESERVATION, wish, "Error creating the reservation")
+        print(f"Reservation created: {getattr(made, 'name', wish.name)}")
+        return 0
     if not words or not words[0].lower().startswith("nodename="):
         raise CommandError(f"scontrol: error: Invalid creation entity: {' '.join(words[:1])}")
     record = NodeUpdate(extra=" ".join(words))
@@ -164,8 +184,15 @@ def _create(words: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _delete(words: list[str], controller: Callable[[], Controller]) -> int:
-    """delete nodename=..."""
-    key, _, names = words[0].partition("=") if words else ("", "", "")
+    """delete nodename=... or reservation=..."""
+    key, _, names = "=".join(words[:2]).partition("=")
+    if _RESERVATION.is_meant(key):
+        return _simple(
+            controller(),
+            MessageType.REQUEST_DELETE_RESERVATION,
+            ReservationName(names),
+            f"delete_reservation {words[0]}",
+        )
     if key.lower() != "nodename":
         raise CommandError(f"scontrol: error: Invalid deletion entity: {' '.join(words[:1])}")
     record = NodeUpdate(node_names=names)
@@ -173,12 +200,16 @@ def _delete(words: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _nodes(controller: Controller, msg_type: MessageType, record: NodeUpdate, failure: str) -> int:
+    _asked(controller, msg_type, record, failure)
+    return 0
+
+
+def _asked(controller: Controller, msg_type: MessageType, record: Record, failure: str) -> object:
     try:
-        controller.ask(msg_type, record)
+        return controller.ask(msg_type, record)
     except Refused as error:
         said = f"scontrol: error: {error.message}\n" if error.message else ""
         raise CommandError(f"{said}{failure}: {error}") from error
-    return 0
 
 
 _SHOW = {"sho[w]": show}

@@ -13,7 +13,7 @@ import msgspec
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.nodes import load_nodes
-from flurm.client.scontrol import show_features
+from flurm.client.scontrol import reservations, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
@@ -282,8 +282,7 @@ def _topology(which: str | None, settings: Settings, controller: Ask) -> int:
 
 
 def _reservations(which: str | None, settings: Settings, controller: Ask) -> int:
-    print(f"Reservation {which} not found" if which else "No reservations in the system")
-    return int(bool(which))
+    return reservations.show(which, controller(), one_line=settings.one_line)
 
 
 _HERE: dict[str, Callable[[str | None], int]] = {
@@ -303,6 +302,6 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "b[urstbuffer]": _empty(""),
     "f[ederation]": _empty(""),
     "l[icenses]": _licenses,
-    "r[eservations]": _reservations,
+    "r[eservations] reservationname": _reservations,
     "t[opology]": _topology,
 }

@@ -1,6 +1,6 @@
-"""`scontrol update`: words `name=value` become a change to a job, a step, a node or a partition.
+"""`scontrol update`: words `name=value` become a change to a job, a step, a reservation, a node or a partition.
 
-The word that names one may stand anywhere; a job counts before a node, and a node before a partition. Names may be
+The word that names one may stand anywhere; they count in this order. Names may be
 shortened and written in any case, as in Slurm.
 """
 
@@ -13,6 +13,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.reading import NotATime, minutes
 from flurm.client.job_fields.row import Change, JobField, Update
+from flurm.client.scontrol import reservations
 from flurm.client.scontrol.pairs import Pair, unsupported
 from flurm.client.scontrol.update_node import node_change
 from flurm.client.scontrol.update_partition import partition_change
@@ -20,15 +21,15 @@ from flurm.client.shortened import Word, find
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
 from protocol.messages import JobDescription, StepId, StepUpdate
 
-__all__ = ["Change", "empty_job_change", "job_change", "understand"]
+__all__ = ["Change", "empty_job_change", "job_change", "pairs_of", "understand"]
 
 
 def understand(words: Sequence[str], now_s: float) -> Change:
     """The change that the words of an update mean. Raises CommandError with what scontrol says."""
-    pairs = _pairs(words)
+    pairs = pairs_of(words)
     for change, names in _ENTITIES:
         for place, pair in enumerate(pairs):
-            if pair.name and any(each.startswith(pair.name.lower()) for each in names):
+            if pair.name.lower() not in ("", "r", "re") and any(each.startswith(pair.name.lower()) for each in names):
                 return change(pair, [*pairs[:place], *pairs[place + 1 :]], now_s)
     raise CommandError(
         "No valid entity in update command\n"
@@ -36,7 +37,7 @@ def understand(words: Sequence[str], now_s: float) -> Change:
     )
 
 
-def _pairs(words: Sequence[str]) -> list[Pair]:
+def pairs_of(words: Sequence[str]) -> list[Pair]:
     """`name=value` words; `job 17` stands for `job=17`."""
     pairs: list[Pair] = []
     rest = list(words)
@@ -126,15 +127,11 @@ def _step_change(named: Pair, pairs: Sequence[Pair], now_s: float) -> Change:
     return Change(record)
 
 
-def _no_reservation(named: Pair, pairs: Sequence[Pair], now_s: float) -> Change:
-    raise CommandError(f"scontrol: error: There is no reservation {named.value}: FLURM has none")
-
-
 _ENTITIES: tuple[tuple[Callable[[Pair, list[Pair], float], Change], tuple[str, ...]], ...] = (
     (job_change, ("jobid", "jobname")),
     (_step_change, ("stepid",)),
+    (lambda named, pairs, now_s: Change(reservations.change([named, *pairs])), ("reservationname",)),
     (lambda named, pairs, now_s: Change(node_change(named, pairs)), ("nodename",)),
     (lambda named, pairs, now_s: Change(partition_change(named, pairs)), ("partitionname",)),
-    (_no_reservation, ("reservationname",)),
 )
 """What can be changed, and how it is named."""

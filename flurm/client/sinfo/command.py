@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 import time
 from collections.abc import Callable, Sequence
 
@@ -109,7 +108,9 @@ def understand(argv: list[str]) -> Request:
 
 def _show(request: Request, controller: Controller) -> None:
     if request.has("reservation"):
-        _show_reservations(controller)
+        from flurm.client.scontrol.reservations import listing
+
+        listing(controller, header=not request.has("noheader"))
         return
     flags = int(ShowFlag.ALL) if request.has("all") else 0
     parts, nodes = _load(controller, flags)
@@ -173,7 +174,3 @@ def _columns(request: Request, kind: str, nodes: Sequence[NodeInfo]) -> list[Col
         widest = max([len(node.name or "") for node in nodes] + [9])
         text = _FORMATS[kind].replace("%N|", f"%{widest}N ")
     return short_format(text, LETTERS, _COMPLAINT)
-
-
-def _show_reservations(controller: Controller) -> None:
-    print("No reservations in the system", file=sys.stdout)

@@ -42,7 +42,7 @@ COLUMNS = (
     Column("RawUsage", 11, lambda row: row.usage_raw),
     Column("NormUsage", 11, lambda row: _fraction(row.usage_norm)),
     Column("EffectvUsage", 13, lambda row: _fraction(row.usage_efctv)),
-    Column("FairShare", 10, lambda row: _fraction(row.fs_factor) if row.user else None),
+    Column("FairShare", 10, lambda row: _fraction(row.fs_factor) if row.user or row.fs_factor else None),
     Column("LevelFS", 10, lambda row: _fraction(row.level_fs)),
 )
 

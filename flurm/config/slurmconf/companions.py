@@ -9,7 +9,6 @@ from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO
 
 _SLURMD = "of the node daemon: real slurmd reads it from its own file"
 _NO_GRES = "of the node daemon: what it finds by it is compared with Gres of its NodeName line"
-_NO_BLOCKS = "nodes are all equally far from each other under topology/block"
 
 
 def _keys(state: State, note: str, **names: str) -> tuple[Key, ...]:
@@ -30,10 +29,10 @@ GRES_CONF = Grammar(
 )
 TOPOLOGY_CONF = Grammar(
     "topology.conf",
-    _keys(State.DIFFERS, _NO_BLOCKS, text="BlockSizes"),
+    _keys(State.ACTS, "", text="BlockSizes"),
     (
         RecordKind("SwitchName", _keys(State.ACTS, "", text="Nodes Switches", u32="LinkSpeed")),
-        RecordKind("BlockName", _keys(State.DIFFERS, _NO_BLOCKS, text="Nodes")),
+        RecordKind("BlockName", _keys(State.ACTS, "", text="Nodes")),
     ),
 )
 CGROUP_CONF = Grammar(

@@ -15,6 +15,7 @@ import msgspec
 import flurm.config.show_fields as f
 import flurm.config.values as v
 from flurm.config.numbers import whole_number
+from flurm.core.policy.tres import weights_in
 
 _NOTHING = ("", "none", "(null)")
 
@@ -168,6 +169,11 @@ def _no_tls(text: str) -> str:
     return text
 
 
+def _weights(text: str) -> str:
+    weights_in(text)
+    return text
+
+
 def _limit(text: str) -> int:
     """Seconds that something may take; 0: as long as it takes."""
     seconds = whole_number(16)(text)
@@ -237,6 +243,7 @@ PARTITION_STATE = _word("partition state", "UP", "DOWN", "DRAIN", "INACTIVE")
 PART_LIMITS = Kind(
     "part limits", v.enforce_part_limits, lambda text: {"NO": 0, "ALL": 1, "ANY": 2}[v.enforce_part_limits(text)]
 )
+WEIGHTS = Kind("weights", _weights)
 TLS = Kind("tls/none", _no_tls)
 EXIT_CODES = Kind("exit codes", _exit_codes, text=lambda codes: ",".join(map(str, codes)) or None)
 SHARING = Kind("sharing", v.over_subscribe)

@@ -45,6 +45,7 @@ def _lifespan(text: str) -> object:
 
 FLAG = Kind("", lambda _: True)
 SECONDS = Kind("seconds", v.integer(0, 999_999_999))
+COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
 REFUSED = Kind("refused", _refused)
@@ -59,8 +60,7 @@ def _all(key: str, names: str, state: State = State.ACTS, note: str = "") -> tup
 
 
 PARAMETERS = (
-    *_all("AccountingStorageEnforce", "associations nojobs nosteps wckeys"),
-    *_all("AccountingStorageEnforce", "all limits qos safe", State.DIFFERS, "associations are enforced, no limits"),
+    *_all("AccountingStorageEnforce", "all associations limits nojobs nosteps qos safe wckeys"),
     *_all("AccountingStorageEnforce", "none", State.ACCEPTED, "the default"),
     *_all("AccountingStoreFlags", "job_comment job_env job_extra job_script"),
     Parameter("AuthAltParameters", "disable_token_creation", FLAG, "disable_token_creation"),
@@ -77,19 +77,33 @@ PARAMETERS = (
           "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", State.ACCEPTED, _NETWORK),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
+    Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),
+    *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
+      for name in ("send_user_signal", "strict_order", "youngest_first")),
     *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
     *_all("PrivateData", "cloud", State.ACCEPTED, "there is nothing of the kind to see yet"),
     *_all("PrologFlags", "Alloc Serial X11"),
     *_all("PrologFlags", "Contain DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
+    *(Parameter("SchedulerParameters", name, FLAG, name)
+      for name in ("assoc_limit_stop", "preempt_strict_order", "preempt_youngest_first")),
+    *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
+        "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
+        "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
+    *_all("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "
+          "bf_yield_interval bf_yield_sleep default_queue_depth max_rpc_cnt max_sched_time sched_interval "
+          "sched_min_interval", State.ACCEPTED, "a pass over the whole queue follows every change, and locks nothing"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
     *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS, "it belongs into DependencyParameters"),
     Parameter("SchedulerParameters", "max_switch_wait", SECONDS, "max_switch_wait", "300 hold"),
     Parameter("SchedulerParameters", "no_env_cache", FLAG, "no_env_cache"),
     Parameter("SchedulerParameters", "nohold_on_prolog_fail", FLAG, "nohold_on_prolog_fail"),
     Parameter("SchedulerParameters", "requeue_setup_env_fail", FLAG, "requeue_setup_env_fail"),
+    Parameter("ScronParameters", "enable", FLAG, "scron_enable"),
+    Parameter("ScronParameters", "explicit_scancel", FLAG, "scron_explicit_scancel"),
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
+    Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),
     Parameter("SlurmctldParameters", "reboot_from_controller", FLAG, "reboot_from_controller"),
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),

@@ -17,6 +17,7 @@ from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, ProgramRun
 
 PROLOG, EPILOG, MAIL, TRIGGER, REBOOT = "prolog", "epilog", "mail", "trigger", "reboot"
+RESERVATION = "reservation"
 
 MOST_WAITING = 10_000
 """Mails and triggers beyond so many unfinished programs are dropped; what a job waits for never is."""

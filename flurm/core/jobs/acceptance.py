@@ -5,13 +5,14 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs import accounts, dependencies
-from flurm.core.jobs.defaults import least_minutes, partition_names, with_defaults
+from flurm.core.jobs import dependencies, entitlement
+from flurm.core.jobs.defaults import least_minutes, partition_names
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
 from flurm.core.places.features import names_in
 from flurm.core.places.known import known_misfit
+from flurm.core.policy.terms import terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
@@ -29,7 +30,8 @@ def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """What is asked for beside the rest: nodes that would be nicer, the batch script's own, an end in time."""
-    spec, known = command.spec, known_features(cluster)
+    spec = command.spec
+    known = known_features(cluster) if spec.prefer or spec.batch_features else frozenset()
     if spec.prefer and check_features(spec.prefer, known):
         return Rejected(Refusal.INVALID_PREFER)
     if spec.batch_features and (
@@ -44,8 +46,7 @@ def _check_count(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Each task of an array counts (slurm.conf(5), MaxJobCount): any of them may become a record of its own, with an id
     of its own."""
     settings = cluster.settings
-    tasks = command.array.tasks.bit_count() if command.array is not None else 1
-    count = len(cluster.jobs) + cluster.tasks_without_record + tasks
+    count = len(cluster.jobs) + cluster.tasks_without_record + command.task_count
     if count > min(settings.max_job_count, settings.max_job_id + 1 - settings.first_job_id):
         return Rejected(Refusal.MAX_JOBS)
     if not bulk.has_room(cluster, bulk.size_of(command.spec, command.script)):
@@ -63,8 +64,6 @@ def check_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         if refusal is not None:
             return refusal
     if spec.features and (refused := check_features(spec.features, known_features(cluster))):
-        return Rejected(refused)
-    if cluster.accounting.enforced and (refused := accounts.refusal(cluster, with_defaults(cluster, spec))):
         return Rejected(refused)
     if len(cluster.jobs) >= cluster.settings.max_job_count:
         return Rejected(Refusal.MAX_JOBS)
@@ -113,7 +112,8 @@ def _check_times(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     if cluster.settings.enforce_part_limits == "NO" or spec.time_limit_min is None:
         return None
-    limits = [cluster.partitions[n].max_time_min for n in partition_names(cluster, spec)]
+    whole = entitlement.completed(cluster, spec)
+    limits = [terms_of(cluster, whole, n).relaxed(cluster.partitions[n]).max_time_min for n in whole.partitions]
     fits = [spec.time_limit_min <= limit for limit in limits]
     enough = any(fits) if cluster.settings.enforce_part_limits == "ANY" else all(fits)
     return None if enough else Rejected(Refusal.INVALID_TIME_LIMIT)
@@ -140,13 +140,17 @@ def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """Refuse only where no partition could ever run it; a job that is held may come to fit before it is released."""
-    spec = with_defaults(cluster, command.spec)
+    spec = entitlement.completed(cluster, command.spec)
+    if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
+        return refusal
     held = command.hold or spec.requested_priority == 0
     wanted = placement.wanted_of(spec)
     enforced = cluster.settings.enforce_part_limits
     refusals = []
     for name in spec.partitions:
         found = known_misfit(cluster, wanted, name)
+        if found is not None and (terms := terms_of(cluster, spec, name)).qos.flags:
+            found = placement.misfit(cluster, wanted, terms.relaxed(cluster.partitions[name]))
         if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
             return Rejected(limit)
         refusals.append(_refusal_of(found, command.strict, enforced=enforced != "NO"))

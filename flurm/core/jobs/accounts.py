@@ -1,25 +1,22 @@
-"""Whom a job is charged to: its association, its QOS and its key, and what it has cost them when a run is over."""
+"""Whom a job is charged to: its association, its QOS and its key."""
 
 from flurm.core.commands import ChangeRegistry, Reported
+from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome, rejected
+from flurm.core.policy.terms import Terms, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE, NORMAL, Association, Site, WcKey
+from flurm.core.records.registry import NORMAL, Association, Site, WcKey
 
-DECIDING = frozenset({"account", "wckey", "partitions"})
+DECIDING = frozenset({"account", "wckey", "partitions", "qos"})
 """Who changes one of these in a job has it checked anew."""
 
 
 def association_of(cluster: Cluster, spec: JobSpec, partition: str) -> Association | None:
-    """That of the user in the job's account or his default one: for the partition, else for all."""
-    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
-    user = registry.users.get((spec.user_name or "").lower()) or registry.user_with(spec.user_id)
-    if user is None:
-        return None
-    whose = here, (spec.account or user.default_accounts.get(here, "")).lower(), user.name
-    return registry.association(*whose, partition.lower()) or registry.association(*whose)
+    """Whom it is charged to."""
+    return next(iter(terms_of(cluster, spec, partition).lineage), None)
 
 
 def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
@@ -34,7 +31,7 @@ def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
         account, wckey = found.account, registry.users[found.user].default_wckeys.get(found.cluster, "")
     return spec.with_(
         account=account,
-        qos=spec.qos or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
+        qos=(spec.qos or "").lower() or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
         wckey=spec.wckey or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
 
@@ -66,22 +63,23 @@ def is_welcome(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:
     return names.isdisjoint(denied.split(",")) if allowed == "all" else not names.isdisjoint(allowed.split(","))
 
 
-def cost_of(job: Job, now_s: int) -> dict[int, int]:
-    """Seconds by TRES that a running job has had of what it holds now."""
-    assert job.allocation is not None
-    held, seconds = job.allocation.held, max(0, now_s - max(job.start_s, job.queued_s))
-    amounts = {CPU: held.cpus, MEMORY: held.memory_mib, NODE: len(job.allocation.shares), BILLING: held.cpus}
-    return {tres: amount * seconds for tres, amount in amounts.items()}
+def has_its_qos(cluster: Cluster, terms: Terms) -> bool:
+    """Whether a job's association may use its QOS, where that counts."""
+    if "qos" not in cluster.accounting.enforced or not terms.lineage:
+        return True
+    return terms.qos.id in cluster.registry.qos_of(terms.lineage[0])
 
 
-def charged(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """The cluster with that on the bill of the job's association."""
-    found = association_of(cluster, job.spec, job.partition)
-    if found is None:
-        return cluster
-    before = cluster.usage.get(found.id, {})
-    after = {tres: before.get(tres, 0) + seconds for tres, seconds in cost_of(job, now_s).items()}
-    return cluster.with_(usage=cluster.usage.set(found.id, after))
+def is_qos_welcome(spec: JobSpec, partition: Partition) -> bool:
+    """Whether AllowQos and DenyQos let a job in; where no accounts are kept it has none."""
+    allowed, denied = (partition.allow_qos or "all").lower(), (partition.deny_qos or "").lower()
+    return not spec.qos or (spec.qos not in denied.split(",") if allowed == "all" else spec.qos in allowed.split(","))
+
+
+def is_below_threshold(cluster: Cluster, terms: Terms) -> bool:
+    """Whether a job's fair share is less than the UsageThreshold of its QOS."""
+    share = cluster.ranking.fair_shares.get(terms.lineage[0].id, 1) if terms.lineage else 1
+    return bool(share < terms.of_qos("usage_thres"))
 
 
 def queued_anew(job: Job, now_s: int) -> Job:
@@ -95,7 +93,7 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
-    return Outcome(cluster.with_(**{which: registry}))
+    return Outcome(cluster.with_(**{which: registry}), effects=(ScheduleSoon(),) if cluster.pending else ())
 
 
 def reported(cluster: Cluster, command: Reported) -> Outcome:

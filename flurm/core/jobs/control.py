@@ -5,13 +5,16 @@ import msgspec
 from flurm.core.around import mail
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
 from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
-from flurm.core.jobs import accounts, arrays, dependencies, lifecycle, shrinking
+from flurm.core.jobs import accounts, arrays, dependencies, entitlement, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.on_target import on_target, with_missing
-from flurm.core.jobs.submission import first_priority, priority_within_bounds, waiting_reason
+from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
+from flurm.core.places import licenses
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.places.wanted import Wanted
+from flurm.core.policy.priority import weighed, within_bounds
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, PartitionState, Reason, Refusal
@@ -21,6 +24,7 @@ from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import put
 
 SIGKILL = 9
+NICEST = 0x7FFFFFFD
 
 _PENDING_ONLY = frozenset(
     {
@@ -61,13 +65,10 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     refusal = _check_changes(cluster, job, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    job = _with_changes(cluster, job, command)
-    if cluster.accounting.is_named and not accounts.DECIDING.isdisjoint(command.spec_changes):
-        if job.state is not JobState.PENDING and "account" in command.spec_changes and cluster.accounting.enforced:
-            return rejected(cluster, Refusal.JOB_NOT_PENDING)
-        if (refused := accounts.refusal(cluster, job.spec)) is not None:
-            return rejected(cluster, refused)
-        job = job.with_(spec=accounts.filled_in(cluster, job.spec))
+    changed = _entitled(cluster, job, _with_changes(cluster, job, command), command)
+    if isinstance(changed, Rejected):
+        return Outcome(cluster, changed)
+    job = changed
     if command.spec_changes and not bulk.has_room(cluster, bulk.size_of(job.spec, job.script)):
         return rejected(cluster, Refusal.MAX_JOBS)
     if command.dependencies is not None:
@@ -76,12 +77,42 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         job = job.with_(array=job.array.with_(max_running=command.array_limit))
     if command.priority is not None:
         cluster, job = _with_priority(cluster, job, command)
-    cluster = dependencies.stir(put(cluster, keep_once(waiting_reason(cluster, job, command.now_s))), job)
+    cluster = dependencies.stir(
+        put(cluster, keep_once(waiting_reason(cluster, weighed(cluster, job), command.now_s))), job
+    )
     if _is_released_in_vain(cluster, job, command):
         return Outcome(cluster, Rejected(Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE))
     if command.priority not in (None, 0, UNLIMITED) and not is_operator(cluster, command.user_id):
         return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
     return Outcome(cluster)
+
+
+def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job | Rejected:
+    """The changed job, unless it could not have been submitted so."""
+    changes = command.spec_changes
+    if not changes or cluster.machine_version < 2:
+        return job
+    if job.recurs:
+        return Rejected(Refusal.CANNOT_MODIFY_CRON_JOB)
+    if job.state is not JobState.PENDING and _is_too_late(cluster, was, job, command):
+        return Rejected(Refusal.JOB_NOT_PENDING)
+    spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
+    spec = spec if accounts.DECIDING.isdisjoint(changes) else accounts.filled_in(cluster, spec)
+    looked_at = (*accounts.DECIDING, "reservation", *(Wanted._fields if job.is_pending else ()))
+    tasks = arrays.tasks_of(job).bit_count() if job.array else 1
+    refusal = None if changes.keys().isdisjoint(looked_at) else entitlement.refusal(cluster, spec, tasks, was)
+    return refusal or job.with_(spec=spec, revision=job.revision + 1)
+
+
+def _is_too_late(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> bool:
+    """A job keeps the terms that it was started on; it may give licenses back, and an operator may change its QOS."""
+    changes = command.spec_changes
+    return bool(
+        "reservation" in changes
+        or ("account" in changes and cluster.accounting.enforced)
+        or ("qos" in changes and cluster.accounting.is_named and not is_operator(cluster, command.user_id))
+        or not licenses.wanted(job.spec.licenses).fits(licenses.wanted(was.spec.licenses))
+    )
 
 
 def _update_with_size(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
@@ -180,11 +211,15 @@ def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
         job = job.with_(eligible_s=max(spec.begin_s, job.submit_s))
     if "nice" in changes and job.priority > 0:
         before = command_nice(job, changes, cluster)
-        job = job.with_(priority=priority_within_bounds(job.priority + before - spec.nice))
+        job = job.with_(priority=within_bounds(job.priority + before - spec.nice))
     if "time_limit_min" in changes and job.state in (JobState.RUNNING, JobState.SUSPENDED):
         limit = spec.time_limit_min if spec.time_limit_min is not None else UNLIMITED
-        end_s = job.start_s + (60 * limit if limit != UNLIMITED else 365 * 24 * 3600)
-        job = job.with_(time_limit_min=limit, end_s=end_s)
+        end_s = (
+            (job.pause.since_s or job.start_s)
+            - job.pause.ran_s
+            + (60 * limit if limit != UNLIMITED else 365 * 24 * 3600)
+        )
+        job = job.with_(time_limit_min=limit, end_s=job.end_s if job.preempted_s else end_s)
     return job
 
 
@@ -205,15 +240,26 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
             return cluster, job.with_(priority=0, hold=kind, reason=reason)
         return cluster, job.with_(priority=0, hold=kind, eligible_s=job.spec.begin_s)
     if command.priority == UNLIMITED:
+        is_weighed_anew = job.has_fixed_priority and cluster.scheduling.priorities.weights is not None
+        if is_weighed_anew and is_operator(cluster, command.user_id):
+            job = job.with_(has_fixed_priority=False)
         if job.priority:
             return cluster, job
         released = job.spec.with_(requested_priority=None)
         cluster, priority = first_priority(cluster, released, held=False)
         return cluster, job.with_(
             spec=released, priority=priority, hold=None, eligible_s=max(command.now_s, job.spec.begin_s),
-            requeue_held=False, flags=job.flags & ~(JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD),
+            requeue_held=False, has_fixed_priority=False,
+            flags=job.flags & ~(JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD),
         )  # fmt: skip
     assert command.priority is not None
+    is_fixed = job.has_fixed_priority or is_operator(cluster, command.user_id)
+    if cluster.scheduling.priorities.weights is not None and not is_fixed:
+        lower = min(
+            job.spec.nice + job.priority - command.priority, NICEST
+        )  # were it fixed, it could not fall any more
+        return cluster, job.with_(spec=job.spec.with_(nice=lower))
+    job = job.with_(has_fixed_priority=is_fixed and cluster.machine_version >= 2)
     return cluster, job.with_(priority=command.priority, hold=None, eligible_s=job.eligible_s or command.now_s)
 
 
@@ -247,6 +293,10 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.array_only and job.array is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
+    if job.recurs and command.spares_crontabs:
+        return rejected(cluster, Refusal.CANNOT_CANCEL_CRON_JOB)
+    if job.recurs and job.state.is_finished and command.signal == SIGKILL:
+        return Outcome(put(cluster, job.with_(spec=job.spec.with_(cronspec=None))))
     if job.state.is_finished:
         return rejected(cluster, Refusal.ALREADY_DONE)
     cancels = command.signal == SIGKILL and not (command.batch_only or command.steps_only)
@@ -278,6 +328,7 @@ def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
         one = KillJob(
             now_s=command.now_s, user_id=command.user_id, target=target, signal=command.signal,
             batch_only=command.batch_only, whole_job=command.whole_job, steps_only=command.steps_only,
+            spares_crontabs=command.spares_crontabs,
         )  # fmt: skip
         outcome = kill(cluster, one)
         cluster = outcome.cluster
@@ -355,4 +406,4 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
 
 def _shifted(job: Job, by: int) -> Job:
     """The job with its priority moved, its nice value telling why."""
-    return job.with_(priority=priority_within_bounds(job.priority + by), spec=job.spec.with_(nice=job.spec.nice - by))
+    return job.with_(priority=within_bounds(job.priority + by), spec=job.spec.with_(nice=job.spec.nice - by))

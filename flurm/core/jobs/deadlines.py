@@ -1,7 +1,9 @@
 """What becomes due by the clock alone: a pure question that the job manager asks once a second."""
 
+from collections.abc import Iterator
 from typing import NamedTuple
 
+from flurm.core import commands as c
 from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.jobs import step_times, warning
@@ -25,6 +27,25 @@ class Due(NamedTuple):
     reboots: bool = False
     steps: tuple[tuple[int, int], ...] = ()
 
+    def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
+        """What carries it out."""
+        if self.timed_out:
+            yield c.ExpireJobs(now_s=now_s, ids=self.timed_out)
+        if self.past_deadline:
+            yield c.ExpireJobs(now_s=now_s, ids=self.past_deadline, state=JobState.DEADLINE)
+        if self.purgeable:
+            yield c.PurgeJobs(now_s=now_s, ids=self.purgeable)
+        if self.steps:
+            yield c.ExpireSteps(now_s=now_s, steps=self.steps)
+        if self.reminders:
+            yield c.RemindJobs(now_s=now_s, ids=self.reminders)
+        if self.triggers:
+            yield c.RunTriggers(now_s=now_s)
+        if self.reboots:
+            yield c.LookAtReboots(now_s=now_s)
+        if self.wake:
+            yield c.Wake(now_s=now_s)
+
 
 def due(cluster: Cluster, now_s: int) -> Due:
     """All that is due at `now_s`."""
@@ -40,7 +61,8 @@ def due(cluster: Cluster, now_s: int) -> Due:
         over = settings.over_time_limit_min
         if partition is not None and partition.over_time_limit_min is not None:
             over = partition.over_time_limit_min
-        if job.time_limit_min not in (None, UNLIMITED) and over != UNLIMITED and now_s >= job.end_s + 60 * over:
+        is_up = job.time_limit_min not in (None, UNLIMITED) and over != UNLIMITED and now_s >= job.end_s + 60 * over
+        if is_up or (job.preempted_s and now_s >= job.end_s):
             timed_out.append(job_id)
         elif job.spec.deadline_s and now_s >= job.spec.deadline_s:
             past_deadline.append(job_id)

@@ -3,6 +3,7 @@
     PENDING --start--> RUNNING --batch ended--> COMPLETED | FAILED
     PENDING | RUNNING --cancel--> CANCELLED        RUNNING --time is up--> TIMEOUT
     RUNNING --node lost--> NODE_FAIL               RUNNING | ended --requeue--> PENDING
+    RUNNING --gives way--> PREEMPTED               RUNNING <--> SUSPENDED, which ends in the same ways
 
 `TRANSITIONS` is the whole of it; any other event in a state is refused. A job that held resources passes through
 COMPLETING, a flag beside its new state, until every node has said that nothing of it is left and EpilogSlurmctld, where
@@ -15,49 +16,45 @@ import signal
 
 from flurm.core.around import mail, programs
 from flurm.core.commands import (
-    ApplyPlan,
     BatchEnded,
     EpilogDone,
     ExpireJobs,
     LaunchDone,
     PurgeJobs,
-    Start,
     SubmitterGone,
 )
-from flurm.core.effects import Effect, JobEnded, LaunchBatch, News, PingNodes, ScheduleSoon, TerminateJob
-from flurm.core.jobs import accounts, allocators, arrays, batch_host, step_ends
-from flurm.core.jobs.defaults import time_limit_at, time_limit_of
+from flurm.core.effects import Effect, JobEnded, News, PingNodes, ScheduleSoon, TerminateJob
+from flurm.core.jobs import accounts, allocators, step_ends
 from flurm.core.jobs.dependents import ends_unsatisfied, look_again
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
 from flurm.core.outcome import Outcome, rejected
-from flurm.core.places.placement import check_still_free
+from flurm.core.policy import precedence, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.occupancy import mark_completing, occupy, vacate
-from flurm.core.records.record import UNLIMITED
-from flurm.core.records.tables import drop, put, put_changed, put_node
+from flurm.core.records.occupancy import mark_completing, vacate
+from flurm.core.records.tables import drop, put, put_node
 
+_ENDS = {
+    "succeed": JobState.COMPLETED,
+    "fail": JobState.FAILED,
+    "run out of memory": JobState.OUT_OF_MEMORY,
+    "cancel": JobState.CANCELLED,
+    "time out": JobState.TIMEOUT,
+    "deadline": JobState.DEADLINE,
+    "lose node": JobState.NODE_FAIL,
+    "preempt": JobState.PREEMPTED,
+    "requeue": JobState.PENDING,
+}
 TRANSITIONS: dict[tuple[JobState, str], JobState] = {
     (JobState.PENDING, "start"): JobState.RUNNING,
     (JobState.PENDING, "cancel"): JobState.CANCELLED,
     (JobState.PENDING, "deadline"): JobState.DEADLINE,
     (JobState.PENDING, "lose node"): JobState.NODE_FAIL,
-    (JobState.RUNNING, "succeed"): JobState.COMPLETED,
-    (JobState.RUNNING, "fail"): JobState.FAILED,
-    (JobState.RUNNING, "run out of memory"): JobState.OUT_OF_MEMORY,
-    (JobState.RUNNING, "cancel"): JobState.CANCELLED,
-    (JobState.RUNNING, "time out"): JobState.TIMEOUT,
-    (JobState.RUNNING, "deadline"): JobState.DEADLINE,
-    (JobState.RUNNING, "lose node"): JobState.NODE_FAIL,
-    (JobState.RUNNING, "requeue"): JobState.PENDING,
+    **{(state, event): end for state in (JobState.RUNNING, JobState.SUSPENDED) for event, end in _ENDS.items()},
     (JobState.RUNNING, "suspend"): JobState.SUSPENDED,
     (JobState.SUSPENDED, "resume"): JobState.RUNNING,
-    (JobState.SUSPENDED, "cancel"): JobState.CANCELLED,
-    (JobState.SUSPENDED, "time out"): JobState.TIMEOUT,
-    (JobState.SUSPENDED, "lose node"): JobState.NODE_FAIL,
-    (JobState.SUSPENDED, "requeue"): JobState.PENDING,
     **{(state, "requeue"): JobState.PENDING for state in JobState if state.is_finished},
 }
 
@@ -75,82 +72,6 @@ _ENDED_FROM_OUTSIDE = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, 
 def next_state(state: JobState, event: str) -> JobState:
     """The state after an event. Raises KeyError where the machine knows no such transition."""
     return TRANSITIONS[state, event]
-
-
-def apply_plan(cluster: Cluster, command: ApplyPlan) -> Outcome:
-    """Start what the scheduler decided, as far as it still fits, and note why the others wait."""
-    if command.shape_version not in (None, cluster.shape_version):
-        return Outcome(cluster, effects=(ScheduleSoon(),))
-    effects: list[Effect] = []
-    changed = False
-    for start in command.starts:
-        job = _startable(cluster, start)
-        if job is None:
-            continue
-        if job.array is not None and job.array.task_id is None:
-            assert start.task_id is not None
-            cluster, job = arrays.split(cluster, job, start.task_id)
-        cluster, job = _start(cluster, job, start, command.now_s)
-        if job.launch == "wanted":
-            effects.append(LaunchBatch(job.id))
-        changed = True
-    waiting = [
-        job.with_(
-            reason=outlook.reason,
-            reason_text=outlook.text,
-            start_s=outlook.start_s,
-            planned_nodes=outlook.nodes,
-            last_evaluated_s=command.now_s,
-        )
-        for outlook in command.outlooks
-        if (job := cluster.jobs.get(outlook.job_id)) is not None and job.is_pending and job.priority
-    ]
-    cluster = put_changed(cluster, waiting)
-    if changed or waiting:
-        cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
-    return Outcome(cluster, effects=tuple(effects))
-
-
-def _startable(cluster: Cluster, start: Start) -> Job | None:
-    job = cluster.jobs.get(start.job_id)
-    if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
-        return None
-    if job.array is not None and job.array.task_id is None:
-        if start.task_id is None or not job.array.waiting >> start.task_id & 1:
-            return None
-        if job.array.max_running and arrays.running_tasks(cluster, job.array.job_id) >= job.array.max_running:
-            return None
-    return job if check_still_free(cluster, start.allocation, job.spec.user_id) else None
-
-
-def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluster, Job]:
-    partition = cluster.partitions[start.partition]
-    limit = time_limit_at(job, partition, now_s) if cluster.machine_version >= 2 else time_limit_of(job, partition)
-    started = job.with_(
-        state=next_state(job.state, "start"),
-        reason=Reason.NONE,
-        reason_text=None,
-        partition=partition.name,
-        time_limit_min=limit,
-        start_s=now_s,
-        end_s=now_s + 60 * limit if limit != UNLIMITED else now_s + 365 * 24 * 3600,
-        eligible_s=job.eligible_s or now_s,
-        last_evaluated_s=now_s,
-        scheduled_by=start.by,
-        planned_nodes=0,
-        allocation=start.allocation,
-        node_names=batch_host.names_of(cluster, job.spec, start.allocation),
-        launch="wanted",
-        exit_status=0,
-        derived_exit_status=0,
-        kill_requested_s=0,
-        mails_sent=0,
-        warned_s=0,
-        run_queued_s=job.queued_s,
-    )
-    cluster, started = programs.before_start(cluster, started, now_s)
-    cluster = occupy(put(cluster, started), started, now_s)
-    return mail.began(cluster, started, now_s), started
 
 
 def launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
@@ -206,6 +127,8 @@ def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
             cluster = _drain(cluster, command.node, command.drain_reason, command.now_s)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
     job = job.with_(exit_status=command.exit_status)
+    if job.preempted_s:
+        return evict(cluster, job, command.now_s)
     if (again := _requeued_for_its_code(cluster, job, command.now_s)) is not None:
         return again
     if command.exit_status == OUT_OF_MEMORY and cluster.machine_version >= 2:
@@ -231,6 +154,20 @@ def _requeued_for_its_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | 
     return requeue(cluster, job, now_s) if code in settings.requeue_exit else None
 
 
+def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """End the run of a job that has been preempted."""
+    if job.may_begin_anew and precedence.mode_of(cluster, job) == precedence.REQUEUE:
+        return requeue(cluster, job, now_s)
+    return finish(cluster, job, "preempt", now_s)
+
+
+def _run_is_over(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Its bill grows, and its reservation has been of use until now."""
+    if job.spec.reservation and (its := cluster.reservations.get(job.spec.reservation)) and its.purge_after_s:
+        cluster = cluster.with_(reservations=cluster.reservations.set(its.name, its.with_(used_s=now_s)))
+    return usage.charged(cluster, job, now_s)
+
+
 def finish(
     cluster: Cluster, job: Job, event: str, now_s: int, *, reason: Reason = Reason.NONE, text: str | None = None
 ) -> Outcome:
@@ -246,7 +183,7 @@ def finish(
         launch=None,
         completing=mask,
     )
-    cluster, ended = programs.after_end(accounts.charged(cluster, job, now_s), ended, now_s)
+    cluster, ended = programs.after_end(_run_is_over(cluster, job, now_s), ended, now_s)
     cluster = mark_completing(put(cluster, ended), ended)
     cluster = mail.ended(cluster, ended, now_s)
     cluster, calls = step_ends.with_job(cluster, ended.id)
@@ -277,7 +214,7 @@ def requeue(
     if not is_news:
         again = again.with_(requeue_held=False)
     again = again.with_(flags=again.flags | JobFlag.COMPLETING, completing=mask)
-    cluster, again = programs.after_end(accounts.charged(cluster, job, now_s), again, now_s)
+    cluster, again = programs.after_end(_run_is_over(cluster, job, now_s), again, now_s)
     cluster = mark_completing(put(cluster, again), again)
     cluster = mail.requeued(cluster, job, now_s)
     cluster, calls = step_ends.with_job(cluster, job.id)
@@ -287,18 +224,23 @@ def requeue(
 
 def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outcome:
     """Put a job that has ended back in the queue."""
-    again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=True)
-    again = again.with_(allocation=None)
-    cluster = mail.requeued(cluster, job, now_s)
-    cluster = put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
+    cluster = waiting_anew(mail.requeued(cluster, job, now_s), job, now_s, hold=hold, delay=True)
     return Outcome(cluster, effects=(ScheduleSoon(),))
+
+
+def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool) -> Cluster:
+    """The same without a word to anybody."""
+    again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay).with_(allocation=None)
+    return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
 
 
 def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
-        spec=job.spec.with_(begin_s=begin_s),
+        spec=job.spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else job.spec.reservation),
+        is_drawn=False,
+        pause=NO_PAUSE,
         reason=reason,
         reason_text=None,
         launch=None,
@@ -371,6 +313,8 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
             if event != "deadline":
                 continue
             outcome = cancel_pending(cluster, job, command.now_s, event=event)
+        elif job.preempted_s:
+            outcome = evict(cluster, job, command.now_s)
         else:
             reason = Reason.DEADLINE if event == "deadline" else Reason.TIME_LIMIT
             if event == "time out":
@@ -411,6 +355,6 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
     """Forget ended jobs; an array goes as a whole, when all of it has ended."""
     for job_id in command.ids:
         job = cluster.jobs.get(job_id)
-        if job is not None and job.state.is_finished and not job.completing:
+        if job is not None and job.state.is_finished and not job.completing and not job.recurs:
             cluster = drop(cluster, job)
     return Outcome(cluster.with_(jobs_changed_s=command.now_s))

@@ -12,6 +12,7 @@ from flurm.core.effects import Effect, TerminateJob
 from flurm.core.jobs import accounts, steps
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.policy import usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
@@ -70,7 +71,7 @@ def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Out
     indexes = {node.index for node in nodes}
     kept = job.allocation.with_(shares=tuple(share for share in job.allocation.shares if share.node not in indexes))
     smaller = job.with_(allocation=kept, node_names=tuple(name for name in job.node_names if name not in names))
-    cluster = put(accounts.charged(cluster, job, now_s), accounts.queued_anew(smaller, now_s))
+    cluster = put(usage.charged(cluster, job, now_s), accounts.queued_anew(smaller, now_s))
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]
     for step in cluster.steps.get(job.id, NO_STEPS).running:

@@ -4,20 +4,23 @@ from flurm.core.commands import ExpireSteps, UpdateStep
 from flurm.core.effects import Effect, ExpireStep
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.steps import NO_STEPS, Step
 
 
 def due(cluster: Cluster, now_s: int) -> tuple[tuple[int, int], ...]:
     """Ids, of job and step, of those whose time is up."""
     return tuple(
-        (job_id, step.id) for job_id, steps in cluster.steps.items() for step in steps.running if _is_due(step, now_s)
+        (job_id, step.id)
+        for job_id, steps in cluster.steps.items()
+        for step in steps.running
+        if _is_due(step, now_s) and cluster.jobs[job_id].state is JobState.RUNNING
     )
 
 
 def _is_due(step: Step, now_s: int) -> bool:
     limit = step.spec.time_limit_min
-    return limit is not None and not step.expired and now_s >= step.start_s + 60 * limit
+    return limit is not None and not step.expired and now_s >= step.start_s + step.stood_s + 60 * limit
 
 
 def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:

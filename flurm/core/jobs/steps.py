@@ -32,6 +32,8 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.spec.user_id != command.user_id:
         return rejected(cluster, Refusal.ACCESS_DENIED)
+    if job.state is JobState.SUSPENDED:
+        return rejected(cluster, Refusal.DISABLED)
     if job.state is not JobState.RUNNING:
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
     steps = cluster.steps.get(job.id, NO_STEPS)

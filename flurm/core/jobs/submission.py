@@ -3,14 +3,13 @@
 from flurm.core.around import mail
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.effects import ScheduleSoon, Submitted
-from flurm.core.jobs import accounts, arrays, dependencies
+from flurm.core.jobs import arrays, dependencies, entitlement
 from flurm.core.jobs.acceptance import check_rules
-from flurm.core.jobs.defaults import with_defaults
 from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
+from flurm.core.policy.priority import next_in_line, weighed
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.record import UNLIMITED
 from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import give_id, put
 
@@ -20,7 +19,9 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
     refusal = check_rules(cluster, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    spec = accounts.filled_in(cluster, with_defaults(cluster, command.spec))
+    spec = entitlement.completed(cluster, command.spec)
+    if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
+        return Outcome(cluster, refusal)
     cluster, job_id = give_id(cluster)
     cluster, priority = first_priority(cluster, spec, held=command.hold)
     by_user = command.hold or not is_operator(cluster, spec.user_id)
@@ -35,7 +36,9 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
         submit_s=command.now_s,
         eligible_s=max(spec.begin_s, command.now_s if priority else 0),
         dependencies=dependencies.on(cluster, command.dependencies),
+        has_fixed_priority=bool(spec.requested_priority) and not by_user and cluster.machine_version >= 2,
     )
+    job = weighed(cluster, job)
     cluster, job = mail.invalid_dependency(cluster, waiting_reason(cluster, job, command.now_s), command.now_s)
     cluster = dependencies.stir(put(cluster, keep_once(job)), job).with_(jobs_changed_s=command.now_s)
     may_start = job.priority > 0 and not job.dependencies and job.spec.begin_s <= command.now_s
@@ -62,13 +65,7 @@ def first_priority(cluster: Cluster, spec: JobSpec, *, held: bool) -> tuple[Clus
         return cluster, 0
     if spec.requested_priority is not None and is_operator(cluster, spec.user_id):
         return cluster, spec.requested_priority
-    priority = priority_within_bounds(cluster.next_priority - spec.nice)
-    return cluster.with_(next_priority=max(2, cluster.next_priority - 1)), priority
-
-
-def priority_within_bounds(priority: int) -> int:
-    """A priority that is neither a hold nor the value that stands for none, however nice somebody is."""
-    return max(1, min(priority, UNLIMITED - 2))
+    return next_in_line(cluster, spec.nice)
 
 
 def waiting_reason(cluster: Cluster, job: Job, now_s: int, look: dependencies.Look | None = None) -> Job:
@@ -98,6 +95,8 @@ def waiting_reason(cluster: Cluster, job: Job, now_s: int, look: dependencies.Lo
 
 def _held(job: Job) -> Job:
     """A held job waits for nothing else, and what it depends on is not looked at until it is released."""
+    if job.reason is Reason.RESERVATION_DELETED:
+        return job
     reason = Reason.HELD_ADMIN if job.hold == "admin" else Reason.HELD_USER
     text = None
     if job.requeue_held:
@@ -114,4 +113,5 @@ _STANDING = (
     Reason.DEPENDENCY,
     Reason.DEPENDENCY_NEVER_SATISFIED,
     Reason.BEGIN_TIME,
+    Reason.RESERVATION_DELETED,
 )

@@ -15,7 +15,7 @@ def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
     spec = job.spec
     if not spec.warn_signal or job.state is not JobState.RUNNING or job.time_limit_min in (None, UNLIMITED):
         return False
-    if job.launch in ("prolog", "wanted"):
+    if not job.is_launched:
         return False  # nothing is there yet that could hear it
     return now_s >= job.end_s - spec.warn_time_s and job.end_s > job.warned_s and cluster.machine_version >= 2
 

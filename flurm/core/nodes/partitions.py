@@ -1,10 +1,12 @@
 """The rules of partitions: who may change them, and what their node lists mean."""
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
-from flurm.core.effects import ScheduleSoon
+from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.nodes.numbering import members
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.policy.terms import qos_named
+from flurm.core.policy.tres import weights_in
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
@@ -57,10 +59,23 @@ def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
     return Outcome(cluster.with_(partitions=left, partitions_changed_s=command.now_s))
 
 
+def _check_terms(cluster: Cluster, known: Partition, new: Partition) -> Rejected | None:
+    if new.qos not in (None, known.qos) and cluster.accounting.is_named and qos_named(cluster, new.qos) is None:
+        return Rejected(Refusal.INVALID_QOS)
+    try:
+        weights_in(new.billing_weights or "" if new.billing_weights != known.billing_weights else "")
+    except ValueError:
+        return Rejected(Refusal.INVALID_ARGUMENT)
+    return None
+
+
 def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
     mask = resolve_nodes(cluster, partition.nodes)
     if mask is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
+    known = cluster.partitions.get(partition.name, Partition(""))
+    if cluster.machine_version >= 2 and (refusal := _check_terms(cluster, known, partition)):
+        return Outcome(cluster, refusal)
     table = cluster.partitions
     if partition.is_default:
         for other in list(table.values()):

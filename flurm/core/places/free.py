@@ -92,6 +92,18 @@ class Free:
             less.put(index, quota.of(self.layout.nodes[index], self.cores[index], used), self.memory[index])
         return less
 
+    def close(self, node: int, cores: int) -> None:
+        """Nobody can have these cores, not even in common with others."""
+        self.put(node, self.cores[node] & ~cores, self.memory[node])
+        self.shared.close(node, cores)
+
+    def without(self, closed: Iterable[tuple[int, int]]) -> Free:
+        """What there is but for these cores of these nodes."""
+        less = self.copy()
+        for node, cores in closed:
+            less.close(node, cores)
+        return less
+
     def take(self, allocation: Allocation, most_memory: Mapping[int, int] | None = None) -> None:
         """Hand these shares out. Taking cores twice is taking them once; memory adds up, or no more is left than
         `most_memory` says by node."""
@@ -193,7 +205,7 @@ class Layout:
 def _that_share(cluster: Cluster, nodes: tuple[Node, ...]) -> list[Allocation]:
     """What jobs hold that share their cores."""
     ids = {job_id for node in nodes if node.shared_cores for job_id in node.jobs}
-    return [held for job_id in sorted(ids) if (held := cluster.jobs[job_id].allocation) is not None]
+    return [held.in_use for job_id in sorted(ids) if (held := cluster.jobs[job_id].allocation) is not None]
 
 
 def _that_count(cluster: Cluster) -> list[Allocation]:

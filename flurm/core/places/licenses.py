@@ -49,9 +49,9 @@ def are_valid(asked: str | None, configured: str | None) -> bool:
     return all(count <= total.get(name, -1) for name, count in asked_for.items())
 
 
-def used(cluster: Cluster) -> Resources:
-    """What jobs hold now."""
-    jobs = map(cluster.jobs.__getitem__, cluster.active)
+def used(cluster: Cluster, reservation: str | None = None) -> Resources:
+    """What jobs hold now, all or those of a reservation."""
+    jobs = (job for job in map(cluster.jobs.__getitem__, cluster.active) if reservation in (None, job.spec.reservation))
     return sum((wanted(job.spec.licenses) for job in jobs if job.spec.licenses and job.state in _HOLDING), NOTHING)
 
 

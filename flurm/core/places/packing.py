@@ -45,7 +45,11 @@ def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | No
     if not free.layout.switches:
         return _place_in(demand, free, candidates)
     usable = candidates & free.usable & free.with_cores(-(-demand.floor // free.layout.most_threads))
-    for mask in attempts(free.layout.switches, usable, demand.required, demand.min_nodes, demand.most_switches):
+    nodes = demand.min_nodes
+    if free.layout.switches[0].block_size:
+        largest = max((most_cpus(demand, node) for node, alike in free.layout.kinds if alike & candidates), default=0)
+        nodes = max(nodes, -(-demand.cpus // max(1, largest)))
+    for mask in attempts(free.layout.switches, usable, demand.required, nodes, demand.most_switches):
         found = _place_in(demand, free, mask)
         if found is not None:
             return found

@@ -32,6 +32,7 @@ __all__ = [
     "eligible_for",
     "eligible_nodes",
     "fits_when_idle",
+    "has_room",
     "misfit",
     "misfit_of",
     "place",
@@ -134,7 +135,7 @@ def check_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> 
         if share.node >= len(cluster.node_order):
             return False
         node = cluster.node_at(share.node)
-        if not node.is_schedulable or node.exclusive_job or not _has_room(cluster, node, allocation, share.cores):
+        if not node.is_schedulable or node.exclusive_job or not has_room(cluster, node, allocation, share.cores):
             return False
         if share.cores >> node.cores or share.held.memory_mib > node.real_memory_mib - node.used.memory_mib:
             return False
@@ -145,13 +146,13 @@ def check_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> 
     return True
 
 
-def _has_room(cluster: Cluster, node: Node, allocation: Allocation, cores: int) -> bool:
+def has_room(cluster: Cluster, node: Node, allocation: Allocation, cores: int) -> bool:
     """Whether the cores are free, or in use by jobs that have them in common with this one."""
     taken = node.used_cores & cores
     if not taken or allocation.shared_in is None:
         return not taken
     partition = cluster.partitions.get(allocation.shared_in)
-    held = [held for job_id in node.jobs if (held := cluster.jobs[job_id].allocation) is not None]
+    held = [held.in_use for job_id in node.jobs if (held := cluster.jobs[job_id].allocation) is not None]
     shared = Shared(held, node.index)
     return partition is not None and not taken & ~shared.open_to(node.index, partition.name, partition.max_share)
 

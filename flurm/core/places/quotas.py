@@ -53,6 +53,7 @@ def held_by(cluster: Cluster, job: Job) -> Allocation | None:
     held, partition = job.allocation, cluster.partitions.get(job.partition)
     if held is None:
         return None
+    held = held.in_use
     if job.flags is not JobFlag.NONE and job.flags & JobFlag.COMPLETING:
         held = held.with_(shares=tuple(share for share in held.shares if job.completing >> share.node & 1))
     is_limited = partition is not None and quota_of(partition) is not None

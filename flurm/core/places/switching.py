@@ -4,6 +4,8 @@
 topology/tree of Slurm does: of the switches with enough free nodes the lowest counts, of those on one level the one
 with the fewest. Below a higher switch leaf switches with the most free nodes come first. Jobs never span switches that
 no common one connects.
+
+Blocks (topology/block) are such switches, and strict: a job waits for the fewest that could hold it.
 """
 
 from __future__ import annotations
@@ -22,6 +24,7 @@ class Reach(NamedTuple):
     level: int
     nodes: int
     leaves: tuple[int, ...]
+    block_size: int = 0
 
 
 @lru_cache(maxsize=4)
@@ -31,7 +34,12 @@ def reaches(switches: tuple[Switch, ...], node_order: tuple[str, ...]) -> tuple[
     masks = {each.name: _mask(each.nodes, index) for each in switches}
     leaves = [masks[each.name] for each in switches if each.level == 0]
     return tuple(
-        Reach(each.level, masks[each.name], tuple(leaf for leaf in leaves if leaf and not leaf & ~masks[each.name]))
+        Reach(
+            each.level,
+            masks[each.name],
+            tuple(leaf for leaf in leaves if leaf and not leaf & ~masks[each.name]),
+            each.block_size,
+        )
         for each in switches
         if masks[each.name]
     )
@@ -53,6 +61,11 @@ def attempts(
     switches: tuple[Reach, ...], candidates: int, required: int, min_nodes: int, most_leaves: int = 0
 ) -> Iterator[int]:
     """Masks of candidates to try one after the other. `most_leaves`: leaf switches that may be used, 0 for any."""
+    if switches and (size := switches[0].block_size):
+        enough = min((each.block_size for each in switches if each.block_size >= min_nodes), default=None)
+        switches = tuple(each for each in switches if enough is None or each.block_size <= enough or required)
+        named = sum(1 for each in switches if not each.level and each.nodes & required)
+        most_leaves = max(-(-min_nodes // size), named)
     everything = 0
     rooms = []
     for place, switch in enumerate(switches):

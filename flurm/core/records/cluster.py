@@ -13,11 +13,14 @@ from immutables import Map
 from flurm.core.effects import Reply
 from flurm.core.records.awaiting import Awaited
 from flurm.core.records.bits import bits_of
+from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import FIRST, Registry
+from flurm.core.records.reservations import Reservation
+from flurm.core.records.scheduling import Payer, Ranking, Scheduling
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
@@ -88,6 +91,11 @@ class Accounting(Record, frozen=True):
     """The words of AccountingStorageEnforce, with those that follow from them, and of AccountingStoreFlags."""
     tracks_wckeys: bool = False
     has_extern_steps: bool = False
+
+    @property
+    def has_limits(self) -> bool:
+        """Whether those of associations and QOS hold."""
+        return "limits" in self.enforced
 
 
 class JoinToken(Record, frozen=True):
@@ -174,8 +182,19 @@ class Cluster(Record, frozen=True):
     own_registry: Registry = FIRST
     copied_registry: Registry = Registry()
     """That of an accounting daemon, as far as it is about this cluster."""
-    usage: Map[int, dict[int, int]] = Map()
-    """Seconds by TRES that the runs which are over have cost, by association id."""
+    usage: Map[int, dict[int, float]] = Map()
+    qos_usage: Map[int, dict[int, float]] = Map()
+    """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
+    submitted: Index[Map[Payer, int]] = Map()
+    """How many jobs and tasks wait or run; only where limits hold."""
+    scheduling: Scheduling = Scheduling()
+    ranking: Ranking = Ranking()
+    reservations: Map[str, Reservation] = Map()
+    next_reservation: int = 1
+    terms_version: int = 0
+    """Rises when a plan that was made before could break a reservation or a limit."""
+    crontabs: Map[int, Crontab] = Map()
+    """By uid."""
     reported_index: int = 0
     """An accounting daemon has all up to this entry of the log."""
     touched: Index[tuple[Any, ...] | None] = None

@@ -148,6 +148,13 @@ class JobSpec(Record, frozen=True):
     """Wire version of the submission; callbacks to the submitter use it."""
     kill_invalid_dependency: bool | None = None
     """Whether the job ends when its dependency can no longer be satisfied; None: as the settings say."""
+    cronspec: str | None = None
+    """When it recurs, as its owner's crontab says it."""
+
+    @property
+    def cpus(self) -> int:
+        """How many it asks for."""
+        return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)
 
 
 class ArrayTask(Record, frozen=True):
@@ -210,6 +217,15 @@ class Allocation(Record, frozen=True):
     """The user who has the nodes for his jobs alone."""
     counted_in: str | None = None
     """The partition whose limits it counts for (MaxCPUsPerNode, MaxCPUsPerSocket)."""
+    is_idle: bool = False
+    """Its job is suspended, and others may have its cores meanwhile."""
+
+    @property
+    def in_use(self) -> "Allocation":
+        """What nobody else can have of it now."""
+        if not self.is_idle:
+            return self
+        return Allocation(tuple(NodeShare(e.node, EMPTY, e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
 
     @property
     def node_mask(self) -> int:
@@ -223,6 +239,23 @@ class Allocation(Record, frozen=True):
     def held(self) -> Resources:
         """What it is over all nodes."""
         return sum((share.held for share in self.shares), NOTHING)
+
+
+class Pause(Record, frozen=True):
+    """Of a run that has been suspended (`flurm.core.jobs.suspension`)."""
+
+    since_s: int = 0
+    """When it last stopped or went on."""
+    ran_s: int = 0
+    """How long it had run by then."""
+    by_hand: bool = False
+    turn: int = 0
+    """How often it has stopped or gone on."""
+    untold: tuple[str, ...] = ()
+    """Nodes that may not know of the last time."""
+
+
+NO_PAUSE = Pause()
 
 
 class Job(Record, frozen=True):
@@ -288,6 +321,16 @@ class Job(Record, frozen=True):
     """What that was when it last started."""
     ending_steps: tuple[Step, ...] = ()
     """While it is COMPLETING: steps that ended with it, whose nodes may yet tell what they have used."""
+    has_fixed_priority: bool = False
+    ageless_s: int = 0
+    """Until then its priority did not grow with its age."""
+    revision: int = 0
+    """How often it was updated: a plan is for the job as it was."""
+    pause: Pause = NO_PAUSE
+    preempted_s: int = 0
+    """When its last run was told to give way."""
+    is_drawn: bool = False
+    """It did not ask for its reservation, which is MAGNETIC."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -316,6 +359,20 @@ class Job(Record, frozen=True):
         return self.spec.requeue and not self.is_awaited
 
     @property
+    def is_launched(self) -> bool:
+        """Whether its nodes have what they are to run."""
+        return self.launch not in ("prolog", "wanted")
+
+    @property
+    def recurs(self) -> bool:
+        """Whether it is an entry of a crontab, and in force."""
+        return self.spec.cronspec is not None and self.state is not JobState.CANCELLED
+
+    def expected_end_s(self, now_s: int) -> int:
+        """When its time is up, should it run from now on."""
+        return self.end_s + max(0, now_s - self.pause.since_s) if self.state is JobState.SUSPENDED else self.end_s
+
+    @property
     def batch_host(self) -> str | None:
         """Name of the node that runs the batch script."""
         return self.node_names[0] if self.node_names else None
@@ -326,7 +383,7 @@ class ProgramRun(Record, frozen=True):
 
     id: int
     kind: str
-    """prolog, epilog, mail, trigger or reboot."""
+    """prolog, epilog, mail, trigger, reboot or reservation."""
     programs: tuple[str, ...]
     """Run one after the other until one fails; that of a trigger is a command line, the others are paths."""
     decided_s: int = 0

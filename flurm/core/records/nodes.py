@@ -5,6 +5,8 @@ from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.record import UNLIMITED, Record
 from flurm.core.records.resources import NOTHING, Resources
 
+_AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN
+
 
 class NodeFacts(Record, frozen=True):
     """What a node daemon says about its machine."""
@@ -106,13 +108,12 @@ class Node(Record, frozen=True):
     @property
     def is_up(self) -> bool:
         """Whether it answers and may run jobs."""
-        away = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN
-        return self.state is NodeState.IDLE and not self.flags & away
+        return self.state is NodeState.IDLE and not (self.flags and self.flags & _AWAY)
 
     @property
     def is_schedulable(self) -> bool:
         """Whether new jobs may start on it."""
-        return self.is_up and not self.flags & NodeFlag.DRAIN and not self.lost
+        return self.is_up and not (self.flags and self.flags & NodeFlag.DRAIN) and not self.lost
 
     @property
     def shown_state(self) -> NodeState:
@@ -198,3 +199,5 @@ class Switch(Record, frozen=True):
     """As the file has them where nodes are connected to it."""
     switches: str | None = None
     link_speed: int = 1
+    block_size: int = 0
+    """Under topology/block it is a block of so many nodes, or several of them together."""

@@ -18,22 +18,23 @@ __all__ = ["mark_completing", "occupy", "vacate"]
 def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """Give the job the cores and memory of its allocation."""
     assert job.allocation is not None
-    for share in job.allocation.shares:
+    allocation = job.allocation.in_use
+    for share in allocation.shares:
         node = cluster.node_at(share.node)
         changes: dict[str, object] = {}
         held = share.held
-        if job.allocation.shared_in is not None:
+        if allocation.shared_in is not None:
             held = _counted(node, share, share.cores & ~node.used_cores)
             changes["shared_cores"] = node.shared_cores | share.cores
-        if job.allocation.owner is not None:
-            changes["owner"] = job.allocation.owner
+        if allocation.owner is not None:
+            changes["owner"] = allocation.owner
         cluster = put_node(
             cluster,
             node.with_(
                 used_cores=node.used_cores | share.cores,
                 used=node.used + held,
                 jobs=(*node.jobs, job.id),
-                exclusive_job=job.id if job.allocation.whole_nodes else node.exclusive_job,
+                exclusive_job=job.id if allocation.whole_nodes else node.exclusive_job,
                 last_busy_s=now_s,
                 **changes,
             ),
@@ -56,17 +57,18 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
     """Take back what the job holds of one node."""
     if job.id not in node.jobs or job.allocation is None:
         return cluster
-    share = next(s for s in job.allocation.shares if s.node == node.index)
+    allocation = job.allocation.in_use
+    share = next(s for s in allocation.shares if s.node == node.index)
     completing = tuple(i for i in node.completing_jobs if i != job.id)
     changes: dict[str, object] = {}
     cores, held = int(share.cores), share.held
     others = _others(cluster, job, node) if node.shared_cores or node.owner is not None else []
-    if job.allocation.shared_in is not None:
+    if allocation.shared_in is not None:
         for other in others:
             cores &= ~next((each.cores for each in other.shares if each.node == node.index), 0)
         held = _counted(node, share, cores)
         changes["shared_cores"] = node.shared_cores & ~cores
-    if job.allocation.owner is not None:
+    if allocation.owner is not None:
         changes["owner"] = next((other.owner for other in others if other.owner is not None), None)
     return put_node(
         cluster,
@@ -91,4 +93,4 @@ def _counted(node: Node, share: NodeShare, cores: int) -> Resources:
 def _others(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:
     """What the node's other jobs hold."""
     ids = [job_id for job_id in node.jobs if job_id != job.id]
-    return [held for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]
+    return [held.in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]

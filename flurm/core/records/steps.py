@@ -110,6 +110,8 @@ class Step(Record, frozen=True):
     """Of a step with `orders`: the nodes that have taken it."""
     is_killed: bool = False
     """Whether it was killed before all of them had: then it is once more after the last."""
+    stood_s: int = 0
+    """How long it has been suspended with its job."""
 
     def __post_init__(self) -> None:
         if type(self.ended) is not Mask:

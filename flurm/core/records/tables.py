@@ -19,9 +19,10 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.scheduling import Payer, payer_of
 from flurm.core.records.sharing import keep_once
 
-K = TypeVar("K", int, str)
+K = TypeVar("K", int, str, Payer)
 _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 INDEXES = ("pending", "active", "ended", "timed", "dependent")
 _INDEXED = attrgetter(
@@ -51,6 +52,8 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         stirred=stirred,
         touched=cluster.touching(job.id),
     )
+    if cluster.accounting.enforced:
+        cluster = _counted_in(cluster, ((before, -1), (job, 1)))
     if job.array is None:
         return cluster
     if before is None or before.array is None:
@@ -110,13 +113,28 @@ def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
             arrays.setdefault(job.array.job_id, []).append(job.id)
             more += _tasks_without_record(job)
     members = {array: (*cluster.arrays.get(array, ()), *ids) for array, ids in arrays.items()}
-    return cluster.with_(
+    return _counted_in(cluster, ((job, 1) for job in jobs)).with_(
         arrays=cluster.arrays.update(members),
         awaited=awaited,
         namesakes=namesakes.with_all(cluster.namesakes, (job for job in jobs if job.id not in ended)),
         tasks_without_record=cluster.tasks_without_record + more,
         **{name: getattr(cluster, name).update(found) for name, found in zip(INDEXES, places, strict=True)},
     )
+
+
+def recounted(cluster: Cluster) -> Cluster:
+    """The cluster with `submitted` made anew, as limits have come or gone."""
+    return _counted_in(cluster.with_(submitted=Map()), ((job, 1) for job in cluster.jobs.values()))
+
+
+def _counted_in(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Cluster:
+    """Jobs come to `submitted` (1) or leave it (-1)."""
+    index = cluster.submitted
+    for job, sign in jobs if cluster.accounting.has_limits else ():
+        if job is not None and not job.state.is_finished:
+            payer = payer_of(job.spec, job.partition)
+            index = _member(index, payer, index.get(payer, 0) + sign * (1 + _tasks_without_record(job)) or None)
+    return cluster.with_(submitted=index)
 
 
 def drop(cluster: Cluster, job: Job) -> Cluster:

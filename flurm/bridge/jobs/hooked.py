@@ -1,0 +1,34 @@
+"""Which job descriptions of a request are shown to job submit plugins."""
+
+from __future__ import annotations
+
+from flurm.bridge.context import Context
+from flurm.bridge.jobs import crontabs, will_run
+from flurm.bridge.jobs.control import job_to_change
+from flurm.bridge.jobs.owner import owner_of
+from flurm.core.effects import Rejected
+from flurm.core.records.jobs import Job
+from protocol.constants import NO_VAL, MessageType
+from protocol.messages import CrontabUpdateRequest, JobDescription
+
+__all__ = ["to_look_at"]
+
+
+def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:
+    """Each with the job that it is to change; none in a name that is not the user's own, which is refused anyway.
+
+    New jobs lose their site factor here: a plugin may give them one, their users may not.
+    """
+    if not isinstance(record, JobDescription | CrontabUpdateRequest):
+        return []
+    records = [record] if isinstance(record, JobDescription) else crontabs.descriptions_in(record)
+    for each in records if msg_type != MessageType.REQUEST_UPDATE_JOB else ():
+        each.site_factor = NO_VAL
+    if not context.config.job_submit_plugins:
+        return []
+    own = [each for each in records if not isinstance(owner_of(each, context), Rejected)]
+    if msg_type == MessageType.REQUEST_UPDATE_JOB:
+        return [(each, job) for each in own if (job := job_to_change(each, context)) is not None]
+    return [
+        (each, None) for each in own if msg_type != MessageType.REQUEST_JOB_WILL_RUN or not will_run.job_named(each)
+    ]

@@ -1,0 +1,29 @@
+"""`flurm plan`: the timetable that is to be expected."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import click
+
+from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.main import config_option
+
+
+@click.command("plan")
+@config_option
+@click.option("--days", type=click.IntRange(1, 366), default=1, show_default=True, help="How far to look.")
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def command(config_path: Path | None, days: int, as_json: bool) -> None:
+    """Show what would run when and where, if no job came and each ran to its time limit."""
+    show_result(read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, show=_for_people)
+
+
+def _for_people(found: dict[str, Any]) -> str:
+    lines = [columns(found["rows"]) or "Nothing is planned."]
+    if found["is_cut"]:
+        lines.append(f"The queue is too long to look beyond {found['until']}.")
+    if found["waiting"]:
+        lines.append(f"Still waiting at {found['until']}: {found['waiting']}")
+    return "\n".join(lines)

@@ -1,0 +1,29 @@
+"""`flurm why`: what a job waits for."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import click
+
+from flurm.cli import everyday
+from flurm.cli.main import config_option
+from flurm.client import following
+from protocol.constants import JOB_STATE_BASE, SELECT_CONS_TRES, JobState, MessageType
+from protocol.messages import JobDescription, WillRunResponse
+
+_WAITING = (JobState.PENDING, JobState.SUSPENDED)
+
+
+@click.command("why")
+@config_option
+@click.argument("names", metavar="JOB...", nargs=-1, required=True)
+def command(config_path: Path | None, names: tuple[str, ...]) -> None:
+    """Tell why a job of yours waits."""
+    with everyday.cluster(config_path) as controller:
+        for records in (following.records_of(name, controller) for name in names):
+            for job in [each for each in records if each.job_state & JOB_STATE_BASE in _WAITING] or records[:1]:
+                asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
+                click.echo(
+                    controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
+                )

@@ -1,0 +1,119 @@
+"""sprio: what the priorities of waiting jobs are made of."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from operator import itemgetter
+from typing import Any
+
+from flurm.client import texts
+from flurm.client.accounting.asking import parts
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError, Refused
+from flurm.client.layout import Field, render, short_format
+from flurm.client.options import flag, parse, takes
+from protocol.constants import NICE_OFFSET, MessageType
+from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
+from protocol.messages.stats import PriorityFactorsObject as Row
+
+__all__ = ["OPTIONS", "run"]
+
+OPTIONS = (
+    takes("format", "o"),
+    takes("jobs", "j"),
+    flag("long", "l"),
+    flag("noheader", "h"),
+    flag("norm", "n"),
+    takes("partition", "p"),
+    takes("sort", "S"),
+    takes("user", "u", "user", "users"),
+    flag("weights", "w"),
+)
+_FACTORS = {
+    "A": ("AGE", "age"), "B": ("ASSOC", "assoc"), "F": ("FAIRSHARE", "fs"), "J": ("JOBSIZE", "js"),
+    "P": ("PARTITION", "part"), "Q": ("QOS", "qos"),
+}  # fmt: skip
+_HEADINGS = {
+    "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
+    "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES",
+    **{each: title for letter, (title, _) in _FACTORS.items() for each in (letter, letter.lower())},
+}  # fmt: skip
+_LONG = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.20T"
+
+
+def run(argv: list[str], controller: Callable[[], Controller]) -> int:
+    """Print a line for each job and partition, or the weights."""
+    options = dict(parse("sprio", OPTIONS, argv)[0])
+    try:
+        config: Any = controller().ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
+        answer = controller().fetch(
+            PriorityFactorsResponse, MessageType.REQUEST_PRIORITY_FACTORS, PriorityFactorsRequest()
+        )
+    except Refused as error:
+        raise CommandError(f"sprio: error: {error}") from error
+    if config.priority_type != "priority/multifactor":
+        raise CommandError(
+            f"You are not running a supported priority plugin\n({config.priority_type}).\n"
+            "Only 'priority/multifactor' is supported."
+        )
+    weights = {letter: getattr(config, f"priority_weight_{name}") for letter, (_, name) in _FACTORS.items()}
+    weights["T"] = config.priority_weight_tres or ""
+    rows = _chosen([_values(each, weights) for each in answer.priority_factors_list or ()], options)
+    if "weights" in options:
+        rows = [{"i": "Weights", "S": 1, **weights, **{letter.lower(): each for letter, each in weights.items()}}]
+    columns = short_format(
+        _format(options, weights),
+        {each: _field(each) for each in _HEADINGS},
+        "sprio: error: Invalid job format specification",
+    )
+    for line in render(columns, rows, None, header="noheader" not in options):
+        print(line)
+    return 0
+
+
+def _format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
+    used = "".join(f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight)
+    usual = _LONG if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{used}"
+    usual = usual.translate(str.maketrans("YABFJPQT", "yabfjpqt")) if "norm" in options else usual
+    return options.get("format") or os.environ.get("SPRIO_FORMAT") or usual
+
+
+def _field(letter: str) -> Field:
+    def text(row: dict[str, Any], _: object) -> str:
+        value = row.get(letter, "")
+        return (
+            f"{value:.{0 if letter.isupper() else 14 if letter == 'y' else 7}f}"
+            if isinstance(value, float)
+            else str(value)
+        )
+
+    return Field(_HEADINGS[letter], text)
+
+
+def _values(row: Row, weights: dict[str, Any]) -> dict[str, Any]:
+    """By the letters of a format."""
+    found = dict[str, Any]()
+    for letter, (_, name) in _FACTORS.items():
+        found[letter] = getattr(row, f"priority_{name}")
+        found[letter.lower()] = found[letter] / (weights[letter] or 1)
+    site, nice = (0, 0) if row.direct_prio else (row.priority_site - NICE_OFFSET, row.nice - NICE_OFFSET)
+    total = int(row.direct_prio or max(1, sum(found[each] for each in _FACTORS) + sum(row.priority_tres) + site - nice))
+    tres = [each for each in zip(row.tres_names, row.priority_tres, row.tres_weights, strict=False) if each[1]]
+    return found | {
+        "i": row.job_id, "r": row.partition, "u": texts.user_name(row.user_id), "uid": row.user_id,
+        "S": site, "N": nice, "Y": total, "y": total / 0xFFFFFFFF,
+        "T": ",".join(f"{name}={value:.0f}" for name, value, _ in tres),
+        "t": ",".join(f"{name}={value / weight:.2f}" for name, value, weight in tres),
+    }  # fmt: skip
+
+
+def _chosen(rows: list[dict[str, Any]], options: Mapping[str, str | None]) -> list[dict[str, Any]]:
+    for option, keys in (("jobs", ["i"]), ("partition", ["r"]), ("user", ["u", "uid"])):
+        if wanted := parts(options.get(option)):
+            rows = [row for row in rows if any(str(row[key]) in wanted for key in keys)]
+    for word in reversed(parts(options.get("sort"))):
+        if word.lstrip("+-") not in _HEADINGS:
+            raise CommandError(f"sprio: error: Invalid sort specification: {word}")
+        rows.sort(key=itemgetter(word[-1]), reverse=word[0] == "-")
+    return rows

@@ -1,0 +1,44 @@
+"""What the next days would bring if no job came and each ran to its time limit (`flurm plan`)."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterable
+
+from flurm.bridge.users import groups_of
+from flurm.core.jobs.arrays import label
+from flurm.core.places.names import compress
+from flurm.core.records.cluster import Cluster
+from flurm.sched.policies import Policy
+from flurm.sched.replay import Replay
+from flurm.sched.why import on_the_wall
+
+MOST_WORK_S = 10.0
+"""The controller has other things to do."""
+
+
+def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Policy]) -> dict[str, object]:
+    """Runs and reservations by their starts, how far that goes, and how many jobs still wait then."""
+    replay, until_s = Replay(cluster, now_s, policies, groups_of), now_s + int(days * 24 * 3600)
+    enough_s, is_cut = time.monotonic() + MOST_WORK_S, False
+    for moment_s in replay.moments(until_s=until_s):
+        if is_cut := time.monotonic() > enough_s:
+            until_s = moment_s
+            break
+    jobs = (*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active))
+    rows = [
+        (job.start_s, job.end_s, label(job), job.script.name, job.spec.user_name or "", job.node_names) for job in jobs
+    ]
+    for each in (each.at(now_s) for each in cluster.reservations.values()):
+        moment_s = now_s
+        while (window := each.window(moment_s)) and window[0] < until_s:
+            rows.append(
+                (*window, "reserved", each.name, ",".join(each.users + each.groups + each.accounts), each.nodes)
+            )
+            moment_s = window[1]
+    shown = [
+        {"start": on_the_wall(start_s), "end": on_the_wall(end_s), "job": job, "name": name, "user": user,
+         "nodes": compress(nodes)}
+        for start_s, end_s, job, name, user, nodes in sorted(rows)
+    ]  # fmt: skip
+    return {"rows": shown, "until": on_the_wall(until_s), "is_cut": is_cut, "waiting": len(replay.cluster.pending)}

@@ -1,0 +1,54 @@
+"""Whether a job may have the account, the QOS and the reservation that it names, and room in the queue: asked when it
+is submitted, and again when it is changed."""
+
+from flurm.core.effects import Rejected
+from flurm.core.jobs import accounts
+from flurm.core.jobs.defaults import time_limit_of, with_defaults
+from flurm.core.policy import tally
+from flurm.core.policy.limits import Measure
+from flurm.core.policy.terms import DENY_LIMIT, ENFORCE_USAGE_THRES, terms_of
+from flurm.core.policy.tres import WALL
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Refusal
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.reservations import access
+
+
+def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """The job with all that its user has left open; without a time limit or a default it has its MaxWall."""
+    spec = accounts.filled_in(cluster, with_defaults(cluster, spec))
+    if not cluster.accounting.has_limits or spec.time_limit_min is not None:
+        return spec
+    partition = cluster.partitions[spec.partitions[0]]
+    terms = terms_of(cluster, spec, partition.name)
+    most = terms.most(WALL, Measure.MINUTES)
+    is_shorter = partition.default_time_min is None and 0 < most < terms.relaxed(partition).max_time_min
+    return spec.with_(time_limit_min=most) if is_shorter else spec
+
+
+def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None) -> Rejected | None:
+    """Why so many tasks of a `completed` job are kept out."""
+    if cluster.machine_version < 2:
+        return None
+    if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
+        return Rejected(code)
+    counted = terms_of(cluster, was.spec, was.partition).groups if was else ()
+    for name in spec.partitions if cluster.accounting.has_limits else ():
+        terms = terms_of(cluster, spec, name)
+        bound = tally.too_many(cluster, terms, tasks, counted)
+        if bound is None and any(each.flags & DENY_LIMIT for each in terms.all_qos):
+            bound = tally.beyond_reach(cluster, spec, name, time_limit_of(Job(0, spec), cluster.partitions[name]))
+        if bound is not None:
+            return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
+    return None
+
+
+def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    terms, enforced = terms_of(cluster, spec, spec.partitions[0]), cluster.settings.enforce_part_limits
+    welcome = (accounts.is_qos_welcome(spec, cluster.partitions[name]) for name in spec.partitions)
+    if not accounts.has_its_qos(cluster, terms) or (
+        enforced != "NO" and not (all if enforced == "ALL" else any)(welcome)
+    ):
+        return Refusal.INVALID_QOS
+    is_below = terms.qos.flags & ENFORCE_USAGE_THRES and accounts.is_below_threshold(cluster, terms)
+    return Refusal.QOS_THRES if is_below else None

@@ -1,0 +1,138 @@
+"""Carrying out what a scheduling pass has decided, as far as it still holds: who gives way, who starts, who waits."""
+
+from flurm.core.around import mail, programs
+from flurm.core.commands import ApplyPlan, Preemption, Start
+from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
+from flurm.core.jobs import arrays, batch_host, suspension, warning
+from flurm.core.jobs.defaults import time_limit_at, time_limit_of
+from flurm.core.jobs.lifecycle import evict, next_state
+from flurm.core.outcome import Outcome
+from flurm.core.places.placement import check_still_free
+from flurm.core.policy import precedence, priority
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.jobs import NO_PAUSE, Job
+from flurm.core.records.occupancy import occupy
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.sharing import keep_once
+from flurm.core.records.tables import put, put_changed
+
+SIGTERM, SIGCONT = 15, 18
+
+
+def carry_out(cluster: Cluster, command: ApplyPlan) -> Outcome:
+    """A plan for other nodes or other terms is dropped whole."""
+    versions = (command.shape_version, cluster.shape_version), (command.terms_version, cluster.terms_version)
+    if any(then not in (None, now) for then, now in versions):
+        return Outcome(cluster, effects=(ScheduleSoon(),))
+    effects: list[Effect] = []
+    for preemption in command.preemptions:
+        cluster, _, more = _preempt(cluster, preemption, command.now_s)
+        effects += more
+    cluster, _, more = _start_and_tell(cluster, command)
+    for job in filter(None, map(cluster.jobs.get, command.site_factors)):
+        changed = keep_once(job.with_(spec=job.spec.with_(site_factor=command.site_factors[job.id])))
+        cluster = put(cluster, priority.weighed(cluster, changed)).with_(jobs_changed_s=command.now_s)
+    if command.preemptions or (command.starts and cluster.accounting.has_limits):
+        cluster = cluster.with_(terms_version=cluster.terms_version + 1)
+    return Outcome(cluster, effects=(*effects, *more, *([ScheduleSoon()] if command.site_factors else [])))
+
+
+def _preempt(cluster: Cluster, order: Preemption, now_s: int) -> Outcome:
+    job, heir = cluster.jobs.get(order.job_id), cluster.jobs.get(order.to)
+    if job is None or job.state not in (JobState.RUNNING, JobState.SUSPENDED) or job.restarts != order.restarts:
+        return Outcome(cluster)
+    if job.preempted_s or heir is None or not heir.is_pending or not heir.priority:
+        return Outcome(cluster)
+    if order.mode == precedence.SUSPEND:
+        return suspension.suspend(cluster, job, now_s)
+    job = job.with_(preempted_s=now_s)
+    if not order.grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
+        return evict(cluster, job, now_s)
+    job = job.with_(end_s=min(job.end_s, now_s + order.grace_s))
+    signals: list[Effect] = [SignalJob(job.id, job.node_names, each, steps_only=True) for each in (SIGCONT, SIGTERM)]
+    if job.spec.warn_signal and (cluster.scheduling.preempting.sends_user_signal or order.has_borrowed):
+        job, signals[1] = warning.warn(job)
+    cluster = put(cluster, job.with_(warned_s=job.end_s)).with_(jobs_changed_s=now_s)
+    return Outcome(cluster, effects=tuple(signals))
+
+
+def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
+    """Start what the scheduler decided, as far as it still fits, and note why the others wait."""
+    effects: list[Effect] = []
+    changed = False
+    for start in command.starts:
+        job = _startable(cluster, start)
+        if job is None:
+            continue
+        if job.array is not None and job.array.task_id is None:
+            assert start.task_id is not None
+            cluster, job = arrays.split(cluster, job, start.task_id)
+        cluster, job = _start(cluster, job, start, command.now_s)
+        if job.launch == "wanted":
+            effects.append(LaunchBatch(job.id))
+        changed = True
+    waiting = [
+        job.with_(
+            reason=outlook.reason,
+            reason_text=outlook.text,
+            start_s=outlook.start_s,
+            planned_nodes=outlook.nodes,
+            last_evaluated_s=command.now_s,
+        )
+        for outlook in command.outlooks
+        if (job := cluster.jobs.get(outlook.job_id)) is not None and job.is_pending and job.priority
+    ]
+    cluster = put_changed(cluster, waiting)
+    if changed or waiting:
+        cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
+    return Outcome(cluster, effects=tuple(effects))
+
+
+def _startable(cluster: Cluster, start: Start) -> Job | None:
+    job = cluster.jobs.get(start.job_id)
+    if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
+        return None
+    if start.revision not in (None, job.revision):
+        return None
+    if job.array is not None and job.array.task_id is None:
+        if start.task_id is None or not job.array.waiting >> start.task_id & 1:
+            return None
+        if job.array.max_running and arrays.running_tasks(cluster, job.array.job_id) >= job.array.max_running:
+            return None
+    return job if check_still_free(cluster, start.allocation, job.spec.user_id) else None
+
+
+def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluster, Job]:
+    partition = cluster.partitions[start.partition]
+    limit = time_limit_at(job, partition, now_s) if cluster.machine_version >= 2 else time_limit_of(job, partition)
+    limit = min(limit, start.time_limit_min or UNLIMITED)
+    if start.reservation not in (None, job.spec.reservation):
+        job = job.with_(spec=job.spec.with_(reservation=start.reservation), is_drawn=not job.spec.reservation)
+    started = job.with_(
+        state=next_state(job.state, "start"),
+        reason=Reason.NONE,
+        reason_text=None,
+        partition=partition.name,
+        time_limit_min=limit,
+        start_s=now_s,
+        end_s=now_s + 60 * limit if limit != UNLIMITED else now_s + 365 * 24 * 3600,
+        eligible_s=job.eligible_s or now_s,
+        last_evaluated_s=now_s,
+        scheduled_by=start.by,
+        planned_nodes=0,
+        allocation=start.allocation,
+        node_names=batch_host.names_of(cluster, job.spec, start.allocation),
+        launch="wanted",
+        exit_status=0,
+        derived_exit_status=0,
+        kill_requested_s=0,
+        mails_sent=0,
+        warned_s=0,
+        pause=NO_PAUSE,
+        preempted_s=0,
+        run_queued_s=job.queued_s,
+    )
+    cluster, started = programs.before_start(cluster, started, now_s)
+    cluster = occupy(put(cluster, started), started, now_s)
+    return mail.began(cluster, started, now_s), started

@@ -1,0 +1,193 @@
+"""Whether one more job would be too much: what each group of jobs has, held against its limits."""
+
+from collections import defaultdict
+from functools import cached_property
+from operator import attrgetter
+from typing import NamedTuple
+
+from flurm.core.policy import tres, usage
+from flurm.core.policy.limits import Bound, Group, Measure
+from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, terms_of
+from flurm.core.policy.tres import WALL, Amounts
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.registry import CPU, MEMORY, NODE
+
+_PAYER = attrgetter("spec.user_id", "spec.account", "spec.qos", "spec.licenses", "partition")
+_HELD = attrgetter("held")
+
+
+class Need(NamedTuple):
+    """A job that is to start, before it has a place or with it."""
+
+    amounts: Amounts
+    minutes: int
+    allocation: Allocation | None = None
+
+
+class Excess(NamedTuple):
+    """A limit in the way: how much is taken already, and what the job would add."""
+
+    bound: Bound
+    taken: float
+    asked: float
+
+
+_Run = tuple[Amounts, int, int, float, float]
+"""Jobs of one size: how many, their nodes, their minutes to come, and those not billed yet."""
+_Gate = tuple[Bound, int, float, float, float | None]
+"""A limit, its TRES, how much is taken and left of it, and what a minute of a job counts: 0 where its time does not,
+None where it is not as simple as that."""
+
+
+class Tally:
+    """What runs in a cluster, and what a pass adds to it. Sums are made when they are asked for, and kept."""
+
+    def __init__(self, cluster: Cluster, now_s: int) -> None:
+        self._cluster, self._now_s = cluster, now_s
+        self._is_safe = "safe" in cluster.accounting.enforced
+        self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
+        self._gates: dict[Terms, list[_Gate]] = {}
+
+    @cached_property
+    def _runs(self) -> dict[Group, list[_Run]]:
+        cluster, now_s, found = self._cluster, self._now_s, defaultdict(list)
+        alike = defaultdict(list)
+        for job in map(cluster.jobs.__getitem__, cluster.active):
+            if job.allocation is not None and not job.is_completing:
+                alike[_PAYER(job), *map(_HELD, job.allocation.shares)].append(job)
+        for jobs in alike.values():
+            job, nodes, left_s, unbilled_s = jobs[0], 0, 0, 0
+            for each in jobs:
+                nodes |= each.allocation.node_mask if each.allocation else 0
+                left_s += max(0, each.expected_end_s(now_s) - now_s)
+                unbilled_s += usage.unbilled_s(cluster, each, now_s)
+            assert job.allocation is not None
+            terms, amounts = (
+                terms_of(cluster, job.spec, job.partition),
+                tres.given(cluster, job.spec, job.partition, job.allocation),
+            )
+            factor = terms.of_qos("usage_factor", 1) / 60
+            run = amounts, len(jobs), nodes, left_s * factor, unbilled_s * factor
+            for group in terms.groups:
+                found[group].append(run)
+        return found
+
+    @cached_property
+    def _bills(self) -> dict[int, usage.Bill]:
+        return usage.rolled_up(self._cluster)
+
+    def add(self, terms: Terms, need: Need) -> None:
+        """One more job runs."""
+        assert need.allocation is not None
+        run = need.amounts, 1, need.allocation.node_mask, need.minutes * terms.of_qos("usage_factor", 1), 0
+        self._gates.clear()
+        for group in terms.groups:
+            self._runs[group].append(run)
+
+    def sums(self, group: Group, key: int) -> tuple[int, int, float, float]:
+        """Of a TRES in a group: how much is held, on which nodes, its minutes to come, and those not billed yet."""
+        seen, held, nodes, left, unbilled = self._sums.get((group, key), (0, 0, 0, 0.0, 0.0))
+        runs = self._runs[group]
+        if seen < len(runs):
+            for amounts, count, mask, to_come, so_far in runs[seen:]:
+                amount = amounts.get(key, 0)
+                held, nodes = held + amount * count, nodes | mask
+                left, unbilled = left + amount * to_come, unbilled + amount * so_far
+            self._sums[group, key] = len(runs), held, nodes, left, unbilled
+        return held, nodes, left, unbilled
+
+    def minutes_spent(self, bound: Bound) -> float:
+        """Until now."""
+        kind, number, _ = bound.group
+        bill = (self._cluster.qos_usage if kind == "qos" else self._bills).get(number, {})
+        return bill.get(bound.tres, 0.0) / 60 + self.sums(bound.group, bound.tres)[3]
+
+    def excess(self, terms: Terms, need: Need) -> Excess | None:
+        """The first limit that keeps the job from starting."""
+        gates, (amounts, minutes, _) = self._gates.get(terms), need
+        if gates is None:
+            gates = self._gates[terms] = [gate for bound in terms.bounds if (gate := self._gate(bound, terms))]
+        for bound, key, taken, left, pace in gates:
+            if pace is None:
+                if found := self._by_nodes(bound, need) if bound.limit.measure is Measure.HELD else alone(bound, need):
+                    return found
+            elif (asked := amounts.get(key, 0) * (pace * minutes or 1)) > left and asked:
+                return Excess(bound, taken, asked)
+        return None
+
+    def _gate(self, bound: Bound, terms: Terms) -> _Gate | None:
+        factor = terms.of_qos("usage_factor", 1)
+        taken, pace = 0.0, factor if terms.qos.flags & USAGE_FACTOR_SAFE else min(factor, 1)
+        match bound.limit.measure:
+            case Measure.HELD if bound.tres != NODE:
+                taken, pace = self.sums(bound.group, bound.tres)[0], 0
+            case Measure.MINUTES:
+                pace = 1
+            case Measure.SIZE:
+                pace = 0
+            case Measure.HELD | Measure.SIZE_ON_A_NODE | Measure.LEAST_SIZE:
+                pace = None
+            case Measure.MINUTES_LEFT if pace:
+                taken = self.sums(bound.group, bound.tres)[2]
+            case Measure.MINUTES_SPENT if pace and self._is_safe:
+                taken = self.minutes_spent(bound) + self.sums(bound.group, bound.tres)[2]
+            case Measure.MINUTES_SPENT if pace and self.minutes_spent(bound) >= bound.most:
+                taken = self.minutes_spent(bound)
+            case _:
+                return None
+        return bound, bound.tres, taken, bound.most - taken, pace
+
+    def _by_nodes(self, bound: Bound, need: Need) -> Excess | None:
+        """A node that the group is on already is no further one."""
+        nodes = self.sums(bound.group, NODE)[1]
+        taken = nodes.bit_count()
+        more = (
+            (need.allocation.node_mask & ~nodes).bit_count() if need.allocation else max(0, need.amounts[NODE] - taken)
+        )
+        return Excess(bound, taken, more) if taken + more > bound.most else None
+
+
+def alone(bound: Bound, need: Need) -> Excess | None:
+    """Whether a job is beyond a limit even where no other runs."""
+    asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
+    if measure is Measure.LEAST_SIZE:
+        return Excess(bound, 0, asked) if need.allocation and asked < bound.most else None
+    if measure is Measure.SIZE_ON_A_NODE:
+        asked = _on_a_node(bound.tres, need)
+    elif measure is Measure.MINUTES or measure is Measure.MINUTES_LEFT:
+        asked *= need.minutes
+    elif bound.tres == WALL or measure is Measure.MINUTES_SPENT:
+        return None
+    return Excess(bound, 0, asked) if asked > bound.most else None
+
+
+def _on_a_node(key: int, need: Need) -> int:
+    if need.allocation is None:
+        return 0
+    if key in (CPU, MEMORY):
+        return max(share.held.cpus if key == CPU else share.held.memory_mib for share in need.allocation.shares)
+    return need.amounts.get(key, 0) // need.amounts[NODE]
+
+
+def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Bound | None:
+    """The first limit that a job breaks by what it asks for."""
+    need = Need(tres.asked_for(cluster, spec, partition), minutes)
+    for bound in terms_of(cluster, spec, partition).bounds:
+        asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
+        is_small = measure is Measure.LEAST_SIZE and asked < bound.most
+        is_dense = measure is Measure.SIZE_ON_A_NODE and spec.max_nodes and asked > bound.most * spec.max_nodes
+        if is_small or is_dense or alone(bound, need):
+            return bound
+    return None
+
+
+def too_many(cluster: Cluster, terms: Terms, more: int, counted: tuple[Group, ...] = ()) -> Bound | None:
+    """The first limit that leaves no room for so many more jobs in the queue, which some groups have `counted`."""
+    for bound in terms.bounds:
+        if bound.limit.measure is Measure.SUBMITTED and bound.group not in counted:
+            payers = cluster.submitted.items()
+            count = sum(n for payer, n in payers if bound.group in terms_of(cluster, payer, payer.partition).groups)
+            if count + more > bound.most:
+                return bound
+    return None

@@ -1,0 +1,123 @@
+"""What the registry has to say to a job: its association, its QOS, its limits. Worked out once for all alike."""
+
+from dataclasses import dataclass
+from typing import Any
+
+from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import JobSpec
+from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE, Association, Qos
+from flurm.core.records.scheduling import Payer
+
+PART_MIN_NODE, PART_MAX_NODE, PART_TIME_LIMIT, ENFORCE_USAGE_THRES, NO_RESERVE, REQ_RESV = 1, 2, 4, 8, 0x10, 0x20
+DENY_LIMIT, OVER_PART_QOS, NO_DECAY, USAGE_FACTOR_SAFE, RELATIVE = 0x40, 0x80, 0x100, 0x200, 0x400
+"""Of `Qos.flags`."""
+MOST_KEPT = 20_000
+_NO_QOS = Qos("", 0)
+
+
+@dataclass(frozen=True, eq=False, slots=True)
+class Terms:
+    """Of one payer."""
+
+    lineage: tuple[Association, ...]
+    """His association and all above it."""
+    qos: Qos
+    """The job's own; where it has none, one without a name that says nothing."""
+    all_qos: tuple[Qos, ...]
+    """With the partition's, the one that has the first word first."""
+    groups: tuple[Group, ...]
+    bounds: tuple[Bound, ...]
+
+    def of_qos(self, name: str, otherwise: Any = 0) -> Any:
+        """What the job's QOS says of something, by its name on the wire."""
+        return self.qos.limits.get(name, otherwise)
+
+    def of_association(self, name: str) -> Any:
+        """What its association says, or the nearest above it; else 0."""
+        return next((each.limits[name] for each in self.lineage if name in each.limits), 0)
+
+    def of_any_qos(self, name: str, otherwise: Any) -> Any:
+        """What the first QOS says that says something."""
+        return next((each.limits[name] for each in self.all_qos if name in each.limits), otherwise)
+
+    def most(self, tres: int, *measures: Measure) -> int:
+        """The lowest of such limits."""
+        found = [each.most for each in self.bounds if each.tres == tres and each.limit.measure in measures]
+        return min(found, default=UNLIMITED)
+
+    def relaxed(self, partition: Partition) -> Partition:
+        """The partition without those of its limits that the QOS is free of."""
+        lifted = {name: value for flag, name, value in _LIFTED if self.qos.flags & flag}
+        return partition.with_(**lifted) if lifted else partition
+
+
+_LIFTED = (
+    (PART_MIN_NODE, "min_nodes", 0),
+    (PART_MAX_NODE, "max_nodes", UNLIMITED),
+    (PART_TIME_LIMIT, "max_time_min", UNLIMITED),
+)
+_kept: list[tuple[object, object, object, dict[tuple[Any, ...], Terms]]] = [(None, None, None, {})]
+
+
+def terms_of(cluster: Cluster, whose: JobSpec | Payer, partition: str) -> Terms:
+    """Of a job in a partition."""
+    registry, partitions, accounting, known = _kept[0]
+    is_current = registry is cluster.registry and partitions is cluster.partitions and accounting is cluster.accounting
+    if not is_current or len(known) > MOST_KEPT:
+        known = {}
+        _kept[0] = cluster.registry, cluster.partitions, cluster.accounting, known
+    key = whose.user_id, whose.user_name, whose.account, whose.qos, partition
+    terms = known.get(key)
+    if terms is None:
+        terms = known[key] = _terms(cluster, Payer(*key))
+    return terms
+
+
+def qos_named(cluster: Cluster, name: str | None) -> Qos | None:
+    """Unless it is deleted."""
+    found = cluster.registry.qos.get((name or "").lower())
+    return None if found is None or found.deleted else found
+
+
+def totals_of(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
+    """The TRES of a partition, or of the cluster."""
+    nodes = list(cluster.nodes.values()) if partition is None else cluster.nodes_in(partition.node_mask)
+    cpus = sum(node.cpus for node in nodes)
+    return {CPU: cpus, MEMORY: sum(node.real_memory_mib for node in nodes), NODE: len(nodes), BILLING: cpus}
+
+
+def _terms(cluster: Cluster, payer: Payer) -> Terms:
+    partition = cluster.partitions.get(payer.partition)
+    lineage = tuple(cluster.registry.lineage(_association(cluster, payer)))
+    own, of_partition = qos_named(cluster, payer.qos), qos_named(cluster, partition.qos if partition else None)
+    both = [(of_partition, partition), (None if own is of_partition else own, None)]
+    in_order = both[::-1] if own and own.flags & OVER_PART_QOS else both
+    qos = tuple(_absolute(cluster, each, where) for each, where in in_order if each is not None)
+    bounds = tuple(bounds_of(cluster.registry, payer, qos, lineage)) if cluster.accounting.has_limits else ()
+    return Terms(lineage, own or _NO_QOS, qos, groups_of(payer, qos, lineage), bounds)
+
+
+def _association(cluster: Cluster, payer: Payer) -> Association | None:
+    """That of the user in the job's account or his default one: for the partition, else for all."""
+    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
+    user = registry.users.get((payer.user_name or "").lower()) or registry.user_with(payer.user_id)
+    if user is None:
+        return None
+    whose = here, (payer.account or user.default_accounts.get(here, "")).lower(), user.name
+    return registry.association(*whose, payer.partition.lower()) or registry.association(*whose)
+
+
+def _absolute(cluster: Cluster, qos: Qos, partition: Partition | None) -> Qos:
+    """With the flag Relative, amounts of TRES are percents of what there is."""
+    if not qos.flags & RELATIVE:
+        return qos
+    totals = totals_of(cluster, partition)
+    amounts = {
+        name: {tres: percent * totals.get(tres, 0) // 100 for tres, percent in value.items()}
+        for name, value in qos.limits.items()
+        if isinstance(value, dict) and "mins" not in name
+    }
+    return qos.with_(limits=qos.limits | amounts)

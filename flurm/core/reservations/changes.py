@@ -1,0 +1,187 @@
+"""scontrol create, update and delete of reservations. A new one is an empty one that is changed."""
+
+from flurm.core.commands import Reserve, Unreserve
+from flurm.core.effects import Done, Reserved
+from flurm.core.jobs.defaults import default_partition
+from flurm.core.nodes.partitions import resolve_nodes
+from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.places import features
+from flurm.core.policy.terms import qos_named
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Refusal
+from flurm.core.records.registry import Account
+from flurm.core.records.reservations import PERIODS_S, Reservation, Wish
+from flurm.core.reservations import choosing, upkeep
+from flurm.core.reservations.access import jobs_in, nodes_of
+
+MOST = 10_000
+LATE_S = 600
+"""A start may lie so far in the past."""
+_REPLACED = "REPLACE or REPLACE_DOWN flags should be used with the NodeCnt reservation option; do not specify Nodes"
+_FLOATS = "Reservation request has mutually exclusive flags. Repeating floating reservations are not supported."
+_BAD_NAMES = {
+    "users": Refusal.USER_ID_MISSING, "groups": Refusal.GROUP_ID_MISSING, "accounts": Refusal.INVALID_ACCOUNT,
+    "qos": Refusal.INVALID_QOS, "allowed_partitions": Refusal.INVALID_PARTITION_NAME,
+}  # fmt: skip
+
+
+class _Refused(Exception):
+    """With a Refusal, and perhaps a text."""
+
+
+def reserve(cluster: Cluster, command: Reserve) -> Outcome:
+    """Make or change one."""
+    if not is_operator(cluster, command.user_id):
+        return rejected(cluster, Refusal.USER_ID_MISSING)
+    wish, now_s, known = command.wish, command.now_s, cluster.reservations.get(command.name)
+    if command.is_new and known is not None:
+        return rejected(cluster, Refusal.RESERVATION_NAME_DUP)
+    if known is None and (not command.is_new or "," in command.name or len(cluster.reservations) >= MOST):
+        return rejected(cluster, Refusal.RESERVATION_INVALID)
+    if wish.skips:
+        return (
+            upkeep.end(cluster, known, now_s)
+            if known and known.period_s
+            else rejected(cluster, Refusal.RESERVATION_NO_SKIP)
+        )
+    was = known.at(now_s) if known else Reservation(command.name, cluster.next_reservation)
+    try:
+        new = _with_people(cluster, _with_times(_with_flags(was.with_(**wish.plain), wish), wish, now_s), wish)
+        new = _with_resources(cluster, new, was, wish, now_s)
+    except _Refused as refused:
+        return rejected(cluster, *refused.args)
+    if command.is_new:
+        first = (*new.accounts, *new.users, *new.groups, "resv")[0].removeprefix("-")
+        free = (name for n in range(new.id, new.id + MOST) if (name := f"{first}_{n}") not in cluster.reservations)
+        new, cluster = new.with_(name=new.name or next(free)), cluster.with_(next_reservation=new.id + 1)
+    return upkeep.store(cluster, new, now_s)._replace(reply=Reserved(new.name) if command.is_new else Done())
+
+
+def unreserve(cluster: Cluster, command: Unreserve) -> Outcome:
+    """Delete one that no job needs; with USER_DELETE its users may."""
+    known = cluster.reservations.get(command.name)
+    if not is_operator(cluster, command.user_id) and not (known and known.has("USER_DEL") and command.is_his):
+        return rejected(cluster, Refusal.USER_ID_MISSING)
+    if known is None:
+        return rejected(cluster, Refusal.RESERVATION_INVALID)
+    if any(jobs_in(cluster, known.name)):
+        return rejected(cluster, Refusal.RESERVATION_BUSY)
+    return upkeep.end(cluster, known.with_(flags=()), command.now_s)
+
+
+def _with_flags(new: Reservation, wish: Wish) -> Reservation:
+    if new.end_s and "TIME_FLOAT" in wish.flags and not new.has("TIME_FLOAT"):
+        raise _Refused(Refusal.INVALID_TIME_VALUE)
+    new = new.with_(flags=tuple(sorted({*new.flags, *wish.flags} - {*wish.without_flags})))
+    if new.period_s and new.has("TIME_FLOAT"):
+        raise _Refused(Refusal.NOT_SUPPORTED, _FLOATS)
+    if len(PERIODS_S.keys() & new.flags) > 1 or (new.has("REPLACE", "REPLACE_DOWN") and new.has("STATIC", "MAINT")):
+        raise _Refused(Refusal.NOT_SUPPORTED, "these flags contradict each other")
+    return new.with_(purge_after_s=(new.purge_after_s or 300) if new.has("PURGE_COMP") else 0)
+
+
+def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:
+    start_s = wish.start_s or new.start_s or now_s
+    if start_s != new.start_s:
+        if new.has_begun:
+            raise _Refused(Refusal.RESERVATION_STARTED)
+        if start_s < now_s - LATE_S and not (new.has("FORCE_START") and new.period_s):
+            raise _Refused(Refusal.INVALID_TIME_VALUE)
+        new = new.with_(utc_offset_s=wish.utc_offset_s, lead_s=max(0, start_s - now_s))
+    length_s = new.end_s - new.start_s if wish.duration_s is None else wish.duration_s
+    end_s = wish.end_s or start_s + length_s + wish.longer_s
+    if new.has_begun:
+        end_s = max(end_s, now_s, start_s + 1)
+    if not start_s < end_s < 1 << 36:
+        raise _Refused(Refusal.INVALID_TIME_VALUE)
+    is_fixed = bool(wish.end_s) or (new.has_fixed_end and wish.duration_s is None)
+    return new.with_(start_s=start_s, end_s=end_s, has_fixed_end=is_fixed)
+
+
+def _with_people(cluster: Cluster, new: Reservation, wish: Wish) -> Reservation:
+    for field, words in wish.lists.items():
+        names = _edited(getattr(new, field), words)
+        added = (name.removeprefix("-") for name in names if name not in getattr(new, field))
+        if len({name.startswith("-") for name in names}) > 1 or not all(
+            _exists(cluster, wish, field, n) for n in added
+        ):
+            raise _Refused(_BAD_NAMES[field])
+        new = new.with_(**{field: names})
+    if new.users and new.groups:
+        raise _Refused(Refusal.RESERVATION_USER_GROUP)
+    if not any(getattr(new, field) for field in _BAD_NAMES):
+        raise _Refused(Refusal.RESERVATION_EMPTY)
+    uids = new.uids | wish.uids
+    return new.with_(uids={name: uids[name] for name in (each.removeprefix("-") for each in new.users)})
+
+
+def _edited(names: tuple[str, ...], words: tuple[str, ...]) -> tuple[str, ...]:
+    """A list after `a,b`, `+a` or `-a`: "-" takes out of one of those who may, and adds to one of those who may not."""
+    if not names or not words or any(word[0] not in "+-" for word in words):
+        return tuple(dict.fromkeys(word.removeprefix("+") for word in words))
+    adds, mark = ("-", "-") if names[0].startswith("-") else ("+", "")
+    gone = {mark + word[1:] for word in words if word[0] != adds}
+    return tuple(name for name in dict.fromkeys((*names, *(mark + word[1:] for word in words))) if name not in gone)
+
+
+def _exists(cluster: Cluster, wish: Wish, field: str, name: str) -> bool:
+    match field:
+        case "users":
+            return name in wish.uids
+        case "accounts":
+            return "associations" not in cluster.accounting.enforced or cluster.registry.has(Account(name))
+        case "qos":
+            return qos_named(cluster, name) is not None
+    return field == "groups" or name in cluster.partitions
+
+
+def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: Wish, now_s: int) -> Reservation:
+    if new.partition not in (None, was.partition, *cluster.partitions):
+        raise _Refused(Refusal.INVALID_PARTITION_NAME)
+    if features.check(new.features, {each for node in cluster.nodes.values() for each in node.features}):
+        raise _Refused(Refusal.INVALID_FEATURE)
+    if not choosing.has_its_licenses(cluster, new, now_s):
+        raise _Refused(Refusal.INVALID_LICENSES)
+    new = new if wish.nodes is None else _with_named_nodes(cluster, new, wish.nodes)
+    if new.has("REPLACE", "REPLACE_DOWN") and new.has("SPEC_NODES"):
+        raise _Refused(Refusal.INVALID_NODE_NAME, _REPLACED)
+    if new.has("PART_NODES") and new.partition is None:
+        raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
+    new = new.with_(node_count=wish.node_count or new.node_count, core_counts=wish.core_counts or new.core_counts)
+    is_elsewhere = (new.features, new.partition) != (was.features, was.partition) and not new.has("SPEC_NODES")
+    if wish.node_count or wish.core_counts or wish.nodes == "" or is_elsewhere or (new.core_counts and wish.nodes):
+        return _with_chosen_nodes(cluster, new, now_s)
+    if not new.nodes and not (new.licenses and new.has("ANY_NODES")):
+        raise _Refused(Refusal.INVALID_NODE_NAME)
+    if refusal := choosing.clash(cluster, new, now_s, nodes_of(cluster, was) if new.start_s >= was.start_s else 0):
+        raise _Refused(refusal)
+    return new
+
+
+def _with_named_nodes(cluster: Cluster, new: Reservation, text: str) -> Reservation:
+    flags = {*new.flags} - {"SPEC_NODES", "ALL_NODES"}
+    if not text:
+        return new.with_(flags=tuple(sorted(flags)), nodes=())
+    mask, had = resolve_nodes(cluster, text.lstrip("+-").replace(",+", ",").replace(",-", ",")), nodes_of(cluster, new)
+    if mask is None:
+        raise _Refused(Refusal.INVALID_NODE_NAME)
+    mask = {"+": had | mask, "-": had & ~mask}.get(text[0], mask)
+    if text.upper() == "ALL" and new.partition in cluster.partitions:
+        mask = cluster.partitions[new.partition or ""].node_mask
+    elif text.upper() == "ALL":
+        flags.add("ALL_NODES")
+    names = tuple(cluster.names_in(mask))
+    return new.with_(flags=tuple(sorted({*flags, "SPEC_NODES"})), nodes=names, node_count=len(names))
+
+
+def _with_chosen_nodes(cluster: Cluster, new: Reservation, now_s: int) -> Reservation:
+    if new.node_count > len(cluster.nodes):
+        raise _Refused(Refusal.INVALID_NODE_COUNT)
+    default = default_partition(cluster)
+    if new.partition is None and default is not None and not nodes_of(cluster, new) & ~default.node_mask:
+        new = new.with_(partition=default.name)
+    new = new.with_(flags=tuple(flag for flag in new.flags if flag != "ALL_NODES"))
+    found = choosing.chosen(cluster, new, now_s, nodes_of(cluster, new))
+    if found is None:
+        raise _Refused(Refusal.NODES_BUSY)
+    return found

@@ -1,0 +1,101 @@
+"""The nodes and cores that a reservation gets: none that another has then, nor that a job is still on."""
+
+from flurm.core.places import licenses
+from flurm.core.places.placement import Demand, Free, Layout, eligible_for, place
+from flurm.core.records.bits import as_mask, bits_of, lowest
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Refusal
+from flurm.core.records.nodes import Partition
+from flurm.core.records.reservations import Reservation
+from flurm.core.reservations.access import cores_of, nodes_of
+
+
+def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservation]:
+    """The others that hold at the same time, and with which it may have nothing in common."""
+    others = (each for each in cluster.reservations.values() if each.name != wanted.name)
+    if wanted.has("MAINT", "OVERLAP"):
+        return []
+    return [each for each in others if not each.has("MAINT", "OVERLAP") and wanted.ever_meets(each.at(now_s))]
+
+
+def has_its_licenses(cluster: Cluster, wanted: Reservation, now_s: int) -> bool:
+    """Whether there are so many beside those of others."""
+    texts = [each.licenses or "" for each in (wanted, *rivals(cluster, wanted, now_s))]
+    return not wanted.licenses or licenses.are_valid(",".join(texts), cluster.settings.licenses)
+
+
+def clash(cluster: Cluster, wanted: Reservation, now_s: int, had: int) -> Refusal | None:
+    """Why it cannot have the nodes that it names; jobs do not count on those that it has `had`."""
+    own = cores_of(cluster, wanted)
+    reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
+    if any(cores & reserved.get(node, 0) for node, cores in own.items()):
+        return Refusal.RESERVATION_OVERLAP
+    is_busy = any(cores & busy.get(node, 0) for node, cores in own.items() if not had >> node & 1)
+    return Refusal.NODES_BUSY if is_busy and not wanted.has("IGN_JOBS", "TIME_FLOAT") else None
+
+
+def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shunned: int = 0) -> Reservation | None:
+    """The reservation with as many nodes or cores as it asks for, these `kept`; None where there are not so many."""
+    layout = Layout(cluster)
+    reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
+    among = cluster.partitions.get(wanted.partition or "") or Partition(
+        "", node_mask=as_mask((1 << len(layout.nodes)) - 1)
+    )
+    candidates = eligible_for(layout, Demand(features=wanted.features), among) & ~shunned
+    if wanted.core_counts and wanted.has("SPEC_NODES"):
+        candidates = kept = nodes_of(cluster, wanted)
+    candidates &= kept | sum(1 << node.index for node in layout.nodes if node.is_schedulable or wanted.has("MAINT"))
+    for in_the_way in (busy, {}) if wanted.has("IGN_JOBS", "TIME_FLOAT") else (busy,):
+        free = Free.empty(layout)
+        for node in reserved.keys() | in_the_way.keys():
+            on_it = 0 if kept >> node & 1 and not wanted.core_counts else in_the_way.get(node, 0)
+            free.put(node, free.cores[node] & ~reserved.get(node, 0) & ~on_it, free.memory[node])
+        cores = (_cores if wanted.core_counts else _nodes)(wanted, free, candidates, kept & candidates)
+        if cores:
+            by_name = {cluster.node_order[node]: as_mask(cores[node]) for node in sorted(cores)}
+            return wanted.with_(nodes=tuple(by_name), cores=by_name if wanted.core_counts else {})
+    return None
+
+
+def _nodes(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[int, int]:
+    count = wanted.node_count or candidates.bit_count()
+    demand = Demand(
+        count, min_nodes=count, max_nodes=count, target_nodes=count, whole_nodes=True, features=wanted.features,
+        required=lowest(kept, count),
+    )  # fmt: skip
+    found = place(demand, free, candidates) if count else None
+    return {share.node: share.cores for share in found.shares} if found else {}
+
+
+def _cores(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[int, int]:
+    """So many on each node, where there is a count of nodes; else all that each has, until there are enough."""
+    counts, nodes, found = list(wanted.core_counts), wanted.node_count, {}
+    if len(counts) == 1 and nodes:
+        counts = [counts[0] // nodes + (place < counts[0] % nodes) for place in range(min(nodes, counts[0]))]
+    fills = len(wanted.core_counts) == 1 and not nodes
+    for node in (*bits_of(kept), *bits_of(candidates & ~kept)):
+        cores = lowest(free.cores[node], counts[0])
+        if wanted.has("FIRST_CORES") and cores & cores + 1:
+            continue
+        if cores and (fills or cores.bit_count() == counts[0]):
+            found[node] = cores
+            counts[:1] = filter(None, [counts[0] - cores.bit_count()])
+        if not counts:
+            return found
+    return {}
+
+
+def _reserved(cluster: Cluster, wanted: Reservation, now_s: int) -> dict[int, int]:
+    found: dict[int, int] = {}
+    for other in rivals(cluster, wanted, now_s):
+        found |= {node: found.get(node, 0) | cores for node, cores in cores_of(cluster, other).items()}
+    return found
+
+
+def _busy(cluster: Cluster, wanted: Reservation, now_s: int) -> dict[int, int]:
+    found: dict[int, int] = {}
+    for job in map(cluster.jobs.__getitem__, cluster.active):
+        stays = not job.is_completing and job.expected_end_s(now_s) > wanted.start_s
+        for share in job.allocation.shares if stays and job.allocation and job.spec.reservation != wanted.name else ():
+            found[share.node] = found.get(share.node, 0) | share.cores
+    return found

@@ -1,0 +1,59 @@
+"""What goes by the clock on the wall. Controllers may stand in different time zones, so the leader works it out."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Iterator
+from datetime import date, timedelta
+from itertools import product
+
+from flurm.core.commands import Recur, TakeTurns, TendReservations
+from flurm.core.jobs import recurring, suspension
+from flurm.core.records.bits import bits_of
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.crontabs import Recurrence
+from flurm.core.reservations.upkeep import tended
+
+_LONGEST_GAP_DAYS = 8 * 366
+"""From one 29 February to the next."""
+
+
+def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReservations]:
+    """What time has brought to reservations, crontabs and suspended jobs."""
+    offsets = ((each, utc_offset_s(each.start_s)) for _, each in sorted(cluster.reservations.items()))
+    if changed := {each.name: offset for each, offset in offsets if tended(cluster, each, now_s, offset) != each}:
+        yield TendReservations(changed, now_s=now_s)
+    entries = (each for user_id in sorted(cluster.crontabs) for each in recurring.jobs_of(cluster, user_id))
+    if begins := {
+        job.id: next_s(when, max(now_s, job.spec.begin_s)) for job, when in entries if job.id in cluster.ended
+    }:
+        yield Recur(begins, now_s=now_s)
+    if cluster.machine_version >= 2 and suspension.turns(cluster, now_s):
+        yield TakeTurns(now_s=now_s)
+
+
+def utc_offset_s(moment_s: int) -> int:
+    """How far clocks here are ahead at a moment."""
+    return time.localtime(moment_s).tm_gmtoff
+
+
+def period_of(kind: str, moment_s: int) -> int:
+    """The number of the day, week, month, quarter or year that a moment is in; weeks begin on Sunday."""
+    day = date(*time.localtime(moment_s)[:3])
+    days, months = day.toordinal(), 12 * day.year + day.month - 1
+    return {"daily": days, "weekly": days // 7, "monthly": months, "quarterly": months // 3, "yearly": day.year}.get(
+        kind, 0
+    )
+
+
+def next_s(when: Recurrence, after_s: int) -> int:
+    """The first time of an entry after a moment, 0 where it has none. An hour that comes twice counts once."""
+    now = time.localtime(after_s)
+    times = list(product(bits_of(when.hours & (1 << 24) - 1), bits_of(when.minutes & (1 << 60) - 1)))
+    for day in (date(*now[:3]) + timedelta(days) for days in range(_LONGEST_GAP_DAYS)):
+        by_date, by_week = when.days >> day.day & 1, when.weekdays >> day.isoweekday() % 7 & 1
+        if when.months >> day.month & 1 and (by_date or by_week if when.either_day else by_date and by_week):
+            for wall in ((day.year, day.month, day.day, *each) for each in times):
+                if wall > now[:5] and (found := int(time.mktime((*wall, 0, 0, 0, -1)))) > after_s:
+                    return found
+    return 0

@@ -1,0 +1,68 @@
+"""Accounts, QOS and their limits as a pass sees them. A job that they keep back holds nobody up."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from flurm.core.jobs import accounts
+from flurm.core.policy import tres
+from flurm.core.policy.limits import Measure
+from flurm.core.policy.tally import Need, Tally
+from flurm.core.policy.terms import NO_RESERVE, Terms, terms_of
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
+from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import NODE, Site
+from flurm.sched.shapes import Shape
+from flurm.sched.verdict import Verdict
+
+
+class Standing(NamedTuple):
+    """What holds for all jobs of one payer."""
+
+    terms: Terms
+    refused: Verdict | None
+    most_nodes: int
+    least_priority: int
+    """Below it a job is promised nothing."""
+
+
+def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standing:
+    """Of a job in a partition."""
+    terms = terms_of(cluster, spec, partition.name)
+    least = terms.of_any_qos("min_prio_thresh", 0) or terms.of_association("min_prio_thresh")
+    least = UNLIMITED if terms.qos.flags & NO_RESERVE else least or cluster.scheduling.backfilling.least_priority
+    return Standing(
+        terms, _refused(cluster, spec, partition, terms), terms.most(NODE, Measure.SIZE, Measure.HELD), least
+    )
+
+
+def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
+    if not cluster.accounting.is_named:
+        return None
+    is_lost = not terms.lineage and "associations" in cluster.accounting.enforced
+    if is_lost and cluster.registry.has(Site(cluster.settings.cluster_name.lower())):
+        return Verdict(Reason.INVALID_ACCOUNT)
+    if not accounts.has_its_qos(cluster, terms):
+        return Verdict(Reason.INVALID_QOS)
+    if not accounts.is_qos_welcome(spec, partition):
+        allows_all = (partition.allow_qos or "all").lower() == "all"
+        rule = f"denies {partition.deny_qos} including" if allows_all else f"allows {partition.allow_qos} not"
+        text = f"Job's QOS not permitted to use this partition ({partition.name} {rule} {spec.qos})"
+        return Verdict(Reason.QOS_NOT_ALLOWED, text)
+    return Verdict(Reason.USAGE_THRESHOLD) if accounts.is_below_threshold(cluster, terms) else None
+
+
+def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocation | None = None) -> Need:
+    """What a job counts for with a place, or at least."""
+    name = shape.partition.name
+    amounts = tres.asked_for(cluster, spec, name) if allocation is None else tres.given(cluster, spec, name, allocation)
+    return Need(amounts, shape.duration_s // 60, allocation)
+
+
+def verdict(tally: Tally, terms: Terms, need: Need) -> Verdict | None:
+    """Which limit keeps a job back, if one does."""
+    excess = tally.excess(terms, need)
+    return None if excess is None else Verdict(Reason.LIMIT, excess.bound.reason, excess=excess)

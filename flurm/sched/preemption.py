@@ -1,0 +1,226 @@
+"""Who gives way to a job that does not fit: nobody, if it fits once those are gone that leave anyway; else the lowest
+first, and of equals the smallest or the youngest, until it fits. Only those go that are in its way then.
+
+The one whose going made it fit may have been enough alone, so it is tried first next time round (`reorder_count`).
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable
+from functools import cached_property
+from typing import NamedTuple
+
+from flurm.core.commands import Preemption
+from flurm.core.places.placement import Free
+from flurm.core.places.quotas import held_by
+from flurm.core.policy import precedence
+from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Allocation, Job
+from flurm.sched.shapes import Shape
+from flurm.sched.timeline import Timeline
+
+PATIENCE_S = 60
+"""A job that is not gone so long after its SIGKILL is no longer counted on."""
+Kind = tuple[str, str | None, str | None]
+"""Of a job that waits: its partition, QOS and reservation."""
+Placing = Callable[[Free], Allocation | None]
+
+
+class Victim(NamedTuple):
+    """A job that may give way, or does so already: then it has no mode."""
+
+    job: Job
+    nodes: int
+    mode: str = ""
+    has_borrowed: bool = False
+
+
+class Room(NamedTuple):
+    """A place, and who has to leave it first."""
+
+    allocation: Allocation
+    victims: list[Victim]
+
+    @property
+    def leaving(self) -> tuple[int, ...]:
+        """Those that it takes time to be rid of."""
+        return tuple(each.job.id for each in self.victims if each.mode != SUSPEND)
+
+
+class Preemptor:
+    """The preemptions of one pass."""
+
+    def __init__(self, cluster: Cluster, timeline: Timeline) -> None:
+        self._cluster, self._timeline, self._now_s = cluster, timeline, timeline.now_s
+        self.decided: dict[int, Preemption] = {}
+        self.wakes_s: set[int] = set()
+        self._below: dict[Kind, list[Victim]] = {}
+        self._is_mighty: dict[Kind, bool] = {}
+        self._in_vain: set[tuple[Shape, str | None]] = set()
+        self._gone: set[int] = set()
+        self._at_best: dict[int, Free] = {}
+
+    @cached_property
+    def _kinds(self) -> list[list[Job]]:
+        """Jobs that stay, by all that decides who outranks them."""
+        found = defaultdict(list)
+        for job in self._timeline.active:
+            if not (job.is_completing or job.preempted_s or job.pause.by_hand):
+                found[job.partition, job.spec.qos].append(job)
+        return list(found.values())
+
+    @cached_property
+    def _leaving(self) -> list[Victim]:
+        found = []
+        for job in self._timeline.active:
+            if job.allocation is not None and (job.preempted_s or job.is_completing):
+                until_s = (job.end_s or job.queued_s) + self._cluster.settings.kill_wait_s + PATIENCE_S
+                if until_s > self._now_s:
+                    self.wakes_s.add(until_s)
+                    found.append(Victim(job, job.completing if job.is_completing else job.allocation.node_mask))
+        return found
+
+    @cached_property
+    def _soon(self) -> Free:
+        """What is free once all have left that are leaving."""
+        free = self._timeline.follower()
+        self._without(free, self._leaving, self._gone)
+        return free
+
+    def may_help(self, job: Job, shape: Shape) -> bool:
+        """Whether such a job outranks anybody, and has not tried in vain."""
+        kind = shape.partition.name, job.spec.qos, shape.reservation
+        if kind not in self._is_mighty:
+            leaving = (self._may_have(job, shape, each.job) for each in self._leaving)
+            self._is_mighty[kind] = bool(self._outranked(job, shape)) or any(leaving)
+        return self._is_mighty[kind] and (shape, kind[1]) not in self._in_vain
+
+    def room_for(self, job: Job, shape: Shape, placing: Placing) -> Room | None:
+        """Where a job could be that does not fit as things are; nothing is decided yet."""
+        if not self.may_help(job, shape):
+            return None
+        room = self._search(job, shape, placing)
+        if room is None:
+            self._in_vain.add((shape, job.spec.qos))
+        return room
+
+    def _search(self, job: Job, shape: Shape, placing: Placing) -> Room | None:
+        cluster, below = self._cluster, self._outranked(job, shape)
+        if allocation := placing(self._soon):
+            return self._room(allocation, [])
+        if id(below) in self._at_best and not placing(self._at_best[id(below)]):
+            return None
+        candidates = (
+            each for each in below
+            if each.nodes & shape.eligible and each.job.id not in self.decided
+            and (job.priority > each.job.priority or each.has_borrowed
+                 or not precedence.takes_more_priority(cluster, job, each.job))
+        )  # fmt: skip
+        found = self._until_it_fits(candidates, placing)
+        if found is None:
+            if id(below) not in self._at_best:
+                self._at_best[id(below)] = best = self._timeline.follower(self._soon)
+                self._without(best, below, set(self._gone))
+            return None
+        for _ in range(min(cluster.scheduling.preempting.reorders, len(found.victims) - 1)):
+            found = self._until_it_fits([found.victims[-1], *found.victims[:-1]], placing) or found
+        return self._room(*found)
+
+    def _may_have(self, job: Job, shape: Shape, other: Job) -> bool:
+        own = self._cluster.reservations.get(shape.reservation or "")
+        return other.partition in self._cluster.partitions and (
+            precedence.borrows(other.spec, own) or precedence.outranks(self._cluster, job, shape.partition, other)
+        )
+
+    def _outranked(self, job: Job, shape: Shape) -> list[Victim]:
+        """All whose place a job of its kind may take now, the first to go first."""
+        cluster, key = self._cluster, (shape.partition.name, job.spec.qos, shape.reservation)
+        if key not in self._below:
+            found, own = [], cluster.reservations.get(shape.reservation or "")
+            by_age = cluster.scheduling.preempting.youngest_first
+            for alike in self._kinds:
+                outranks = precedence.outranks(cluster, job, shape.partition, alike[0])
+                mode, rank = (
+                    precedence.mode_of(cluster, alike[0]) if outranks else OFF,
+                    precedence.rank_of(cluster, alike[0]),
+                )
+                exempt_s = 0 if mode == SUSPEND else precedence.exempt_s(cluster, alike[0])
+                for other in alike if mode != OFF or (own and own.max_start_delay_s) else ():
+                    assert other.allocation is not None
+                    borrows = own is not None and precedence.borrows(other.spec, own)
+                    if borrows or (mode != OFF and self._is_ripe(other, mode, exempt_s)):
+                        place = -other.start_s if by_age else len(other.allocation.shares)
+                        victim = Victim(other, other.allocation.node_mask, CANCEL if borrows else mode, borrows)
+                        found.append((not borrows, rank, place, -other.id, victim))
+            self._below[key] = [each[-1] for each in sorted(found)]
+        return self._below[key]
+
+    def _is_ripe(self, job: Job, mode: str, exempt_s: int) -> bool:
+        if exempt_s and job.start_s + exempt_s > self._now_s:
+            self.wakes_s.add(job.start_s + exempt_s)
+            return False
+        return mode != SUSPEND or job.is_launched
+
+    def _until_it_fits(self, candidates: Iterable[Victim], placing: Placing) -> Room | None:
+        free, gone, victims = self._soon.copy(), set(self._gone), []
+        for each in candidates:
+            victims.append(each)
+            self._without(free, (each,), gone)
+            if allocation := placing(free):
+                return Room(allocation, victims)
+        return None
+
+    def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> None:
+        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps his memory."""
+        jobs = self._cluster.jobs
+        for job, nodes, mode, _ in victims:
+            held = held_by(self._cluster, job)
+            if held is None or job.allocation is None or job.id in gone:
+                continue
+            gone.add(job.id)
+            free.give(held)
+            for share in (each for each in job.allocation.shares if nodes >> each.node & 1):
+                index = share.node
+                others = self._timeline.taken.get(index, 0)
+                if index in self._timeline.contested or held.shared_in or job.allocation.is_idle:
+                    for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in gone):
+                        others |= 0 if other.pause.by_hand else _cores(other, index)
+                kept_mib = share.held.memory_mib if mode == SUSPEND else 0
+                free.put(index, (free.cores[index] | share.cores) & ~others, free.memory[index] - kept_mib)
+
+    def _room(self, allocation: Allocation, victims: list[Victim]) -> Room:
+        """With those alone that are on its cores, or whose memory it needs."""
+        needed: dict[int, Victim] = {}
+        nodes = allocation.node_mask
+        there = [each for each in (*self._leaving, *victims) if each.nodes & nodes]
+        for share in allocation.shares:
+            lack_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
+            here = [(not _cores(e.job, share.node) & share.cores, e) for e in there if e.nodes >> share.node & 1]
+            for is_aside, each in sorted(here, key=lambda pair: pair[0]):
+                if not is_aside or (lack_mib > 0 and each.mode != SUSPEND):
+                    needed[each.job.id] = each
+                    lack_mib -= 0 if each.mode == SUSPEND else _memory_mib(each.job, share.node)
+        return Room(allocation, list(needed.values()))
+
+    def clear(self, room: Room, heir: Job) -> None:
+        """Decide that they give way. Nobody is suspended before all have left that are to."""
+        for each in room.victims:
+            job, mode = each.job, each.mode
+            if mode and not (mode == SUSPEND and room.leaving):
+                grace_s = job.spec.warn_time_s if each.has_borrowed else precedence.grace_s(self._cluster, job)
+                self.decided[job.id] = Preemption(job.id, job.restarts, heir.id, mode, grace_s, each.has_borrowed)
+                if mode != SUSPEND:
+                    self._without(self._soon, (each,), self._gone)
+                    self._leaving.append(Victim(job, each.nodes))
+
+
+def _cores(job: Job, node: int) -> int:
+    assert job.allocation is not None
+    return next((share.cores for share in job.allocation.shares if share.node == node), 0)
+
+
+def _memory_mib(job: Job, node: int) -> int:
+    assert job.allocation is not None
+    return next(share.held.memory_mib for share in job.allocation.shares if share.node == node)

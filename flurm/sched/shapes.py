@@ -1,0 +1,101 @@
+"""Jobs that ask for the same in the same place are of one `Shape`, and what a pass finds of one holds for all."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+import msgspec
+
+from flurm.core.places.names import BadNodeList, compress
+from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of, eligible_for, fits_when_idle, misfit_of
+from flurm.core.policy.tally import Need
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
+from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
+from flurm.sched.reserved import OPEN, Fence
+from flurm.sched.timeline import YEAR_S
+from flurm.sched.verdict import Verdict
+
+
+@dataclass(slots=True, eq=False)
+class Shape:
+    """What such jobs need, and what is known of that so far."""
+
+    partition: Partition
+    demand: Demand = field(default_factory=Demand)
+    eligible: int = 0
+    duration_s: int = 0
+    standing: Verdict | None = None
+    """Why they cannot run there, however idle it is."""
+    fence: Fence = OPEN
+    reservation: str | None = None
+    user_id: int | None = None
+    """Whose jobs these are, where that decides on which nodes they may be."""
+    alone: bool = False
+    need: Need | None = None
+    failed: bool = False
+    """Resources only shrink during a pass: what did not fit does not fit again."""
+    is_looked_into: bool = False
+    unavailable: Verdict | None = None
+    settled: Verdict | None = None
+    """What all further ones are told, since no more of them is promised anything."""
+
+
+def shape_of(cluster: Cluster, layout: Layout, wanted: Wanted, partition: Partition, fence: Fence = OPEN) -> Shape:
+    """A new one."""
+    try:
+        demand = demand_of(cluster, wanted, partition)
+    except (KeyError, BadNodeList):
+        return Shape(partition, standing=Verdict(Reason.BAD_CONSTRAINTS))
+    eligible, name = (
+        eligible_for(layout, demand, partition) & fence.within,
+        fence.own.reservation.name if fence.own else None,
+    )
+    shape = Shape(partition, demand, eligible, duration_s(wanted, partition), None, fence, name)
+    if not partition.starts_jobs:
+        shape.standing = Verdict(Reason.PARTITION_DOWN if partition.takes_jobs else Reason.PARTITION_INACTIVE)
+    elif misfit := misfit_of(layout, wanted, demand, partition):
+        shape.standing = Verdict(misfit.reason or Reason.BAD_CONSTRAINTS)
+    elif partition.requires_reservation if name is None else not fits_when_idle(demand, layout, eligible):
+        shape.standing = Verdict(Reason.RESERVATION, reservation=name)
+    return shape
+
+
+def narrowed(demand: Demand, layout: Layout, most_nodes: int, most_switches: int) -> Demand:
+    """The demand on no more nodes than a limit allows, if that can be, and below so many leaf switches."""
+    if demand.min_nodes <= most_nodes < demand.max_nodes:
+        fewer = msgspec.structs.replace(demand, max_nodes=most_nodes, target_nodes=min(demand.target_nodes, most_nodes))
+        demand = fewer if fits_when_idle(fewer, layout, -1) else demand
+    return msgspec.structs.replace(demand, most_switches=most_switches)
+
+
+def unavailable(shape: Shape, idle: Free, now_s: int) -> Verdict | None:
+    """The verdict for a shape that even an idle cluster could not serve now: nodes are out of service, or reserved."""
+    demand, end_s, needed = shape.demand, now_s + shape.duration_s, shape.demand.required or shape.eligible
+    if (missing := needed & ~idle.usable) and not fits_when_idle(demand, idle.layout, shape.eligible & idle.usable):
+        names = compress(idle.layout.names_in(missing))
+        return Verdict(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, UnavailableNodes:{names}", missing=names)
+    met, untouched = (
+        [each for each in shape.fence.met(now_s, end_s) if each.nodes & needed],
+        shape.eligible & idle.usable,
+    )
+    for each in met:
+        untouched &= ~each.nodes
+    if (
+        not met
+        or fits_when_idle(demand, idle.layout, untouched)
+        or shape.fence.place(demand, idle, shape.eligible, now_s, end_s)
+    ):
+        return None
+    first = min((each.reservation for each in met), key=lambda each: (not each.has("MAINT"), each.start_s))
+    why = "Reserved for maintenance" if first.has("MAINT") else "May be reserved for other job"
+    return Verdict(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, {why}", reservation=first.name)
+
+
+def duration_s(wanted: Wanted, partition: Partition) -> int:
+    """How long the job may run at most; a year where that has no end."""
+    limit = wanted.time_limit_min
+    if limit is None:
+        limit = partition.max_time_min if partition.default_time_min is None else partition.default_time_min
+    return YEAR_S if limit >= UNLIMITED else limit * 60

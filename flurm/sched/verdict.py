@@ -1,0 +1,52 @@
+"""What a pass finds: of one job, and of all."""
+
+from __future__ import annotations
+
+import msgspec
+
+from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
+from flurm.core.policy.tally import Excess
+from flurm.core.records.bits import EMPTY, Mask
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
+
+
+class Verdict(msgspec.Struct, frozen=True, gc=False):
+    """Why a job does not start now in one partition."""
+
+    reason: Reason
+    text: str | None = None
+    start_s: int = 0
+    nodes: Mask = EMPTY
+    blocks: bool = False
+    """Whether those behind it in the partition have to respect it."""
+    excess: Excess | None = None
+    reservation: str | None = None
+    """The one that it waits for, or that is in its way."""
+    missing: str = ""
+    """Nodes out of service, without which it cannot start."""
+    leaving: tuple[int, ...] = ()
+    """Jobs that make room for it."""
+
+
+class Plan(msgspec.Struct, frozen=True):
+    """What a pass decided. `wake_s`: when the queue changes though nothing happens (begin times), if ever."""
+
+    starts: tuple[Start, ...] = ()
+    outlooks: tuple[Outlook, ...] = ()
+    wake_s: int | None = None
+    considered: int = 0
+    preemptions: tuple[Preemption, ...] = ()
+    site_factors: dict[int, int] = {}
+    verdicts: dict[int, Verdict] = {}
+    """Of all that wait, in the order of the queue; empty where they are those of the pass before."""
+
+    @property
+    def is_news(self) -> bool:
+        """Whether anything is to change."""
+        return bool(self.starts or self.outlooks or self.preemptions or self.site_factors)
+
+    def command(self, cluster: Cluster, now_s: int) -> ApplyPlan:
+        """What carries it out, where it was made of this cluster."""
+        versions = cluster.shape_version, cluster.terms_version
+        return ApplyPlan(self.starts, self.outlooks, *versions, self.preemptions, self.site_factors, now_s=now_s)

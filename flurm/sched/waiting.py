@@ -1,0 +1,99 @@
+"""What becomes of jobs that do not fit: the first of each lane, a partition or a reservation, are promised a place."""
+
+from __future__ import annotations
+
+from collections import Counter
+from functools import cached_property
+
+import msgspec
+
+from flurm.core.places.placement import NODES_UNAVAILABLE, Free, fits_when_idle
+from flurm.core.records.bits import as_mask
+from flurm.core.records.enums import Reason
+from flurm.core.records.jobs import Job
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.scheduling import Backfilling
+from flurm.sched import shapes
+from flurm.sched.shapes import Shape
+from flurm.sched.timeline import ClosedAt, Timeline
+from flurm.sched.verdict import Verdict
+
+BEHIND = Verdict(Reason.PRIORITY, blocks=True)
+
+
+class Waiting:
+    """The blocked jobs of one pass."""
+
+    def __init__(self, timeline: Timeline, depth: int, rules: Backfilling) -> None:
+        self._timeline, self._depth, self._rules = timeline, depth, rules
+        self.blocked: set[tuple[str, str | None]] = set()
+        self.blocked_nodes = 0
+        self._promised: Counter[object] = Counter()
+        self._tried: Counter[object] = Counter()
+        self._short_of_nodes: set[str] = set()
+        self._counts = bool(rules.most_tried or rules.most_of_a_partition or rules.most_of_a_user)
+
+    @cached_property
+    def _idle(self) -> Free:
+        return Free.empty(self._timeline.free.layout, self._timeline.free.usable)
+
+    def may_overtake(self, job: Job, shape: Shape) -> bool:
+        """Whether a job is tried that stands behind a blocked one."""
+        if not self._counts or not self._depth:
+            return self._depth > 0
+        rules = self._rules
+        most = {
+            None: rules.most_tried,
+            shape.partition.name: rules.most_of_a_partition,
+            job.spec.user_id: rules.most_of_a_user,
+        }
+        if any(self._tried[key] >= (count or UNLIMITED) for key, count in most.items()):
+            return False
+        self._tried.update(most.keys())
+        return True
+
+    def verdict(self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None) -> Verdict:
+        """Why it waits, and until when."""
+        if not shape.is_looked_into:
+            shape.is_looked_into, shape.unavailable = True, shapes.unavailable(shape, self._idle, self._timeline.now_s)
+        name, found = shape.partition.name, shape.unavailable
+        lane = name, shape.reservation
+        if found is not None and found.reservation is None:
+            if lane in self.blocked or shape.demand.required or name in self._short_of_nodes:
+                return found
+            self._short_of_nodes.add(name)
+            return Verdict(Reason.RESOURCES, NODES_UNAVAILABLE, missing=found.missing)
+        if found is None and lane not in self.blocked:
+            found = Verdict(Reason.RESOURCES, None if shape.reservation else self._spoken_for(shape), blocks=True)
+            self.blocked.add(lane)
+            self.blocked_nodes |= shape.eligible if shape.reservation else shape.partition.node_mask
+        found = found or BEHIND
+        if self._promised[lane, found.reservation] >= self._depth:
+            shape.settled = shape.unavailable or BEHIND
+            return found
+        return self._promise(job, shape, found, closed_at) if self._deserves(job, least_priority) else found
+
+    def _deserves(self, job: Job, least_priority: int) -> bool:
+        least_age_s = self._rules.least_age_s
+        is_old = 0 < least_age_s <= self._timeline.now_s - job.eligible_s and least_priority < UNLIMITED
+        return is_old or (job.priority >= least_priority if least_priority else not least_age_s)
+
+    def _promise(self, job: Job, shape: Shape, verdict: Verdict, closed_at: ClosedAt | None) -> Verdict:
+        timeline, window_s = self._timeline, self._rules.window_s
+        self._promised[(shape.partition.name, shape.reservation), verdict.reservation] += 1
+        found = timeline.earliest(shape.demand, shape.eligible, shape.duration_s, closed_at, shape.fence)
+        if found is None or (window_s and found[0] > timeline.now_s + window_s):
+            return verdict
+        start_s, allocation, then = found
+        if shape.alone:
+            cores = then.layout.all_cores
+            allocation = allocation.with_(shares=tuple(e.with_(cores=cores[e.node]) for e in allocation.shares))
+        timeline.promise(job.id, start_s, shape.duration_s, allocation, then)
+        return msgspec.structs.replace(verdict, start_s=start_s, nodes=as_mask(allocation.node_mask))
+
+    def _spoken_for(self, shape: Shape) -> str | None:
+        """What to say where the nodes of blocked jobs in other partitions are what the job would need."""
+        if not self.blocked_nodes & shape.eligible:
+            return None
+        others = shape.eligible & self._idle.usable & ~self.blocked_nodes
+        return None if fits_when_idle(shape.demand, self._idle.layout, others) else NODES_UNAVAILABLE

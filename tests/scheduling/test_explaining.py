@@ -1,0 +1,112 @@
+"""Why a job waits, what the next days bring, and what a policy would have made of the past."""
+
+import gzip
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli.simulate import command as simulate
+from flurm.console.timetable import timetable
+from flurm.core.records.enums import Refusal
+from flurm.core.records.registry import CPU
+from flurm.simulation.workload.traces import NoTrace, Past, read
+from protocol import messages as wire
+from protocol.constants import MessageType
+from tests.scheduling.site import ALICE, BOB, CONF, Site
+
+
+def busy(*lines):
+    site = Site("AccountingStorageEnforce=limits", "PriorityWeightPartition=7", "Licenses=sim:1", *lines)
+    site.limit("arts", grp_tres={CPU: 3})
+    site.reserve("repair", 7200, flags="MAINT", nodes="ALL")
+    site.run(2, 30, BOB, licenses="sim")
+    return site
+
+
+def test_each_cause_is_one_sentence_with_its_names_and_numbers(zone):
+    zone("UTC0")
+    site = busy()
+    jobs = (
+        site.run(2, user=BOB),
+        site.run(4, user=BOB),
+        site.run(4),
+        site.run(3),
+        site.run(1, 600),
+        site.run(licenses="sim"),
+    )
+    assert [site.why(job) for job in jobs] == [
+        "Job 2 waits because account arts has GrpTRES=cpu=3, with 2 taken, and it needs 2 more.",
+        "Job 3 cannot start as it is: it needs 4, and account arts has GrpTRES=cpu=3.",
+        "Job 4 is next in partition debug, where 2 of 4 CPUs in service are idle, and waits for 4 CPUs and 400 MiB; "
+        "it is expected to start at 2030-03-17 18:17.",
+        "Job 5 has priority 7, and waits behind 1 job in partition debug, the first with 7.",
+        "Job 6 would run into reservation repair, from 2030-03-17 19:47 to 2030-03-17 20:47 (--time=120 would end "
+        "before); it is expected to start at 2030-03-17 20:47.",
+        "Job 7 waits for the licenses sim, with 0 of sim not in use.",
+    ]
+
+
+def test_it_is_told_to_the_owner_and_without_what_is_private():
+    site = busy("PrivateData=reservations")
+    asked = MessageType.REQUEST_JOB_WILL_RUN, wire.JobDescription(job_id=site.run(1, 600, BOB))
+    assert site.ask(*asked, ALICE).code is Refusal.ACCESS_DENIED
+    assert ["repair" in site.ask(*asked, uid)[1].job_submit_user_msg for uid in (0, BOB)] == [True, False]
+
+
+def test_the_timetable_knows_limits_and_reservations(zone):
+    zone("UTC0")
+    site = busy()
+    site.run(2, user=BOB), site.run(1, 600), site.run(4, user=BOB)
+    found = timetable(site.cluster, site.now_s, 7, ())
+    assert [(row["job"], row["start"][-5:]) for row in found["rows"]] == [
+        ("1", "17:47"), ("2", "18:17"), ("reserved", "19:47"), ("3", "20:47"),
+    ]  # fmt: skip
+    assert found["waiting"] == 1
+
+
+def swf(*jobs):
+    return "; a comment\n" + "".join(
+        f"1 {at} 0 {run} {cpus} -1 -1 -1 {run} -1 1 {user} 1 -1 1 1 -1 -1\n" for at, run, cpus, user in jobs
+    )
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "waited", "used"), [("builtin", "0:10:00", "66.7"), ("backfill", "0:03:20", "100.0")]
+)
+def test_a_workload_shows_what_a_policy_is_worth(tmp_path, scheduler, waited, used):
+    (tmp_path / "slurm.conf").write_text(CONF.format(nodes=2, cpus=2) + f"SchedulerType=sched/{scheduler}\n")
+    (tmp_path / "w").write_text(swf((0, 600, 2, 1), (0, 600, 4, 1), (0, 600, 2, 2), (0, 60, 99, 2), (0, -1, 1, 2)))
+    words = ["--workload", str(tmp_path / "w"), "--config", str(tmp_path / "slurm.conf"), "--shares", "u1=3"]
+    said = CliRunner().invoke(simulate, words, catch_exceptions=False).output
+    assert all(each in said for each in ("without 1 that", "3 done, 1 refused", f"{waited} on", f"{used} % of 4")), said
+
+
+@pytest.mark.parametrize(
+    "data",
+    [
+        gzip.compress(swf((60, 90, 2, 1)).encode()),
+        "JobID|User|Account|Submit|Elapsed|Timelimit|NCPUS\r\n7|u1|g1|1970-01-01T00:01:00|00:01:30|01:30|2\r\n"
+        "7.batch||g1|1970-01-01T00:01:00|00:01:30||2\r\n".encode("utf-16"),
+        b"User Account Submit Elapsed Timelimit NCPUS\n---- ------- ------ ------- --------- -----\n"
+        b"  u1      g1     60   01:30     01:30     2\n",
+    ],
+    ids=["swf", "parsable", "columns"],
+)
+def test_the_forms_of_a_workload(tmp_path, data):
+    (tmp_path / "w").write_bytes(data)
+    assert read(tmp_path / "w") == ([Past(60, 90, 2, 90, "u1", "g1")], 0)
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("", "no job"),
+        (";\n1 2 3\n", "line 2"),
+        ("JobID|State\n1|X\n", "no column submit"),
+        (swf((0, "inf", 1, 1)), "line 2"),
+    ],
+)
+def test_what_is_no_workload_is_refused_with_its_line(tmp_path, text, complaint):
+    (tmp_path / "w").write_text(text)
+    with pytest.raises(NoTrace, match=complaint):
+        read(tmp_path / "w")

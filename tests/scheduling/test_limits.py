@@ -1,0 +1,111 @@
+"""Limits where time or a race plays a part; the stories have each beside slurmctld."""
+
+import pytest
+
+from flurm.bridge.shown.jobs import REASONS
+from flurm.core import commands as c
+from flurm.core.jobs.targets import Target, parse_array
+from flurm.core.policy import limits, terms
+from flurm.core.records.enums import Refusal
+from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
+from flurm.sched.plan import plan
+from protocol.dbd_constants import QosFlag
+from protocol.messages import DbAssocMembers, DbQos
+from tests.scheduling.site import ALICE, BOB, ROWS, Site
+
+LIMITS = "AccountingStorageEnforce=limits"
+
+
+@pytest.mark.parametrize(("rows", "record"), [(limits.OF_QOS, DbQos), (limits.OF_ASSOCIATIONS, DbAssocMembers)])
+def test_every_limit_on_the_wire_has_a_row_with_a_reason_that_clients_know(rows, record):
+    on_the_wire = {name for name in record.__struct_fields__ if name.startswith(("grp_", "max_", "min_tres"))}
+    assert {row.name for row in rows} == on_the_wire - {"max_tres_run_mins"}  # sacctmgr cannot set that one
+    reasons = {limits.reason_of(FIRST, row, tres) for row in rows for tres in (CPU, MEMORY, NODE, BILLING)}
+    assert reasons - REASONS.keys() <= {"", "QOSMaxNodePerNode", "AssocMaxNodePerNode"}
+
+
+def test_the_flags_of_the_core_are_those_of_the_wire():
+    assert all(getattr(terms, each.name) == each for each in QosFlag if each <= QosFlag.RELATIVE)
+
+
+def test_limits_hold_only_where_they_are_enforced():
+    site = Site()
+    site.limit("physics", max_jobs=1)
+    assert site.states(site.run(), site.run()) == "RUNNING RUNNING"
+
+
+@pytest.mark.keys("AccountingStorageEnforce.safe", "AccountingStorageEnforce.all")
+@pytest.mark.parametrize(("word", "end"), [("limits", "TIMEOUT"), ("safe", "PENDING"), ("all", "PENDING")])
+def test_a_job_beyond_the_minutes_that_are_left_is_ended_or_never_begun(word, end):
+    site = Site(f"AccountingStorageEnforce={word}")
+    site.rows(WcKey("here", "alice", "key"))
+    site.limit("physics", grp_tres_mins={CPU: 15})
+    job = site.run(2, 60, wckey="key")
+    site.wait(600)
+    assert site.states(job) == end
+
+
+def test_minutes_to_come_get_fewer_as_jobs_run():
+    site = Site(LIMITS)
+    site.qos("q", max_tres_run_mins_pu={CPU: 100})
+    _, second, his = site.run(1, 60, qos="q"), site.run(1, 60, qos="q"), site.run(1, 60, BOB, qos="q")
+    assert (site.reason(second), site.states(his)) == ("MaxCpuRunMinsPerUser", "RUNNING")
+    site.wait(20 * 60)
+    assert site.states(second) == "RUNNING"
+
+
+@pytest.mark.keys("PartitionName.QOS")
+def test_a_relative_qos_of_a_partition_counts_in_percents_and_tasks_count_one_by_one():
+    site = Site(LIMITS, "PartitionName=half Nodes=ALL QOS=half")
+    site.qos("half", terms.RELATIVE, max_tres_pu={CPU: 50})
+    array = site.run(partition="half", array=parse_array("1-9"))
+    assert (len(site.cluster.active), site.reason(array)) == (2, "QOSMaxCpuPerUserLimit")
+
+
+def test_limits_that_contradict_each_other_hold_nobody_else_up():
+    site = Site(LIMITS)
+    site.qos("odd", min_tres_pj={CPU: 3}, max_tres_pj={CPU: 2})
+    assert site.states(site.run(2, qos="odd"), site.run(3, qos="odd"), site.run(4)) == "PENDING PENDING RUNNING"
+
+
+def test_of_two_plans_made_side_by_side_only_one_gets_the_last_place_below_a_limit():
+    site = Site(LIMITS)
+    site.limit("physics", max_jobs=1)
+    jobs = [site.submit(required_nodes=name) for name in ("n1", "n2")]
+    for command in [plan(site.cluster, [job], site.now_s).command(site.cluster, site.now_s) for job in jobs]:
+        site.do(command)
+    assert site.states(*jobs) == "RUNNING PENDING"
+
+
+def test_a_job_that_is_changed_behind_the_plans_back_is_looked_at_anew():
+    site = Site(LIMITS)
+    site.limit("physics", max_wall_pj=10)
+    job = site.submit()
+    command = plan(site.cluster, [job], site.now_s).command(site.cluster, site.now_s)
+    site.do(c.UpdateJob(ALICE, Target(job), {"time_limit_min": 999}, now_s=site.now_s))
+    site.do(command)
+    site.wait()
+    assert site.reason(job) == "AssocMaxWallDurationPerJobLimit"
+
+
+@pytest.mark.parametrize("changes", [{"qos": "high"}, {"reservation": None}, {"licenses": "all:9"}])
+def test_a_running_job_keeps_the_terms_that_it_was_started_on(changes):
+    site = Site()
+    site.qos("high")
+    assert site.do(c.UpdateJob(ALICE, Target(site.run()), changes, now_s=site.now_s)).code is Refusal.JOB_NOT_PENDING
+
+
+def test_the_job_of_a_user_who_was_removed_does_not_start_free_of_limits():
+    site = Site(LIMITS)
+    job = site.submit(user=BOB)
+    site.rows(ROWS[-1].with_(deleted=True))
+    assert site.reason(job) == "InvalidAccount"
+
+
+def test_below_a_usage_threshold_jobs_wait_or_are_refused():
+    site = Site("PriorityWeightFairShare=1")
+    site.qos("soft", usage_thres=0.5)
+    site.qos("hard", terms.ENFORCE_USAGE_THRES, usage_thres=0.5)
+    site.run()
+    site.wait(300)
+    assert (site.reason(site.run(qos="soft")), site.submit(qos="hard")) == ("QOSUsageThreshold", Refusal.QOS_THRES)

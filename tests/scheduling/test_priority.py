@@ -1,0 +1,171 @@
+"""Priorities over time, and usage that fades."""
+
+import pytest
+
+from flurm.bridge import configure
+from flurm.bridge.jobs.hooked import to_look_at
+from flurm.core import commands as c
+from flurm.core import snapshot
+from flurm.core.jobs.targets import Target
+from flurm.core.records.registry import BILLING, Association
+from flurm.sched import reckoning
+from flurm.sched.policies import Backfill
+from flurm.sched.shares import ShareTree
+from protocol import messages as wire
+from protocol.constants import NICE_OFFSET, MessageType
+from protocol.dbd_constants import QosFlag
+from tests.bridge.sent import description
+from tests.scheduling.site import ALICE, BOB, Site, config_of
+
+AGEING = "PriorityWeightAge=1000", "PriorityMaxAge=100", "PriorityCalcPeriod=1"
+
+
+def full(*lines, **how):
+    site = Site(*lines, **how)
+    site.run(4, 10_000)
+    return site
+
+
+@pytest.mark.keys("PriorityWeightAge", "PriorityMaxAge", "PriorityCalcPeriod")
+def test_age_grows_with_every_period_up_to_its_most():
+    site = full(*AGEING)
+    job, seen = site.run(), []
+    for seconds in (59, 1, 540, 9000):
+        site.wait(seconds)
+        seen.append(site.job(job).priority)
+    assert seen == [1, 10, 100, 1000]
+
+
+@pytest.mark.keys("PriorityFlags")
+@pytest.mark.parametrize(
+    ("flags", "expected"), [("FAIR_TREE", [1, 1]), ("ACCRUE_ALWAYS", [1, 100]), ("CALCULATE_RUNNING", [100, 1])]
+)
+def test_who_runs_or_may_not_begin_yet_ages_only_where_a_flag_says_so(flags, expected):
+    site = full(*AGEING, f"PriorityFlags={flags}")
+    site.run(begin_s=site.now_s + 9999)
+    site.wait(600)
+    assert [site.job(each).priority for each in (1, 2)] == expected
+
+
+def test_only_so_many_jobs_of_a_user_age():
+    site = full(*AGEING, "AccountingStorageEnforce=limits")
+    site.limit("physics", max_jobs_accrue=1)
+    first, second = site.run(), site.run()
+    site.wait(600)
+    assert [site.job(each).priority for each in (first, second)] == [100, 1]
+    site.cancel(first)
+    site.wait(120)
+    assert site.job(second).priority == 20
+
+
+@pytest.mark.keys("PriorityFavorSmall", "PriorityType")
+@pytest.mark.parametrize(
+    ("line", "is_first"), [("", True), ("PriorityFavorSmall=YES", False), ("PriorityType=priority/basic", False)]
+)
+def test_whether_the_larger_job_comes_first(line, is_first):
+    site = full("PriorityWeightJobSize=100", line)
+    small, large = site.run(1), site.run(4)
+    assert (site.job(large).priority > site.job(small).priority) is is_first
+
+
+@pytest.mark.keys("PriorityWeightFairShare")
+@pytest.mark.parametrize(("flags", "expected"), [("FAIR_TREE", 100), ("INCR_ONLY", 300)])
+def test_who_uses_the_cluster_falls_behind(flags, expected):
+    site = full("PriorityWeightFairShare=300", f"PriorityFlags={flags}")
+    hers, his = site.run(), site.run(user=BOB)
+    site.wait(300)
+    assert (site.job(hers).priority, site.job(his).priority) == (expected, 300)
+
+
+@pytest.mark.keys("FairShareDampeningFactor")
+def test_dampening_softens_the_classic_formula():
+    site = full("PriorityFlags=NO_FAIR_TREE", "FairShareDampeningFactor=3")
+    site.wait(300)
+    factors = [ShareTree(site.cluster, each).factors()[5] for each in (1, site.config.fair_share_dampening_factor)]
+    assert factors == pytest.approx([0.125, 0.5])
+
+
+def test_depth_oblivious_spares_who_has_used_nothing_in_a_busy_account():
+    found = []
+    for flags in ("NO_FAIR_TREE", "DEPTH_OBLIVIOUS"):
+        site = full(f"PriorityFlags={flags}")
+        site.rows(Association("here", "physics", "bob", id=7))
+        site.wait(300)
+        found.append(ShareTree(site.cluster).factors()[7])
+    assert found == pytest.approx([0.125, 1])
+
+
+@pytest.mark.keys("PriorityDecayHalfLife", "PriorityUsageResetPeriod")
+@pytest.mark.parametrize(
+    ("lines", "left"),
+    [(["PriorityDecayHalfLife=1-0"], 0.5), (["PriorityDecayHalfLife=0"], 1), (["PriorityUsageResetPeriod=DAILY"], 0)],
+)
+def test_what_is_left_of_usage_after_a_day(lines, left):
+    site = Site(*lines)
+    lasting = site.qos("bank", QosFlag.NO_DECAY.value, usage_factor=2.0)
+    site.run(4, 5, qos="bank")
+    site.wait(300)
+    site.wait(24 * 3600)
+    assert site.cluster.usage[5][BILLING] == pytest.approx(2400 * left)
+    assert site.cluster.qos_usage[lasting][BILLING] == 2400
+
+
+def test_a_new_leader_goes_on_in_the_middle_of_a_reckoning(monkeypatch):
+    monkeypatch.setattr(reckoning, "AT_A_TIME", 2)
+    site = full(*AGEING)
+    jobs = [site.run() for _ in range(5)]
+    site.now_s += 60
+    (reckon,) = reckoning.due(site.cluster, site.now_s)
+    site.do(reckon)
+    site.do(*reckoning.due(site.cluster, site.now_s))
+    assert [site.job(each).priority for each in jobs] == [10, 10, 1, 1, 1]
+    usage, site.cluster = site.cluster.usage, snapshot.load(snapshot.dump(site.cluster))
+    site.do(reckon)
+    site.wait()
+    assert {site.job(each).priority for each in jobs} == {10} and site.cluster.usage == usage
+
+
+def test_a_clock_that_was_far_ahead_does_not_stop_the_reckoning():
+    site = Site(*AGEING)
+    site.wait(10**8)
+    site.now_s -= 10**8
+    site.run(4, 100)
+    job = site.run()
+    site.wait(600)
+    assert site.job(job).priority == 100 and site.cluster.usage[5][BILLING] == pytest.approx(2400, rel=0.01)
+
+
+def test_jobs_keep_their_places_when_the_weights_are_given_up():
+    site = full("PriorityWeightJobSize=100")
+    small, large = site.run(1), site.run(4)
+    site.do(configure.command(config_of(), now_s=site.now_s, keep_changes=True))
+    new = site.run()
+    assert list(site.plan.verdicts) == [large, small, new]
+
+
+def test_a_user_can_neither_bring_a_factor_nor_fix_his_priority():
+    site = full("PriorityWeightFairShare=300")
+    record = description(site_factor=NICE_OFFSET + 999, priority=9999)
+    to_look_at(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, site.context(ALICE))
+    job = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record).job_id
+    site.do(c.UpdateJob(ALICE, Target(job), priority=299, now_s=site.now_s))
+    assert site.job(job).priority == 299
+    site.wait(300)
+    assert site.job(job).priority == 99
+
+
+def test_a_sites_policy_adds_its_factor():
+    class Favouring(Backfill):
+        def site_factor(self, cluster, job):
+            return 500 * (job.spec.user_name == "bob")
+
+    site = full(*AGEING, policies=[Favouring()])
+    hers, his = site.run(), site.run(user=BOB)
+    assert list(site.plan.verdicts) == [his, hers] and site.job(his).priority == 500
+
+
+def test_sprio_keeps_private_jobs_private():
+    site = full(*AGEING, "PrivateData=jobs")
+    hers, _ = site.run(), site.run(user=BOB)
+    _, answer = site.ask(MessageType.REQUEST_PRIORITY_FACTORS, wire.PriorityFactorsRequest())
+    assert [each.job_id for each in answer.priority_factors_list] == [hers]

@@ -1,0 +1,164 @@
+"""Reservations over time, and who may see and use them."""
+
+import time
+
+import pytest
+
+from flurm.bridge import configure, users
+from flurm.bridge.importing.reservations import reservation_of
+from flurm.core.effects import Done
+from flurm.core.records.enums import Refusal
+from flurm.sched.forecast import will_run
+from flurm.sched.plan import plan
+from protocol import messages as wire
+from protocol.constants import MessageType
+from tests.bridge.sent import description
+from tests.scheduling.site import ALICE, BOB, Site, config_of, spec_of
+
+
+def listed(site, uid):
+    return site.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(), uid)[1].reservation_array
+
+
+@pytest.mark.keys("ResvOverRun", "ResvProlog", "ResvEpilog", "PartitionName.ReqResv")
+def test_a_reservation_begins_and_ends_with_its_programs_and_its_jobs():
+    site = Site("ResvOverRun=2", "ResvProlog=/before", "ResvEpilog=/after", "PartitionName=only Nodes=ALL ReqResv=YES")
+    site.reserve(in_s=60, minutes=5, nodes="n1")
+    assert site.submit(partition="only") is Refusal.ACCESS_DENIED
+    job, late = (site.run(2, 60, partition="only", reservation="r") for _ in range(2))
+    site.wait(479)
+    assert site.states(job, late) == "RUNNING PENDING"
+    site.wait(1)
+    assert site.states(job) == "TIMEOUT" and "held (Reservation r was deleted)" in site.why(late)
+    assert [run.programs + run.arguments for _, run in sorted(site.cluster.programs.items())] == [
+        ("/before", "r"), ("/after", "r"),
+    ]  # fmt: skip
+
+
+@pytest.mark.parametrize(("flags", "states"), [("NO_HOLD_JOBS", "TIMEOUT RUNNING"), ("FLEX", "RUNNING PENDING")])
+def test_flags_let_jobs_outlive_it(flags, states):
+    site = Site()
+    site.reserve(minutes=5, flags=flags, nodes="ALL")
+    jobs = [site.run(4, reservation="r") for _ in range(2)]
+    site.wait(301)
+    assert site.states(*jobs) == states and site.job(jobs[1]).priority
+
+
+@pytest.mark.parametrize(
+    ("flag", "starts"),
+    [
+        ("HOURLY", "Fri 08, Fri 09, Fri 10"),
+        ("DAILY", "Fri 08, Sat 08, Sun 08"),
+        ("WEEKDAY", "Fri 08, Mon 08, Tue 08"),
+        ("WEEKEND", "Fri 08, Sat 08, Sun 08, Sat 08"),
+        ("WEEKLY", "Fri 08, Fri 08"),
+    ],
+)
+def test_it_repeats_by_the_clock_on_the_wall_when_summer_time_begins(zone, flag, starts):
+    zone("CET-1CEST,M3.5.0,M10.5.0/3")
+    site = Site()
+    site.reserve(
+        in_s=int(time.mktime((2030, 3, 29, 8, 0, 0, 0, 0, -1))) - site.now_s, minutes=10, flags=flag, nodes="n1"
+    )
+    jobs = [site.run(2, reservation="r") for _ in starts.split(",")]
+    site.wait(30 * 24 * 3600)
+    assert ", ".join(time.strftime("%a %H", time.localtime(site.job(job).start_s)) for job in jobs) == starts
+
+
+def test_one_that_floats_keeps_nodes_for_short_jobs_for_ever():
+    site = Site()
+    site.reserve(in_s=1800, flags="TIME_FLOAT", nodes="ALL")
+    site.wait(10**6)
+    assert site.states(site.run(1, 31), site.run(1, 30)) == "PENDING RUNNING"
+
+
+def test_one_is_purged_when_it_has_been_idle_for_its_time():
+    site = Site()
+    site.reserve(flags="PURGE_COMP", nodes="n1")
+    site.run(reservation="r")
+    site.wait(899)
+    assert "r" in site.cluster.reservations
+    site.wait(1)
+    assert not site.cluster.reservations
+
+
+def test_with_replace_it_always_has_an_idle_node():
+    site = Site()
+    site.reserve(flags="REPLACE", node_count=1)
+    job = site.run(reservation="r")
+    assert (site.job(job).node_names, site.cluster.reservations["r"].nodes) == (("n1",), ("n2",))
+
+
+def test_nodes_that_vanish_are_replaced_or_done_without():
+    site = Site(nodes=3)
+    site.run(4)
+    site.reserve("counted", node_count=1)
+    site.reserve("named", flags="OVERLAP", nodes="n3")
+    job = site.submit(reservation="named")
+    site.do(configure.command(config_of(nodes=2), now_s=site.now_s, keep_changes=True))
+    site.wait(601)
+    assert [(each.name, each.node_list) for each in listed(site, 0)] == [("counted", "n1"), ("named", None)]
+    assert site.reason(job) == "Reservation"
+
+
+def test_a_job_that_leaves_in_time_may_borrow_it():
+    site = Site()
+    site.reserve(nodes="ALL", plain={"max_start_delay_s": 60})
+    slow, quick = (site.run(4, user=BOB, warn_signal=10, warn_flags=0x100, warn_time_s=each) for each in (61, 60))
+    own = site.run(reservation="r")
+    assert site.states(slow, quick, own) == "PENDING RUNNING PENDING"
+    site.wait(60)
+    assert site.states(quick, own) == "PREEMPTED RUNNING"
+
+
+def test_a_plan_from_before_it_was_made_is_dropped_and_forecasts_know_it():
+    site = Site()
+    job = site.submit()
+    command = plan(site.cluster, [job], site.now_s).command(site.cluster, site.now_s)
+    site.reserve(in_s=60, flags="MAINT", nodes="ALL")
+    site.do(command)
+    assert site.states(job) == "PENDING" and will_run(site.cluster, spec_of(), site.now_s).start_s == site.now_s + 3660
+
+
+def test_reserved_cores_are_not_shared_either():
+    site = Site("PartitionName=shared Nodes=n1 OverSubscribe=FORCE:4")
+    site.reserve(nodes="n1", core_counts=(1,))
+    jobs = [site.run(partition="shared", reservation="r"), *(site.run(1, 10, BOB, "shared") for _ in range(2))]
+    assert [site.job(job).allocation.shares[0].cores for job in jobs] == [1, 2, 2]
+
+
+@pytest.mark.parametrize(
+    "lists", [{"users": ("alice",)}, {"accounts": ("physics",)}, {"accounts": ("-arts",)}, {"groups": ("staff",)}]
+)
+def test_only_its_people_use_see_and_delete_it(lists, monkeypatch):
+    monkeypatch.setattr(users, "groups_of", lambda uid: frozenset(["staff"] * (uid == ALICE)))
+    monkeypatch.setattr(users, "user_name", lambda uid: None)
+    site = Site("PrivateData=reservations")
+    site.reserve(flags="USER_DEL MAGNETIC", nodes="ALL", lists=lists)
+    assert [len(listed(site, uid)) for uid in (0, ALICE, BOB)] == [1, 1, 0]
+    record = description(user_id=BOB, group_id=BOB, reservation="r")
+    assert site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, BOB).code is Refusal.RESERVATION_ACCESS
+    change = wire.JobDescription(job_id_str=str(his := site.run(user=BOB)), reservation="r")
+    assert site.ask(MessageType.REQUEST_UPDATE_JOB, change, BOB).code is Refusal.RESERVATION_ACCESS
+    assert site.states(his) == "PENDING"
+    delete = MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName("r")
+    assert (site.ask(*delete, BOB).code, site.ask(*delete, ALICE)) == (Refusal.USER_ID_MISSING, Done())
+
+
+def test_one_for_a_qos_takes_jobs_of_that_qos():
+    site = Site()
+    site.qos("course")
+    site.reserve(nodes="n1", lists={"qos": ("course",)})
+    assert site.submit(reservation="r") is Refusal.RESERVATION_ACCESS
+    assert site.states(site.run(reservation="r", qos="course")) == "RUNNING"
+
+
+def test_one_that_is_imported_is_shown_as_it_was():
+    site = Site("Licenses=a:2")
+    site.reserve(flags="DAILY", nodes="n[1-2]", core_counts=(3,), plain={"licenses": "a:1"})
+    (before,) = listed(site, 0)
+    site.cluster = site.cluster.with_(
+        reservations=site.cluster.reservations.set("r", reservation_of(before, 0, site.now_s))
+    )
+    site.wait(60)
+    assert listed(site, 0) == [before]
