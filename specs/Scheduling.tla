@@ -14,6 +14,11 @@
 (* that the time limits of what runs allow; who comes later starts only    *)
 (* where that does not move the promise.                                   *)
 (*                                                                         *)
+(* A node may be reserved for one unit of time: no job reaches into that.  *)
+(* An urgent job at the head of the queue has others requeued until it     *)
+(* fits.  Either changes the terms, and a plan of older terms is dropped   *)
+(* (Cluster.terms_version).                                                *)
+(*                                                                         *)
 (* Time passes in units of a time limit.  A plan is applied within the     *)
 (* unit in which it was made: milliseconds against minutes.                *)
 (***************************************************************************)
@@ -25,6 +30,8 @@ CONSTANTS
     MaxPlans,        \* plans under way at once
     MaxDrains,       \* how often an administrator drains a node
     Again,           \* TRUE: jobs that are over come back as new ones at the end of the queue
+    Urgent,          \* jobs that preempt all others
+    MaxBookings,     \* how often a node is reserved
     Bug
 
 Everything == Cardinality(Nodes)
@@ -42,10 +49,12 @@ VARIABLES
     left,     \* running jobs -> time until their limits
     used,     \* Nodes -> CPUs handed out, as the nodes' records have it
     drained,  \* nodes that get no further job
-    plans,    \* plans proposed and not yet applied, each a sequence of starts
+    plans,    \* plans proposed and not yet applied
     starts,   \* Jobs -> how often the present submission was started
-    drains
-vars == <<queue, alloc, left, used, drained, plans, starts, drains>>
+    drains,
+    booked,   \* reservations: a node, and the time until it is theirs
+    bookings
+vars == <<queue, alloc, left, used, drained, plans, starts, drains, booked, bookings>>
 
 Running == DOMAIN alloc
 Pending == {queue[i] : i \in 1..Len(queue)}
@@ -68,6 +77,7 @@ Init ==
     /\ plans = <<>>
     /\ starts = [j \in Jobs |-> 0]
     /\ drains = 0
+    /\ booked = {} /\ bookings = 0
 
 -----------------------------------------------------------------------------
 (* The plan: a walk over the queue with what is free now, what runs (with  *)
@@ -80,21 +90,23 @@ Idle == [n \in Nodes |-> IF n \in drained THEN 0 ELSE Cpus]
 FreeNow == Less(Idle, used)
 Back(runs, limits, time) == Total(runs, {j \in DOMAIN runs : limits[j] <= time})
 FreeThen(free, runs, limits, time) == Least(Idle, Plus(free, Back(runs, limits, time)))
+Fenced(j, time, free) ==   \* flurm.sched.reserved.Fence
+    [n \in Nodes |-> IF \E r \in booked : r.node = n /\ time <= r.at /\ r.at < time + Shapes[j].limit THEN 0 ELSE free[n]]
 
 NoPromise == [at |-> 99, spare |-> Nothing]
 Promise(j, free, runs, limits) ==
-    LET times == {t \in 0..MaxLimit : Places(j, FreeThen(free, runs, limits, t)) # {}} IN
+    LET times == {t \in 0..MaxLimit : Places(j, Fenced(j, t, FreeThen(free, runs, limits, t))) # {}} IN
     IF times = {} \/ Bug = "no promise" THEN NoPromise
     ELSE LET at == CHOOSE t \in times : \A u \in times : t <= u
              then == FreeThen(free, runs, limits, at)
-         IN [at |-> at, spare |-> Less(then, CHOOSE a \in Places(j, then) : TRUE)]
+         IN [at |-> at, spare |-> Less(then, CHOOSE a \in Places(j, Fenced(j, at, then)) : TRUE)]
 
 RECURSIVE Walk(_, _, _, _, _)
 Walk(rest, free, runs, limits, promise) ==
     IF rest = <<>> THEN <<>>
     ELSE LET j == Head(rest)
              mine == IF Shapes[j].limit > promise.at THEN Least(free, promise.spare) ELSE free
-             places == Places(j, mine)
+             places == Places(j, Fenced(j, 0, mine))
          IN IF places # {}
             THEN LET a == CHOOSE a \in places : TRUE
                      after == IF Shapes[j].limit > promise.at
@@ -104,16 +116,29 @@ Walk(rest, free, runs, limits, promise) ==
             ELSE Walk(Tail(rest), free, runs, limits,
                       IF promise = NoPromise THEN Promise(j, free, runs, limits) ELSE promise)
 
-Plan == Walk(queue, FreeNow, alloc, left, NoPromise)
+Victims(j) ==   \* flurm.sched.preemption: none that it could do without
+    LET enough == {S \in SUBSET (Running \ Urgent) :
+                      Places(j, Fenced(j, 0, Least(Idle, Plus(FreeNow, Total(alloc, S))))) # {}}
+    IN IF j \notin Urgent \/ enough = {} THEN {}
+       ELSE CHOOSE S \in enough : \A T \in enough : Cardinality(S) <= Cardinality(T)
+
+Plan ==
+    LET victims == Victims(Head(queue)) IN
+    [starts |-> IF victims = {} THEN Walk(queue, FreeNow, alloc, left, NoPromise) ELSE <<>>,
+     victims |-> victims, heirs |-> IF victims = {} THEN {} ELSE {Head(queue)}]
+Dropped(some) ==
+    IF Bug = "a plan of older terms" THEN some
+    ELSE [i \in DOMAIN some |-> [starts |-> <<>>, victims |-> {}, heirs |-> {}]]
 
 MakePlan ==
     /\ Len(plans) < MaxPlans
-    /\ Plan # <<>>
+    /\ queue # <<>>
+    /\ Plan.starts # <<>> \/ Plan.victims # {}
     /\ plans' = Append(plans, Plan)
-    /\ UNCHANGED <<queue, alloc, left, used, drained, starts, drains>>
+    /\ UNCHANGED <<queue, alloc, left, used, drained, starts, drains, booked, bookings>>
 
 -----------------------------------------------------------------------------
-(* ApplyPlan: start after start, each looked at again (lifecycle.apply_plan, *)
+(* ApplyPlan: start after start, each looked at again (plans.carry_out,    *)
 (* placement.check_still_free).                                            *)
 
 StillFree(place, taken) ==
@@ -135,14 +160,24 @@ Applied(todo, world) ==
                        used |-> Plus(world.used, s.place),
                        starts |-> [world.starts EXCEPT ![s.job] = @ + 1]])
 
+RECURSIVE Requeued(_, _)
+Requeued(victims, world) ==
+    IF victims = {} THEN world
+    ELSE LET j == CHOOSE j \in victims : TRUE IN
+         Requeued(victims \ {j},
+                  [queue |-> Append(world.queue, j), alloc |-> Without(world.alloc, j), left |-> Without(world.left, j),
+                   used |-> Less(world.used, world.alloc[j]), starts |-> [world.starts EXCEPT ![j] = 0]])
+
 ApplyPlan ==
     /\ plans # <<>>
-    /\ LET world == Applied(Head(plans), [queue |-> queue, alloc |-> alloc, left |-> left, used |-> used,
-                                         starts |-> starts]) IN
+    /\ LET plan == Head(plans)
+           victims == IF plan.heirs \subseteq Pending \/ Bug = "preempt for nobody" THEN plan.victims \cap Running ELSE {}
+           now == [queue |-> queue, alloc |-> alloc, left |-> left, used |-> used, starts |-> starts]
+           world == Applied(plan.starts, Requeued(victims, now)) IN
         /\ queue' = world.queue /\ alloc' = world.alloc /\ left' = world.left
         /\ used' = world.used /\ starts' = world.starts
-    /\ plans' = Tail(plans)
-    /\ UNCHANGED <<drained, drains>>
+    /\ plans' = IF Head(plans).victims = {} THEN Tail(plans) ELSE Dropped(Tail(plans))
+    /\ UNCHANGED <<drained, drains, booked, bookings>>
 
 -----------------------------------------------------------------------------
 (* The world: jobs end, at their limit at the latest; time passes.          *)
@@ -152,41 +187,50 @@ End(j) ==
     /\ used' = Less(used, alloc[j])
     /\ alloc' = Without(alloc, j)
     /\ left' = Without(left, j)
-    /\ UNCHANGED <<queue, drained, plans, starts, drains>>
+    /\ UNCHANGED <<queue, drained, plans, starts, drains, booked, bookings>>
 EndAtLimit == \E j \in Running : left[j] = 0 /\ End(j)
 
 Cancel(j) ==
     /\ j \in Pending
     /\ queue' = Drop(queue, j)
-    /\ UNCHANGED <<alloc, left, used, drained, plans, starts, drains>>
+    /\ UNCHANGED <<alloc, left, used, drained, plans, starts, drains, booked, bookings>>
 
-Planned(j) == \E i \in 1..Len(plans) : \E k \in 1..Len(plans[i]) : plans[i][k].job = j
+Planned(j) == \E i \in 1..Len(plans) : \E k \in 1..Len(plans[i].starts) : plans[i].starts[k].job = j
 Submit(j) ==   \* a new job with the shape of one that is over
     /\ Again
     /\ j \notin Pending \cup Running /\ ~Planned(j)
     /\ queue' = Append(queue, j)
     /\ starts' = [starts EXCEPT ![j] = 0]
-    /\ UNCHANGED <<alloc, left, used, drained, plans, drains>>
+    /\ UNCHANGED <<alloc, left, used, drained, plans, drains, booked, bookings>>
 
 Tick ==
-    /\ Running # {} /\ plans = <<>>
+    /\ (Running # {} \/ booked # {}) /\ plans = <<>>
     /\ \A j \in Running : left[j] > 0
     /\ left' = [j \in Running |-> left[j] - 1]
-    /\ UNCHANGED <<queue, alloc, used, drained, plans, starts, drains>>
+    /\ booked' = {[r EXCEPT !.at = @ - 1] : r \in {r \in booked : r.at > 0}}
+    /\ UNCHANGED <<queue, alloc, used, drained, plans, starts, drains, bookings>>
+
+IsClear(r) == \A j \in Running : alloc[j][r.node] > 0 => left[j] <= r.at
+Reserve(r) ==   \* flurm.core.reservations.choosing.clash
+    /\ bookings < MaxBookings /\ IsClear(r)
+    /\ booked' = booked \cup {r} /\ bookings' = bookings + 1
+    /\ plans' = Dropped(plans)
+    /\ UNCHANGED <<queue, alloc, left, used, drained, starts, drains>>
 
 Drain(n) ==
     /\ n \notin drained /\ drains < MaxDrains
     /\ drained' = drained \cup {n} /\ drains' = drains + 1
-    /\ UNCHANGED <<queue, alloc, left, used, plans, starts>>
+    /\ UNCHANGED <<queue, alloc, left, used, plans, starts, booked, bookings>>
 Resume(n) ==
     /\ n \in drained
     /\ drained' = drained \ {n}
-    /\ UNCHANGED <<queue, alloc, left, used, plans, starts, drains>>
+    /\ UNCHANGED <<queue, alloc, left, used, plans, starts, drains, booked, bookings>>
 
 Next ==
     \/ MakePlan \/ ApplyPlan \/ Tick
     \/ \E j \in Jobs : End(j) \/ Cancel(j) \/ Submit(j)
     \/ \E n \in Nodes : Drain(n) \/ Resume(n)
+    \/ \E r \in [node : Nodes, at : 0..1] : Reserve(r)
 Spec == Init /\ [][Next]_vars
 LiveSpec ==
     /\ Spec
@@ -207,6 +251,9 @@ NeverStartedTwice == \A j \in Jobs : starts[j] <= 1
 (* Nothing starts on a node that was drained.                              *)
 NothingNewOnDrained ==
     [][\A j \in DOMAIN alloc' \ Running : \A n \in Nodes : alloc'[j][n] > 0 => n \notin drained]_vars
+ReservationsHold == \A r \in booked : IsClear(r)
+(* Only who is not urgent gives way, and only while an urgent job waits.   *)
+NobodyGivesWayInVain == [][\A j \in Running \cap Pending' : j \notin Urgent /\ Urgent \cap Pending' # {}]_vars
 
 (* Nobody waits for ever, however many others come.                        *)
 NobodyStarves == \A j \in Jobs : j \in Pending ~> j \notin Pending

@@ -79,13 +79,15 @@ _STEP_SAFETY = ("StepsWithinTheirJob", "NothingOverAllocated", "StartedOnce", "T
 
 _SCHEDULING = {
     "Nodes": "{n1, n2}", "Cpus": "2", "Jobs": '{"wide", "half", "short"}', "MaxPlans": "2", "MaxDrains": "1",
-    "Again": "FALSE",
+    "Again": "FALSE", "Urgent": "{}", "MaxBookings": "0",
 }  # fmt: skip
 _ENDLESS = {
     "Nodes": "{n1, n2}", "Cpus": "1", "Jobs": '{"wide", "long", "other"}', "MaxPlans": "1", "MaxDrains": "0",
-    "Again": "TRUE",
+    "Again": "TRUE", "Urgent": "{}", "MaxBookings": "0",
 }  # fmt: skip
-_SCHEDULING_SAFETY = ("TypeOK", "NeverOverAllocated", "NeverStartedTwice", "UsedIsWhatRuns")
+_SCHEDULING_SAFETY = ("TypeOK", "NeverOverAllocated", "NeverStartedTwice", "UsedIsWhatRuns", "ReservationsHold")
+_CONTESTED = {**_ENDLESS, "Again": "FALSE", "MaxPlans": "2", "Urgent": '{"wide"}', "MaxBookings": "1"}
+_TERMS = Model("Scheduling", "preemption and reservations", _CONTESTED, _SCHEDULING_SAFETY, ("NobodyGivesWayInVain",))
 
 _FAILOVER = {
     "Controllers": "{c1, c2}", "Requests": "{1}", "MaxAsks": "2", "MaxDeaths": "1", "MaxRestarts": "1",
@@ -124,6 +126,7 @@ _DEFAULT = (
     Model("JobSteps", "every step ends", _STEPS, liveness=("EveryStepEnds",)),
     Model("Scheduling", "two plans under way", _SCHEDULING, _SCHEDULING_SAFETY, ("NothingNewOnDrained",)),
     Model("Scheduling", "nobody starves", _ENDLESS, _SCHEDULING_SAFETY, liveness=("NobodyStarves",)),
+    _TERMS,
     Model("Failover", "a leader dies", _FAILOVER, _FAILOVER_SAFETY),
     Model(
         "Failover",
@@ -163,6 +166,9 @@ _LARGE = (
         {**_ENDLESS, "Cpus": "2", "Jobs": '{"wide", "half", "long", "other"}'},
         _SCHEDULING_SAFETY,
         liveness=("NobodyStarves",),
+    ),
+    Model(
+        "Scheduling", "nobody starves under preemption", {**_CONTESTED, "MaxPlans": "1"}, liveness=("NobodyStarves",)
     ),
     Model("Failover", "leaders die twice", {**_FAILOVER, "MaxDeaths": "2"}, _FAILOVER_SAFETY),
     Model("Failover", "two submissions", {**_FAILOVER, "Requests": "{1, 2}", "MaxRestarts": "0"}, _FAILOVER_SAFETY),
@@ -225,6 +231,8 @@ MUTANTS = (
     _mutant(_STEP, "steps outlive their job", "StepsWithinTheirJob"),
     _mutant(_PLAN, "apply without a second look", "NeverOverAllocated"),
     _mutant(_PLAN, "start what already runs", "NeverStartedTwice"),
+    _mutant(_TERMS, "a plan of older terms", "ReservationsHold"),
+    _mutant(_TERMS, "preempt for nobody", "NobodyGivesWayInVain"),
     _mutant(_STARVING, "no promise", "NobodyStarves"),
     _mutant(_OVER, "answer before commit", "NoAcknowledgedJobIsLost"),
     _mutant(_OVER, "no table of request ids", "NoDoubleSubmission"),
