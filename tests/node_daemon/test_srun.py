@@ -182,4 +182,6 @@ def test_srun_hears_of_its_tasks_though_the_node_daemon_was_killed_meanwhile(slu
     slurm.client("touch go", user="alice")
     slurm.await_text("/mnt/alice/survivor", "went on\nwent on")
     slurm.start_node("n1")
-    slurm.await_text("/mnt/alice/survivor", "srun: error: n1: tasks 0-1: Exited with exit code 6\n6\n")
+    slurm.await_text("/mnt/alice/survivor", "Exited with exit code 6\n6\n")
+    told = slurm.client("grep -oP 'n1: \\K.*(?=: Exited with exit code 6)' /mnt/alice/survivor | sort").stdout
+    assert told in ("tasks 0-1\n", "task 0\ntask 1\n"), "they may end a look apart"
