@@ -17,7 +17,7 @@ from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.core.policy.limits import Group
 from flurm.core.policy.tally import Tally
-from flurm.core.policy.terms import terms_of
+from flurm.core.policy.terms import groups_in
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import up_to_date
 from flurm.core.records.registry import BILLING, STANDARD_TRES, Association, Registry
@@ -43,7 +43,7 @@ class _View:
         self._bills = {"association": self.shares.bills, "qos": dict(cluster.qos_usage)}
         self._submitted: Counter[Group] = Counter()
         for payer, count in cluster.submitted.items():
-            self._submitted.update(dict.fromkeys(terms_of(cluster, payer, payer.partition).groups, count))
+            self._submitted.update(dict.fromkeys(groups_in(cluster, payer, payer.partition.split(",")), count))
 
     def usage(self, kind: str, number: int) -> dict[str, Any]:
         """The fields that the usage of an association has in common with that of a QOS."""

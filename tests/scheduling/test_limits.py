@@ -109,3 +109,11 @@ def test_below_a_usage_threshold_jobs_wait_or_are_refused():
     site.run()
     site.wait(300)
     assert (site.reason(site.run(qos="soft")), site.submit(qos="hard")) == ("QOSUsageThreshold", Refusal.QOS_THRES)
+
+
+def test_a_job_counts_for_the_submit_limits_of_all_its_partitions_and_once_for_its_account():
+    site = Site(LIMITS, "PartitionName=few Nodes=ALL QOS=few")
+    site.qos("few", max_submit_jobs_pu=1)
+    site.limit("physics", max_submit_jobs=2)
+    assert [site.submit(partitions=("debug", "few")) for _ in range(2)] == [1, Refusal.ACCOUNTING_POLICY]
+    assert site.submit() == 2

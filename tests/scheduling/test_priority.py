@@ -169,3 +169,8 @@ def test_sprio_keeps_private_jobs_private():
     hers, _ = site.run(), site.run(user=BOB)
     _, answer = site.ask(MessageType.REQUEST_PRIORITY_FACTORS, wire.PriorityFactorsRequest())
     assert [each.job_id for each in answer.priority_factors_list] == [hers]
+
+
+def test_naming_a_better_partition_too_gives_no_priority_in_the_other():
+    site = full("PriorityWeightPartition=100", "PartitionName=best Nodes=n1 PriorityJobFactor=10 State=DOWN")
+    assert site.job(site.run(partitions=("best", "debug"))).priority == site.job(site.run()).priority

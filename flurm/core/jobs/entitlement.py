@@ -6,7 +6,7 @@ from flurm.core.jobs import accounts
 from flurm.core.jobs.defaults import time_limit_of, with_defaults
 from flurm.core.policy import tally
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.terms import DENY_LIMIT, ENFORCE_USAGE_THRES, terms_of
+from flurm.core.policy.terms import DENY_LIMIT, ENFORCE_USAGE_THRES, groups_in, terms_of
 from flurm.core.policy.tres import WALL
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -32,7 +32,7 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
         return None
     if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
         return Rejected(code)
-    counted = terms_of(cluster, was.spec, was.partition).groups if was else ()
+    counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
     for name in spec.partitions if cluster.accounting.has_limits else ():
         terms = terms_of(cluster, spec, name)
         bound = tally.too_many(cluster, terms, tasks, counted)

@@ -84,10 +84,16 @@ def weighed(cluster: Cluster, job: Job) -> Job:
         return job
     if job.state is not JobState.PENDING and "calculate_running" not in rules.flags:
         return job
-    factors, total = factors_of(cluster, job, cluster.partitions[job.partition]), 0.0
+    partitions = filter(None, map(cluster.partitions.get, {job.partition, *job.possible_partitions}))
+    total = min(_total(factors_of(cluster, job, each)) for each in partitions)  # else one would lend its own to all
+    return job.with_(priority=within_bounds(total + job.spec.site_factor - job.spec.nice))
+
+
+def _total(factors: Factors) -> int:
+    total = 0.0
     for each in (*factors[:-1], *factors.tres.values()):
         total += each  # sum() rounds otherwise from one Python to the next
-    return job.with_(priority=within_bounds(int(total) + job.spec.site_factor - job.spec.nice))
+    return int(total)
 
 
 def ageless_key(job: Job) -> str:

@@ -1,13 +1,14 @@
 """Whether one more job would be too much: what each group of jobs has, held against its limits."""
 
 from collections import defaultdict
+from collections.abc import Container
 from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
 
 from flurm.core.policy import tres, usage
 from flurm.core.policy.limits import Bound, Group, Measure
-from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, terms_of
+from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
@@ -182,12 +183,14 @@ def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) 
     return None
 
 
-def too_many(cluster: Cluster, terms: Terms, more: int, counted: tuple[Group, ...] = ()) -> Bound | None:
+def too_many(cluster: Cluster, terms: Terms, more: int, counted: Container[Group] = ()) -> Bound | None:
     """The first limit that leaves no room for so many more jobs in the queue, which some groups have `counted`."""
     for bound in terms.bounds:
         if bound.limit.measure is Measure.SUBMITTED and bound.group not in counted:
             payers = cluster.submitted.items()
-            count = sum(n for payer, n in payers if bound.group in terms_of(cluster, payer, payer.partition).groups)
+            count = sum(
+                n for payer, n in payers if bound.group in groups_in(cluster, payer, payer.partition.split(","))
+            )
             if count + more > bound.most:
                 return bound
     return None

@@ -1,5 +1,6 @@
 """What the registry has to say to a job: its association, its QOS, its limits. Worked out once for all alike."""
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
@@ -74,6 +75,11 @@ def terms_of(cluster: Cluster, whose: JobSpec | Payer, partition: str) -> Terms:
     if terms is None:
         terms = known[key] = _terms(cluster, Payer(*key))
     return terms
+
+
+def groups_in(cluster: Cluster, whose: JobSpec | Payer, partitions: Iterable[str]) -> set[Group]:
+    """All that a job is counted in, by any of these partitions."""
+    return {group for name in partitions for group in terms_of(cluster, whose, name).groups}
 
 
 def qos_named(cluster: Cluster, name: str | None) -> Qos | None:

@@ -186,7 +186,7 @@ class Cluster(Record, frozen=True):
     qos_usage: Map[int, dict[int, float]] = Map()
     """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
     submitted: Index[Map[Payer, int]] = Map()
-    """How many jobs and tasks wait or run; only where limits hold."""
+    """How many jobs and tasks wait or run, several partitions with commas; only where limits hold."""
     scheduling: Scheduling = Scheduling()
     ranking: Ranking = Ranking()
     reservations: Map[str, Reservation] = Map()

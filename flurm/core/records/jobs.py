@@ -359,6 +359,11 @@ class Job(Record, frozen=True):
         return self.spec.requeue and not self.is_awaited
 
     @property
+    def possible_partitions(self) -> tuple[str, ...]:
+        """All that it waits in, or the one that it has got."""
+        return self.spec.partitions if self.state is JobState.PENDING and self.spec.partitions else (self.partition,)
+
+    @property
     def is_launched(self) -> bool:
         """Whether its nodes have what they are to run."""
         return self.launch not in ("prolog", "wanted")

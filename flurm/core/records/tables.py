@@ -132,7 +132,7 @@ def _counted_in(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Clu
     index = cluster.submitted
     for job, sign in jobs if cluster.accounting.has_limits else ():
         if job is not None and not job.state.is_finished:
-            payer = payer_of(job.spec, job.partition)
+            payer = payer_of(job.spec, ",".join(job.possible_partitions))
             index = _member(index, payer, index.get(payer, 0) + sign * (1 + _tasks_without_record(job)) or None)
     return cluster.with_(submitted=index)
 
