@@ -111,8 +111,6 @@ DIFFERENT = {
         "scontrol update nodename=n1 cpubind=x": ABSENT,
         "scontrol update partitionname=debug cpubind=core": ABSENT,
         "scontrol update partitionname=debug jobdefaults=DefCpuPerGPU=2": ABSENT,
-        "scontrol update reservation=course duration=10": ABSENT,
-        "scontrol update reservationname=course duration=10": ABSENT,
         "scontrol update frontendname=f state=up": ABSENT,
         "scontrol show job 0": "0 is no job",
         "scontrol show step": "each is shown",
