@@ -44,7 +44,7 @@ def _preempting(config: Config) -> Preempting:
         modes=tuple(sorted(lower_words(config.preempt_mode) - {"off"})),
         exempt_s=60 * (config.preempt_exempt_time or 0),
         youngest_first=config.preempt_youngest_first,
-        reorders=0 if config.preempt_strict_order else config.preempt_reorder_count,
+        reorders=config.preempt_reorder_count,
         sends_user_signal=config.preempt_send_user_signal,
         slice_s=max(5, config.scheduler_time_slice),
     )

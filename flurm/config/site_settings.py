@@ -90,7 +90,6 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     assoc_limit_stop: bool = False
     preempt_reorder_count: int = 1
     preempt_send_user_signal: bool = False
-    preempt_strict_order: bool = False
     preempt_youngest_first: bool = False
     scheduler_time_slice: int = 30
     resv_prolog: str | None = None

@@ -1,7 +1,8 @@
 """Who gives way to a job that does not fit: nobody, if it fits once those are gone that leave anyway; else the lowest
 first, and of equals the smallest or the youngest, until it fits. Only those go that are in its way then.
 
-The one whose going made it fit may have been enough alone, so it is tried first next time round (`reorder_count`).
+The one whose going made it fit may have been enough alone, so it is tried first next time round: once, and
+`reorder_count` times more.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ class Preemptor:
                 self._at_best[id(below)] = best = self._timeline.follower(self._soon)
                 self._without(best, below, set(self._gone))
             return None
-        for _ in range(min(cluster.scheduling.preempting.reorders, len(found.victims) - 1)):
+        for _ in range(min(cluster.scheduling.preempting.reorders + 1, len(found.victims) - 1)):
             found = self._until_it_fits([found.victims[-1], *found.victims[:-1]], placing) or found
         return self._room(*found)
 

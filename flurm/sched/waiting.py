@@ -66,6 +66,7 @@ class Waiting:
         if found is None and lane not in self.blocked:
             found = Verdict(Reason.RESOURCES, None if shape.reservation else self._spoken_for(shape), blocks=True)
             self.blocked.add(lane)
+            self._tried.update((None, name, job.spec.user_id))
             self.blocked_nodes |= shape.eligible if shape.reservation else shape.partition.node_mask
         found = found or BEHIND
         if self._promised[lane, found.reservation] >= self._depth:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -40,8 +41,10 @@ _LOCATIONS = {
 }
 _MARIADB = "--no-defaults --datadir=/mnt/db --tmpdir=/mnt/db --user=root --innodb-log-file-size=32M"
 """A server that starts removes the temporary tables of all that share its tmpdir."""
-_TOPOLOGY = "topology.conf: "
-"""Before a line of that file."""
+_OF_A_FILE = re.compile(r"(?:(\w+\.conf): )?(.*)")
+"""A line of another file than slurm.conf has its name before it."""
+_CARDS = "mkdir /mnt/dev; for n in 0 1 2 3 4 5 6 7; do mknod -m 666 /mnt/dev/card$n c 60 $n; done"
+"""Device nodes for gres.conf to name. Linux keeps this major number free of drivers."""
 _AS_POSTGRES = "setpriv --reuid postgres --regid postgres --clear-groups"
 
 
@@ -86,11 +89,14 @@ class Office(Sandbox):
             "JobAcctGatherType=jobacct_gather/linux",
             "SlurmdTimeout=300",
         )
-        self.write(
-            "/etc/slurm/slurm.conf", slurm_conf(more=(*own, *(e for e in self.conf if not e.startswith(_TOPOLOGY))))
-        )
-        if topology := [each.removeprefix(_TOPOLOGY) for each in self.conf if each.startswith(_TOPOLOGY)]:
-            self.write("/etc/slurm/topology.conf", "\n".join([*topology, ""]))
+        files = {None: list(own)}
+        for name, line in (_OF_A_FILE.fullmatch(each).groups() for each in self.conf):
+            files.setdefault(name, []).append(line)
+        self.write("/etc/slurm/slurm.conf", slurm_conf(more=tuple(files.pop(None))))
+        for name, lines in files.items():
+            self.write(f"/etc/slurm/{name}", "\n".join([*lines, ""]))
+        if "gres.conf" in files:
+            self.does(_CARDS, host=True)
         self.run("mount -t tmpfs tmpfs /etc/munge")
         self.start_database()
         if not is_embedded:

@@ -2,7 +2,7 @@
 
 A file in `stories` has a command of root on each line, of another user behind `alice: `; besides:
 
-    conf KEY=VALUE     a line of slurm.conf
+    conf KEY=VALUE     a line of slurm.conf; `conf FILE`: all lines of a file beside `stories`
     @24.11 ...         only with that release; `@24.11+`: from it on
     until COMMAND      wait for it to succeed
     past               a controller reports what `past.py` has
@@ -31,7 +31,9 @@ _LINE = re.compile(r"(?:@(\S+) )?(?:(alice|bob): )?(.*)")
 
 def conf_in(story: Path) -> tuple[str, ...]:
     """Its lines of slurm.conf."""
-    return tuple(line[5:] for line in story.read_text().splitlines() if line.startswith("conf "))
+    named = (line[5:] for line in story.read_text().splitlines() if line.startswith("conf "))
+    texts = (each if "=" in each else (story.parents[1] / each).read_text() for each in named)
+    return tuple(line for text in texts for line in text.splitlines())
 
 
 def commands_in(story: Path, release: str) -> Iterator[tuple[str, str]]:

@@ -29,6 +29,10 @@ clear() { squeue -h -o %F | sort -ru | xargs -r scancel -Q; while squeue -h | gr
 cancel() { for name; do scancel -n $name; done; }
 acct() { sacctmgr -i "$@" > /dev/null; sleep $LAG; }
 reserve() { name=$1; shift; scontrol create res reservation=$name start=now duration=60 "$@" > /dev/null; }
+setting() { for e; do sed -i "/^${e%%=*}=/d" $CONF; echo "$e" >> $CONF; done; scontrol reconfigure; sleep $LAG; }
+tune() { setting "$AT_ONCE,$1"; }
+given() { runs $1; scontrol -d show job $(id_of $1) | sed -nE 's/,[a-z0-9:]+:0.IDX:.$//; s/^ *Nodes=//p'; }
+runs() { until squeue -ht R -n $1 | grep -q .; do sleep 0.1; done; }
 unreserve() { for name; do scontrol delete reservation=$name; done; }
 timeless() { sed -E 's/20[0-8][0-9]-[0-9-]+T[0-9:]+/TIME/g; s/\\b7[0-9]{4}\\b/ID/g'; }
 reserved() { scontrol -o show res "$@" | timeless | sed -E 's# \\w+=(.null.|n/a)| +NodeName=.. CoreIDs=\\S+##g'; }
@@ -36,9 +40,14 @@ reserved() { scontrol -o show res "$@" | timeless | sed -E 's# \\w+=(.null.|n/a)
 _AT_ONCE = "SchedulerParameters=batch_sched_delay=0,sched_min_interval=0,sched_interval=1,bf_interval=1"
 
 
+def source(name: str) -> Path:
+    """The file of a story, here or among those about resources."""
+    return next(path for home in (HERE, HERE.with_name("resources")) if (path := home / "stories" / name).exists())
+
+
 def office_for(name: str, cast: Cast, release: str) -> Office:
     """A cluster of four nodes as the story wants it."""
-    conf = conf_in(HERE / "stories" / name)
+    conf = conf_in(source(name))
     words = [line.partition("=")[2] for line in conf if line.startswith("SchedulerParameters")]
     others = [line for line in conf if not line.startswith("SchedulerParameters")]
     return Office(cast, release, (",".join([_AT_ONCE, *words]), *others), NODES)
@@ -46,7 +55,7 @@ def office_for(name: str, cast: Cast, release: str) -> Office:
 
 def play(name: str, office: Office, expected: str | None = None, *, own_commands: bool = False) -> str:
     """What a terminal would show, a paragraph for each command. `see` waits for what is expected, else for calm."""
-    shell = f"LAG={0 if office.cast.keeper == 'embedded' else 1}\n{SHELL}"
+    shell = f"LAG={0 if office.cast.keeper == 'embedded' else 1} AT_ONCE={_AT_ONCE} CONF=/etc/slurm/slurm.conf\n{SHELL}"
     shell += "".join(f'{each}() {{ flurm {each} "$@"; }}\n' for each in OWN) * own_commands
     shown: list[str] = []
 
@@ -57,7 +66,7 @@ def play(name: str, office: Office, expected: str | None = None, *, own_commands
             .strip()
         )
 
-    for user, line in commands_in(HERE / "stories" / name, office.release):
+    for user, line in commands_in(source(name), office.release):
         if line.startswith("until "):
             office.does(f"{shell}{line}; do sleep 0.2; done", timeout_s=200)
             continue
@@ -73,7 +82,7 @@ def play(name: str, office: Office, expected: str | None = None, *, own_commands
 
 def golden(name: str, release: str) -> Path:
     """Where real Slurm's answers are kept."""
-    return HERE / "golden" / f"{name}.{release}"
+    return source(name).parents[1] / "golden" / f"{name}.{release}"
 
 
 if __name__ == "__main__":

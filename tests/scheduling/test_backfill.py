@@ -55,9 +55,9 @@ def test_who_is_promised_nothing_is_overtaken(words, qos, expected):
     ("words", "expected"),
     [
         ("bf_continue", [1, 2, 3]),
-        ("bf_max_job_test=1", [1]),
-        ("bf_max_job_part=2", [1, 2]),
-        ("bf_max_job_user=1", [1, 3]),
+        ("bf_max_job_test=2", [1]),
+        ("bf_max_job_part=3", [1, 2]),
+        ("bf_max_job_user=2", [1, 3]),
         ("sched_max_job_start=2", [1, 2]),
     ],
 )

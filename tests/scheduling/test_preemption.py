@@ -72,16 +72,14 @@ def test_the_smallest_goes_first_or_the_youngest(line):
     assert site.states(small, young) == ("RUNNING PREEMPTED" if line else "PREEMPTED RUNNING")
 
 
-@pytest.mark.keys(
-    "PreemptParameters.reorder_count", "PreemptParameters.strict_order", "SchedulerParameters.preempt_reorder_count",
-    "SchedulerParameters.preempt_strict_order",
-)  # fmt: skip
-@pytest.mark.parametrize("word", ["reorder_count=1", "reorder_count=0", "strict_order"])
+@pytest.mark.keys("PreemptParameters.reorder_count", "SchedulerParameters.preempt_reorder_count")
+@pytest.mark.parametrize(("count", "state"), [(0, "PREEMPTED"), (1, "RUNNING")])
 @pytest.mark.parametrize("key", ["PreemptParameters=", "SchedulerParameters=preempt_"])
-def test_reordering_spares_the_small_job_where_the_large_one_is_enough(key, word):
-    site = tiers("CANCEL", key + word, nodes=3)
-    small, large, _ = site.run(2), site.run(4), site.run(4, partition="high")
-    assert site.states(small, large) == ("RUNNING PREEMPTED" if word.endswith("1") else "PREEMPTED PREEMPTED")
+def test_reordering_spares_the_small_job_where_the_large_ones_are_enough(key, count, state):
+    site = tiers("CANCEL", f"{key}reorder_count={count}", nodes=5)
+    small, *large = site.run(2), site.run(4), site.run(4)
+    site.run(8, partition="high")
+    assert site.states(small, *large) == f"{state} PREEMPTED PREEMPTED"
 
 
 def test_a_job_gives_way_for_its_memory_alone_and_each_task_of_an_array_has_its_own_victim():

@@ -56,9 +56,11 @@ def slurm_conf(
     more: tuple[str, ...] = (),
 ) -> str:
     """The text for a controller at `address:port`, whose nodes listen on four ports from `first_node_port`, and `more`
-    lines, which take the place of those that set the same key."""
+    lines, which take the place of those that set the same key; with a NodeName=DEFAULT, of all nodes."""
     p = first_node_port
     replaced = {line.partition("=")[0] for line in more} - {"NodeName", "PartitionName"}
+    if any(line.startswith("NodeName=DEFAULT") for line in more):
+        replaced.add("NodeName")
     kept = [line for line in TEMPLATE.splitlines() if line.partition("=")[0] not in replaced]
     return "\n".join([*kept, *more, ""]).format(
         host=host,

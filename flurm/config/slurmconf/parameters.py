@@ -51,6 +51,7 @@ TTL = Kind("seconds", v.integer(1, 86400))
 REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
+_IN_ORDER = "jobs always give way in strict order"
 _AS_ALLOC = "FLURM's own nodes take it for Alloc"
 
 
@@ -79,13 +80,15 @@ PARAMETERS = (
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
-      for name in ("send_user_signal", "strict_order", "youngest_first")),
+      for name in ("send_user_signal", "youngest_first")),
+    *_all("PreemptParameters", "strict_order", State.ACCEPTED, _IN_ORDER),
+    *_all("SchedulerParameters", "preempt_strict_order", State.ACCEPTED, _IN_ORDER),
     *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
     *_all("PrivateData", "cloud", State.ACCEPTED, "there is nothing of the kind to see yet"),
     *_all("PrologFlags", "Alloc Serial X11"),
     *_all("PrologFlags", "Contain DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
     *(Parameter("SchedulerParameters", name, FLAG, name)
-      for name in ("assoc_limit_stop", "preempt_strict_order", "preempt_youngest_first")),
+      for name in ("assoc_limit_stop", "preempt_youngest_first")),
     *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
