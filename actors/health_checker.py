@@ -13,6 +13,7 @@ import structlog
 
 from actors.backlog import overloaded
 from actors.environment import ControllerEnvironment
+from flurm.core.nodes.equipment import unconfined
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
@@ -72,6 +73,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             state["snapshot_failure"] = failure
         if failure := self.system.env.published.checkpoints.failure:
             state["checkpoint_failure"] = failure
+        if loose := unconfined(self.system.env.published.known_cluster):
+            state["unconfined"] = loose
         cycles = self.system.env.published.cycles
         if cycles is not None and cycles.trouble:
             state["scheduler_failure"] = cycles.trouble

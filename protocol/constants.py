@@ -126,6 +126,7 @@ __all__ = [
     "DependencyState",
     "DependencyType",
     "DynamicNode",
+    "GresFlag",
     "HeaderFlag",
     "HealthCheckState",
     "JobDefault",
@@ -705,6 +706,16 @@ class DebugFlag(IntFlag):
     CGROUP = 0x80000000000000
     SCRIPT = 0x100000000000000
     METRICS = 0x200000000000000
+
+
+class GresFlag(IntFlag):
+    """Of a generic resource that a node has found."""
+
+    HAS_FILE = 0x2
+    HAS_TYPE = 0x4
+    COUNT_ONLY = 0x8
+    SHARED = 0x200
+    EXPLICIT = 0x1000
 
 
 class TaskDistribution(IntEnum):

@@ -71,6 +71,11 @@ PARTS = {
         10,
         "scheduling",
     ),
+    "resources": Part(
+        "GPUs, cores and heterogeneous jobs beside Slurm; control groups and binding in a virtual machine",
+        8,
+        "resources",
+    ),
     "controller": Part(
         "a controller from its start to its end: commands, console, pages, readers, the benchmark",
         4,

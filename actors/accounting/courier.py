@@ -157,6 +157,11 @@ class Courier(Embedded):
 
     def _copy_registry(self, connection: Connection) -> None:
         self._copy_at_s, known = time.monotonic() + COPY_S, self.registry()
+        tracked = (
+            name.partition("/") for name in self._env.published.cluster.accounting.tracked if name not in known.tres
+        )
+        if new := [wire.DbTresNoalloc(type=kind, name=name) for kind, _, name in tracked]:
+            connection.ask(Dbd.DBD_ADD_TRES, wire.DbdTres(new))
         connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
         rows = differences(known, list(rows_of(connection.ask, self.own_cluster, users.uid_of)))
         for first in range(0, len(rows), 20 * AT_ONCE):

@@ -55,6 +55,7 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
     step = StepKey(credential.job_id or credential.step.job_id, 0, credential.step_id or credential.step.step_id)
     order = {
         "do": "write",
+        "for_job": step.job_id,
         "uid": identity.uid or credential.uid,
         "gid": identity.gid or credential.gid,
         "gids": list(identity.gids or credential.gids),

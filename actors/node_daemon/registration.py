@@ -6,13 +6,12 @@ SlurmdParameters=config_overrides.
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterable
 
 from actors.node_daemon.settings import Settings, release_text
-from flurm.bridge.nodes.gres import found_list
-from flurm.bridge.nodes.reports import OF_FLURM, PARTITIONS
+from flurm.bridge.nodes.reports import CONFINES, OF_FLURM, PARTITIONS
 from flurm.node import inventory
+from flurm.node.cards.card import account_of
 from flurm.node.inventory import Hardware, Vitals
 from flurm.node.spec import StepKey
 from protocol.codec import pack
@@ -60,7 +59,7 @@ def registration(
     vitals: Vitals = inventory.vitals()
     features = ",".join(settings.features) or None
     line = _node_line(settings, hardware) if joins and settings.joins_with is not None else None
-    gres = pack(found_list(_gres(settings), hardware.cpus, version), version)
+    gres = pack(account_of(settings.equipment.cards, hardware.cpus, version), version)
     return NodeRegistration(
         timestamp=now_s,
         slurmd_start_time=started_s,
@@ -85,7 +84,7 @@ def registration(
         cpu_load=vitals.cpu_load,
         free_mem=vitals.free_memory_mib,
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=NO_VAL) for key in steps],
-        flags=OF_FLURM | (_WANTS_RESPONSE if first else 0),
+        flags=OF_FLURM | sum(CONFINES[each] for each in settings.confines) | (_WANTS_RESPONSE if first else 0),
         gres_info_size=len(gres),
         gres_info=gres,
         version=release_text(version),
@@ -105,15 +104,6 @@ def left_out(settings: Settings, partitions: Iterable[PartitionInfo]) -> dict[st
         elif settings.node_name not in expand(known[name]):
             why[name] = "the controller goes by its own configuration, which does not have this node there"
     return why
-
-
-def _gres(settings: Settings) -> str | None:
-    """What the node is said to have: where it joins by a line of its own, what that says."""
-    said = _GRES.search(settings.joins_with or "")
-    return said[1] if said else settings.gres
-
-
-_GRES = re.compile(r"(?i)\bGres=(\S+)")
 
 
 def _node_line(settings: Settings, hardware: Hardware) -> str:

@@ -26,6 +26,7 @@ from flurm.accounting.registry import shown
 from flurm.core.records.registry import FIRST, STANDARD_TRES
 from flurm.net import rpc
 from flurm.node import from_wire, inventory
+from flurm.node.cards.granted import CardsDiffer, sight_of
 from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
 from flurm.node.spec import SignalTarget
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
@@ -120,7 +121,9 @@ def _launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
     if credential is None:
         return code(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
     job_id = credential.step_id.job_id
-    facts = from_wire.job_facts(credential, work_dir=record.work_dir)
+    facts = from_wire.job_facts(
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
+    )
     allocated_s = credential.ctime or int(time.time())
     request = m.Prepare(job_id, facts.restart_count, facts.uid, _prolog(facts, settings), allocated_s)
     number = system.call(m.STEPS, request, CALL_TIMEOUT_S)
@@ -154,8 +157,15 @@ def _launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
         node_index=hosts.index(settings.node_name),
         core_cpus=system.env.core_cpus,
     )
+    try:
+        spec = msgspec.structs.replace(spec, sight=sight_of(settings.equipment, credential.job_gres_list, spec.node_id))
+    except CardsDiffer as error:
+        log.error("launch refused", job=job_id, reason=str(error))
+        return code(Errno.ESLURM_INVALID_GRES)
     allocated_s = credential.ctime or int(time.time())
-    facts = from_wire.job_facts(credential, work_dir=record.work_dir)
+    facts = from_wire.job_facts(
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
+    )
     return code(system.call(m.STEPS, m.Launch(spec, allocated_s, _prolog(facts, settings)), CALL_TIMEOUT_S))
 
 
@@ -236,7 +246,9 @@ def _with_epilog(request: m.Terminate, exchange: Exchange, system: NodeSystem) -
     credential = _proven(record.slurm_cred, job_id, exchange, exchange.frame.version, system)
     if credential is None:
         return request
-    facts = from_wire.job_facts(credential, work_dir=record.work_dir)
+    facts = from_wire.job_facts(
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
+    )
     environment = epilog_environment(
         facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf,
         exit_status=record.exit_code, derived_status=record.derived_ec,

@@ -3,19 +3,28 @@
 from __future__ import annotations
 
 import pwd
+import re
 import socket
 from typing import Any
 
 import msgspec
 
+from actors.node_daemon.job_container import private_dirs
 from flurm.config import Config, SlurmdConfig
 from flurm.config.addresses import every_address
 from flurm.config.dynamic_node import DynamicNode, dynamic_node
+from flurm.config.show_cgroup import settings_beside
+from flurm.core.records.gres import GPU
+from flurm.node import cgroups, inventory
+from flurm.node.cards.conf import cards_of
+from flurm.node.cards.detect import Machine
+from flurm.node.cards.granted import NO_EQUIPMENT, Equipment
 from flurm.node.daemon import port_of
 from flurm.node.programs import Programs, programs_of
 from protocol import versions
 from protocol.versions import Version
 
+_NO = ("no", "false", "0")
 NEWEST_SPOKEN = Version.V24_11
 VERSIONS = tuple(sorted((version for version in Version if version <= NEWEST_SPOKEN), reverse=True))
 """What a controller is addressed in, best first; real controllers refuse versions newer than their own."""
@@ -39,7 +48,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     memory_mib: int | None = None
     tmp_disk_mib: int | None = None
     features: tuple[str, ...] = ()
-    gres: str | None = None
+    equipment: Equipment = NO_EQUIPMENT
+    confines: tuple[str, ...] = ()
+    swap_percent: float = 0.0
+    private_dirs: dict[str, str] = {}
     partitions: tuple[str, ...] = ()
     trusted_uids: frozenset[int] = frozenset({0})
     kill_wait_s: int = 30
@@ -92,7 +104,6 @@ def settings_of(
         memory_mib=own.memory,
         tmp_disk_mib=own.tmp_disk,
         features=own.features,
-        gres=own.gres,
         partitions=own.partitions,
         trusted_uids=frozenset({0, own_uid, *_uid_of(config.slurm_user)}),
         kill_wait_s=config.kill_wait,
@@ -108,7 +119,22 @@ def settings_of(
         shuts_down_on_reboot=config.shutdown_on_reboot,
         programs=programs_of(config),
         node_addresses={each.name: (each.address or each.hostname or each.name, each.port) for each in config.nodes},
+        **_resources(config, name, hostname, dynamic.node.gres or own.gres),
     )
+
+
+def _resources(config: Config, name: str, hostname: str, gres: str | None) -> dict[str, Any]:
+    """Its cards, and how jobs are kept to what is theirs. A slurm.conf that knows no GPUs leaves them to everybody."""
+    folder, detects = programs_of(config).conf_dir, config.slurm_conf is None or GPU in (config.gres_types or "")
+    cards = cards_of(name, gres, folder, Machine(inventory.core_cpus()), detects=detects)
+    said = settings_beside(f"{folder}/slurm.conf", [])
+    confines = cgroups.confined(cgroups.delegated_root())
+    return {
+        "equipment": Equipment(cards, "devices" in confines and said.get("ConstrainDevices", "").lower() not in _NO),
+        "confines": confines,
+        "swap_percent": float(f"0{re.split(r'[^0-9]', said.get('AllowedSwapSpace', ''))[0]}"),
+        "private_dirs": private_dirs(config, folder, name, hostname),
+    }
 
 
 def release_text(version: int) -> str:

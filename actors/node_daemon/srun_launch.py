@@ -16,6 +16,7 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
 from flurm.node import from_wire, srun_from_wire
+from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
 from flurm.node.programs import prolog_environment
 from protocol.auth import CredentialError, MalformedCredential
@@ -75,7 +76,10 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
             core_cpus=system.env.core_cpus,
             kill_wait_s=settings.kill_wait_s,
             addresses=settings.node_addresses,
+            equipment=settings.equipment,
         )
+    except CardsDiffer as error:
+        raise _MissingError(Errno.ESLURM_INVALID_GRES, str(error)) from error
     except CpuBindError as error:
         raise _MissingError(Errno.ESLURMD_CPU_BIND_ERROR, str(error)) from error
     except (DecodeError, HostlistError) as error:
@@ -85,7 +89,9 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         return Errno.ESLURM_BAD_TASK_COUNT
     if displays.is_wanted(credential.job_x11, credential.job_hostlist, settings.node_name):
         spec = msgspec.structs.replace(spec, display=system.env.displays.of(spec.job_id, waits=waits))
-    facts = from_wire.job_facts(credential, work_dir=record.cwd)
+    facts = from_wire.job_facts(
+        credential, work_dir=record.cwd, cards=settings.equipment.cards, node=settings.node_name
+    )
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(spec, credential.ctime, prolog, waits)
     answer: int = system.call(m.STEPS, request, PROLOG_PATIENCE_S if waits else CALL_TIMEOUT_S)

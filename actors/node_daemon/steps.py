@@ -15,6 +15,7 @@ srun goes as soon as the controller and srun know all: a job may have thousands 
 from __future__ import annotations
 
 import errno
+import json
 import signal
 import time
 from collections import OrderedDict
@@ -117,7 +118,7 @@ class Steps(GenServer[NodeEnvironment]):
                 living = state.untold.living(key)
                 return Reply(living if living and state.launcher.attach(key, address, opening) else {}, state)
             case m.HandOver(order, handles):
-                return Reply(state.launcher.hand_over(order, handles), state)
+                return Reply(self._hand_over(order, handles, state), state)
             case m.Terminate():
                 return Reply(self._terminate(request, state), state)
             case m.Signal():
@@ -226,6 +227,16 @@ class Steps(GenServer[NodeEnvironment]):
             return repeated
         return 0
 
+    def _hand_over(self, text: str, handles: Any, state: State) -> bool:
+        """A file that is sent to a job's /tmp goes to the one that the job sees."""
+        order = json.loads(text)
+        if "for_job" in order and (bases := self.system.env.settings.private_dirs):
+            try:
+                order["private"] = state.launcher.private_places(order["for_job"], order["uid"], order["gid"], bases)
+            except OSError:
+                return False
+        return state.launcher.hand_over(json.dumps(order), handles)
+
     def _signal(self, request: m.Signal, state: State) -> bool:
         job = state.jobs.get(request.job_id)
         if job is None or not job.running:
@@ -255,6 +266,8 @@ class Steps(GenServer[NodeEnvironment]):
             conf_dir=now.conf_dir,
             login_required=now.login_required,
             appends=now.appends,
+            swap_percent=self.system.env.settings.swap_percent,
+            private_dirs=self.system.env.settings.private_dirs,
         )
 
     def _await_prolog(self, key: StepKey, prolog: dict[str, str], job: Job, state: State) -> None:
@@ -303,6 +316,7 @@ class Steps(GenServer[NodeEnvironment]):
         _remember(state.revoked, request.job_id, request.decided_s)
         job = state.jobs.get(request.job_id)
         if job is None:
+            state.launcher.release(request.job_id)
             if not self._needs_epilog(request) or state.around.is_concluded(request.end):
                 return m.Fate.GONE
             job = state.jobs[request.job_id] = Job(request.uid)
@@ -406,13 +420,16 @@ class Steps(GenServer[NodeEnvironment]):
             state.around.forget(job.end.end)
         del state.jobs[job_id]
         state.launcher.forget(job_id)
+        state.launcher.release(job_id)
         for key in job.acknowledged:
             _remember(state.over, key, None)
 
     def _sweep(self, state: State) -> None:
         """Forget what was acknowledged long ago and never ended by a controller."""
         for job_id, job in list(state.jobs.items()):
-            is_needed = job.running or job.unacknowledged or job.ending or job.is_announced
+            is_needed = (
+                job.running or job.unacknowledged or job.ending or job.is_announced or state.settings.private_dirs
+            )
             if not is_needed and self._is_old(job_id, state):
                 self._forget(job_id, state)
 

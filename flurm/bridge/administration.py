@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
@@ -253,6 +255,9 @@ def _partition_changes(record: wire.PartitionUpdate) -> dict[str, object]:
         changes["preempt_mode"] = ",".join(_preemption(record.preempt_mode)) or "OFF"
     if record.max_share != NO_VAL16:
         changes |= _sharing(record.max_share)
+    if record.job_defaults_str is not None:
+        given = dict(re.findall(r"def(cpu|mem)pergpu=([0-9]{1,9})", record.job_defaults_str.lower()))
+        changes |= {"cpus_per_gpu": int(given.get("cpu", 0)), "memory_per_gpu_mib": int(given.get("mem", 0))}
     changes |= _partition_memory("default", record.def_mem_per_cpu)
     changes |= _partition_memory("max", record.max_mem_per_cpu)
     return changes

@@ -15,6 +15,10 @@ from flurm.config.accounting import accounting_of
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import scheduling_of
 from flurm.core.commands import Configure
+from flurm.core.jobs.targets import parse_tasks
+from flurm.core.places.demand import SELECTION
+from flurm.core.places.offers import last_cores
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.nodes import Node, Partition
@@ -109,6 +113,10 @@ def _settings(config: Config) -> Settings:
         resume_timeout_s=config.resume_timeout or 60,
         reboot_program=config.reboot_program if config.reboot_from_controller else None,
         user_triggers=config.allow_user_triggers,
+        cpus_per_gpu=config.def_cpu_per_gpu,
+        memory_per_gpu_mib=config.def_mem_per_gpu,
+        selection=tuple(word for word in SELECTION if word in config.select_type_parameters.lower()),
+        jobs_may_spare_cores=config.allow_spec_resources_usage,
     )
 
 
@@ -125,7 +133,7 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
     """A node as the core has it before it registers."""
     state, flags = _node_state(node.state)
     reason = node.reason if state is NodeState.DOWN or flags else None
-    return Node(
+    new = Node(
         name=node.name,
         index=index,
         hostname=node.hostname or node.name,
@@ -144,7 +152,12 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         state=state,
         flags=flags,
         reason=reason,
+        system_memory_mib=node.mem_spec_limit_mib,
     )
+    if node.core_spec_count:
+        return new.with_(system_cores=last_cores(new, node.core_spec_count))
+    listed = bits_of(parse_tasks(node.cpu_spec_list or "", new.cpus) or 0)
+    return new.with_(system_cores=sum({1 << cpu // new.cpus_per_core for cpu in listed}))
 
 
 def _node_state(text: str) -> tuple[NodeState, NodeFlag]:
@@ -197,6 +210,8 @@ def _partition(partition: PartitionConfig) -> Partition:
         deny_qos=_joined(partition.deny_qos),
         allow_alloc_nodes=_joined(partition.alloc_nodes),
         billing_weights=partition.tres_billing_weights,
+        cpus_per_gpu=partition.def_cpu_per_gpu or 0,
+        memory_per_gpu_mib=partition.def_mem_per_gpu or 0,
         **same,
     )
 

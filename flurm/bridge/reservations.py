@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+
 from flurm.bridge import rights, users
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
@@ -59,7 +61,7 @@ def update(record: wire.ReservationUpdate, context: Context, *, is_new: bool = F
         return Rejected(Refusal.INVALID_TIME_VALUE)
     wish = _with_tres(_wish(record, context), record)
     if wish is None or record.burst_buffer or record.resv_watts not in (0, NO_VAL):
-        return Rejected(Refusal.NOT_SUPPORTED, "only nodes, cores and licenses can be reserved")
+        return Rejected(Refusal.NOT_SUPPORTED, "only nodes, cores, generic resources and licenses can be reserved")
     if any(users.gid_of(name.lstrip("+")) is None for name in wish.lists.get("groups", ()) if name[0] != "-"):
         return Rejected(Refusal.GROUP_ID_MISSING)
     return for_jobs(Reserve(context.uid, record.name or "", wish, is_new, now_s=context.now_s))
@@ -98,7 +100,7 @@ def _wish(record: wire.ReservationUpdate, context: Context) -> Wish:
 
 def _with_tres(wish: Wish, record: wire.ReservationUpdate) -> Wish | None:
     """TRES= says counts and licenses in other words; None where it says anything else."""
-    licenses = []
+    licenses, is_per_node = [], record.flags != NO_VAL64 and record.flags & ReservationFlag.TRES_PER_NODE
     for word in filter(None, (record.tres_str or "").split(",")):
         name, _, count = word.partition("=")
         if not count.isdecimal() or not 0 < len(count.lstrip("0")) < 10:
@@ -109,9 +111,11 @@ def _with_tres(wish: Wish, record: wire.ReservationUpdate) -> Wish | None:
             wish = wish.with_(node_count=int(count))
         elif name.lower().startswith("license/"):
             licenses.append(f"{name.partition('/')[2]}:{count}")
+        elif re.fullmatch(r"gres/[\w.-]+(:[\w.+-]+)?", name) and not is_per_node:
+            wish = wish.with_(plain=wish.plain | {"gres": f"{wish.plain.get('gres', '')},{word}".lstrip(",")})
         else:
             return None
-    if record.flags != NO_VAL64 and record.flags & ReservationFlag.TRES_PER_NODE and wish.core_counts:
+    if is_per_node and wish.core_counts:
         return (
             wish.with_(core_counts=(wish.core_counts[0] * wish.node_count,))
             if wish.node_count and not licenses
@@ -167,7 +171,7 @@ def _shown(cluster: Cluster, known: Reservation) -> wire.ReservationInfo:
         node_inx=node_bits(cluster, nodes),
         core_cnt=sum(bits.bit_count() for bits in access.cores_of(cluster, known).values()),
         core_spec=[CoreSpec(name, describe(bits)) for name, bits in known.cores.items()],
-        tres_str=f"cpu={access.cpus_of(cluster, known)}" if nodes else None,
+        tres_str=f"cpu={access.cpus_of(cluster, known)},{known.gres or ''}".rstrip(",") if nodes else None,
         resv_watts=NO_VAL,
     )
     for field, name in LISTS.items():

@@ -27,7 +27,6 @@ from protocol.constants import INFINITE64, NO_VAL, NO_VAL64, MessageType, Privat
 
 __all__ = ["assoc_mgr_info", "share_info"]
 
-_IDS = range(1, len(STANDARD_TRES) + 1)
 _ASSOCIATIONS, _USERS, _QOS = 1, 2, 4
 
 
@@ -39,6 +38,7 @@ class _View:
         self.context, self.registry = context, cluster.registry if cluster.accounting.is_named else Registry()
         self.shown, self.shares = Shown(self.registry), ShareTree(cluster, context.config.fair_share_dampening_factor)
         self.rows = sorted(self.shares.rows, key=self.shown.place) if cluster.accounting.is_named else []
+        self.tres = dict(enumerate(STANDARD_TRES, 1)) | dict(sorted((e.id, e.name) for e in listed(self.registry.tres)))
         self._tally = Tally(context.cluster, context.now_s)
         self._bills = {"association": self.shares.bills, "qos": dict(cluster.qos_usage)}
         self._submitted: Counter[Group] = Counter()
@@ -47,13 +47,16 @@ class _View:
 
     def usage(self, kind: str, number: int) -> dict[str, Any]:
         """The fields that the usage of an association has in common with that of a QOS."""
-        bill, sums = self._bills[kind].get(number, {}), [self._tally.sums((kind, number, None), each) for each in _IDS]
+        bill, sums = (
+            self._bills[kind].get(number, {}),
+            [self._tally.sums((kind, number, None), each) for each in self.tres],
+        )
         return {
             "grp_used_tres": [held for held, *_ in sums],
             "grp_used_tres_run_secs": [round(60 * left) for _, _, left, _ in sums],
             "grp_used_wall": bill.get(WALL, 0),
             "usage_raw": f"{bill.get(BILLING, 0):.0f}",
-            "usage_tres_raw": [f"{bill.get(each, 0):.0f}" for each in _IDS],
+            "usage_tres_raw": [f"{bill.get(each, 0):.0f}" for each in self.tres],
         }
 
     def counts(self, kind: str, number: int) -> tuple[int, int]:
@@ -73,8 +76,8 @@ class _View:
                 yield row
 
 
-def _by_id(written: str | None) -> list[int]:
-    return [tres.amounts(written).get(each, INFINITE64) for each in _IDS]
+def _by_id(view: _View, written: str | None) -> list[int]:
+    return [tres.amounts(written).get(each, INFINITE64) for each in view.tres]
 
 
 def share_info(request: wire.SharesRequest, context: Context) -> Answer:
@@ -94,7 +97,7 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 shares_norm=shares,
                 shares_raw=NO_VAL if is_root else shares_of(row),
                 tres_run_secs=used["grp_used_tres_run_secs"],
-                tres_grp_mins=_by_id(view.shown.association(row).grp_tres_mins),
+                tres_grp_mins=_by_id(view, view.shown.association(row).grp_tres_mins),
                 usage_efctv=usage,
                 usage_norm=NO_VAL64 if is_root else view.shares.used(row) / view.shares.total,
                 usage_raw=min(int(view.shares.used(row)), 1 << 63),
@@ -104,12 +107,13 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 user=int(bool(row.user)),
             )
         )
-    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse([*STANDARD_TRES] * bool(view.rows), found or None)
+    return MessageType.RESPONSE_SHARE_INFO, wire.SharesResponse([*view.tres.values()] * bool(view.rows), found or None)
 
 
 def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answer:
     """REQUEST_ASSOC_MGR_INFO."""
-    view, answer = _View(context), wire.AssocMgrInfoResponse([*STANDARD_TRES], [], [], [])
+    view = _View(context)
+    answer = wire.AssocMgrInfoResponse([*view.tres.values()], [], [], [])
     here = context.cluster.settings.cluster_name.lower()
     for row in view.seen(request, PrivateData.USAGE, PrivateData.USERS) if request.flags & _ASSOCIATIONS else ():
         (shares, usage, _), (running, submitted) = view.shares.parts(row), view.counts("association", row.id)
@@ -117,12 +121,12 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
             shares_norm=shares, usage_efctv=f"{usage:f}", usage_norm="0", used_jobs=running, used_submit_jobs=submitted,
             level_fs="0", **view.usage("association", row.id),
         )  # fmt: skip
-        answer.assoc_list.append(_with_limits(wire.DbAssocWithUsage, view.shown.association(row), its))
+        answer.assoc_list.append(_with_limits(view, wire.DbAssocWithUsage, view.shown.association(row), its))
     for qos in listed(view.registry.qos) if request.flags & _QOS else ():
         if among(qos.name, request.qos_list):
             number = 0 if rights.hides(context, PrivateData.USAGE) else qos.id
             used = wire.DbQosUsage(0, *view.counts("qos", number), **view.usage("qos", number))
-            answer.qos_list.append(_with_limits(wire.DbQosWithUsage, view.shown.qos(qos), used))
+            answer.qos_list.append(_with_limits(view, wire.DbQosWithUsage, view.shown.qos(qos), used))
     for user in listed(view.registry.users) if request.flags & _USERS else ():
         if among(user.name, request.user_list) and (
             user.uid == context.uid or not rights.hides(context, PrivateData.USERS)
@@ -131,7 +135,7 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
     return MessageType.RESPONSE_ASSOC_MGR_INFO, answer
 
 
-def _with_limits(kind: Any, record: Any, usage: Any) -> Any:
+def _with_limits(view: _View, kind: Any, record: Any, usage: Any) -> Any:
     stems = [name.removesuffix("_ctld") for name in kind.__struct_fields__ if name.endswith("_ctld")]
     written = {stem: getattr(record, stem if hasattr(record, stem) else f"{stem}_pj") for stem in stems}
-    return kind(record, usage=usage, **{f"{stem}_ctld": _by_id(text) for stem, text in written.items()})
+    return kind(record, usage=usage, **{f"{stem}_ctld": _by_id(view, text) for stem, text in written.items()})

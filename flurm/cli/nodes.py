@@ -9,6 +9,9 @@ import click
 from flurm.cli import join_tokens
 from flurm.cli.common import columns, read_config, show_result
 from flurm.cli.main import config_option
+from flurm.node import inventory
+from flurm.node.cards.conf import gres_text, lines_for
+from flurm.node.cards.detect import Machine, detected
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
@@ -41,6 +44,22 @@ def available_resources(config_path: Path | None, as_json: bool) -> None:
 def register_test(config_path: Path | None, as_json: bool, name: str) -> None:
     """Ask node NAME to register, and say where that fails and what to do."""
     show_result(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
+
+
+@command.command("detect")
+@click.option(
+    "--root", type=click.Path(exists=True, path_type=Path), default="/", help="Where /proc, /sys and /dev are."
+)
+def detect(root: Path) -> None:
+    """Show what this machine has, as the lines that would configure it."""
+    it, cards = inventory.hardware(), detected(Machine(inventory.core_cpus(), root))
+    shape = f"Sockets={it.sockets} CoresPerSocket={it.cores_per_socket} ThreadsPerCore={it.threads_per_core}"
+    line = f"NodeName={it.hostname} CPUs={it.cpus} {shape} RealMemory={it.real_memory_mib}"
+    if not cards:
+        click.echo(f"# slurm.conf; no GPU was found\n{line}")
+        return
+    click.echo(f"# slurm.conf\nGresTypes=gpu\n{line} Gres={gres_text(cards)}\n# gres.conf")
+    click.echo("\n".join(lines_for(it.hostname, cards)))
 
 
 command.add_command(join_tokens.command)

@@ -42,7 +42,13 @@ def accounting_of(config: Config) -> Accounting:
     enforced = tuple(word for word, its in known.items() if its and bits & its == its)
     stored = tuple(sorted(each.lower() for each in config.accounting_store_flags))
     tracks_wckeys = config.track_wckey or "wckeys" in enforced
-    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config))
+    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config), _tracked(config))
+
+
+def _tracked(config: Config) -> tuple[str, ...]:
+    """GPUs are, where there is no slurm.conf to say it."""
+    named = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
+    return tuple(dict.fromkeys(each for each in named if each.startswith(("gres/", "license/"))))
 
 
 def has_extern_steps(config: Config) -> bool:

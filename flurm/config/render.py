@@ -96,9 +96,10 @@ def _communication(config: Config) -> str | None:
 
 
 def _gres_types(config: Config) -> str | None:
-    """Return the kinds of generic resources that the nodes have; Slurm refuses a Gres whose type is not declared."""
+    """Return the kinds of generic resources that nodes may have; Slurm refuses a Gres whose type is not declared."""
     kinds = {part.split(":")[0]: None for node in config.nodes if node.gres for part in node.gres.split(",")}
-    return config.slurm.get("GresTypes") or ",".join(kinds) or None
+    kinds |= {"gpu": None} if config.slurm_conf is None else {}
+    return config.gres_types or ",".join(kinds) or None
 
 
 def _line(key: str, value: str) -> str:

@@ -1,6 +1,6 @@
 """cgroup.conf as `scontrol show config` prints it under "Cgroup Support Configuration".
 
-FLURM does nothing by it, slurmd reads its own; shown is what the file beside slurm.conf says, else Slurm's defaults.
+Node daemons read their own; shown is what the file beside slurm.conf says, else Slurm's defaults.
 """
 
 from __future__ import annotations

@@ -21,6 +21,12 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     accounting_storage_port: int = 0
     accounting_storage_enforce: str = "none"
     accounting_store_flags: frozenset[str] = frozenset()
+    accounting_storage_tres: str = "cpu,mem,energy,node,billing,fs/disk,vmem,pages"
+    gres_types: str | None = None
+    def_cpu_per_gpu: int = 0
+    def_mem_per_gpu: int = 0
+    allow_spec_resources_usage: bool = False
+    job_container_type: str | None = None
     track_wckey: bool = False
     job_comp_type: str | None = None
     job_comp_loc: str = ""

@@ -15,6 +15,7 @@ from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.cluster import Accounting, Settings
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import JobState, PartitionState, Reason
+from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
@@ -389,6 +390,7 @@ class RegisterNode(Command, frozen=True):
     """Where the daemon says that its node had better run no job: why."""
     joins: Node | None = None
     """Where the daemon wants to be a node without being configured (`slurmd -Z`): what it says it is."""
+    found: Devices | None = None
 
 
 class NodesResponded(Command, frozen=True):

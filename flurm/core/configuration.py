@@ -20,13 +20,13 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
-from flurm.core.records.registry import with_site
+from flurm.core.records.registry import with_site, with_tres
 from flurm.core.records.tables import put, recounted
 from flurm.core.records.triggers import TriggerKind
 
 _CONFIGURED = (
     "hostname", "address", "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
-    "real_memory_mib", "tmp_disk_mib", "weight", "features", "gres",
+    "real_memory_mib", "tmp_disk_mib", "weight", "features", "gres", "system_cores", "system_memory_mib",
 )  # fmt: skip
 
 
@@ -47,7 +47,8 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     )
     cluster = recounted(cluster)
     if command.accounting.keeper == "controllers":
-        cluster = cluster.with_(own_registry=with_site(cluster.own_registry, command.settings.cluster_name.lower()))
+        registry = with_site(cluster.own_registry, command.settings.cluster_name.lower())
+        cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
     if fresh:
         cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
     for node in command.nodes:

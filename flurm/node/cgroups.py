@@ -3,8 +3,11 @@
 Root may write to every group of the machine, so that alone says nothing. A subtree is ours where it was delegated, as
 systemd marks the group of a unit with `Delegate=yes`, where this daemon runs in it or in a group right below, and
 where nobody else keeps groups in it: the system's slices, a session's scope and what a user's own systemd manages are
-left alone. Its controllers have to reach its children, so the daemon needs that group of its own below the unit's.
-Everywhere else `step_group` gives None, and the step manager binds with affinity and watches the memory itself.
+left alone. It has a group for each job, and in that one for each step.
+
+Devices are kept apart in any such subtree. Memory, CPUs and processes take controllers, which a group hands down only
+if it has no process itself: the daemon needs a group of its own below the unit's. Without, the step manager binds with
+affinity and watches the memory itself.
 """
 
 from __future__ import annotations
@@ -15,9 +18,11 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from flurm.node import device_filter
+
 MOUNT = Path("/sys/fs/cgroup")
 _PREFIX = "flurm-"
-"""How the groups of steps begin."""
+"""How the groups of jobs begin."""
 
 
 def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup")) -> Path | None:
@@ -27,9 +32,15 @@ def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup")) -
     except (OSError, StopIteration):
         return None
     group = mount / line.removeprefix("0::").lstrip("/")
-    for candidate in (group, group.parent):
+    for candidate in (group.parent, group):
         with contextlib.suppress(OSError):
-            if mount in candidate.parents and _is_ours(candidate, group) and _hands_memory_down(candidate):
+            if (
+                mount in candidate.parents
+                and _is_ours(candidate, group)
+                and os.access(candidate / "cgroup.procs", os.W_OK)
+            ):
+                if candidate != group:
+                    StepGroup(candidate).hand_down()
                 return candidate
     return None
 
@@ -37,7 +48,7 @@ def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup")) -
 def _is_ours(candidate: Path, group: Path) -> bool:
     """Whether a group was delegated, and holds nothing but the daemon's own group and those of its steps."""
     others = [each for each in candidate.iterdir() if each.is_dir() and each != group]
-    return _is_delegated(candidate) and all(each.name.startswith(_PREFIX) for each in others)
+    return _is_delegated(candidate) and all(each.name.startswith((_PREFIX, ".control")) for each in others)
 
 
 def _is_delegated(group: Path) -> bool:
@@ -48,31 +59,51 @@ def _is_delegated(group: Path) -> bool:
     return False
 
 
-def _hands_memory_down(group: Path) -> bool:
-    controllers = (group / "cgroup.subtree_control").read_text().split()
-    return "memory" in controllers and os.access(group / "cgroup.procs", os.W_OK)
+def confined(root: Path | None) -> tuple[str, ...]:
+    """What the kernel enforces below a root."""
+    if root is None:
+        return ()
+    has_memory = "memory" in (root / "cgroup.subtree_control").read_text().split()
+    return ("devices",) * device_filter.is_possible() + ("memory",) * has_memory
+
+
+def job_group(root: str, job_id: int) -> StepGroup:
+    """The group around a job's steps."""
+    return StepGroup(Path(root, f"{_PREFIX}job{job_id}"))
 
 
 def step_group(plan: Mapping[str, Any]) -> StepGroup | None:
     """Makes the step's group with its limits; None where the plan names no root or the kernel refuses."""
     if not plan.get("cgroup_root"):
         return None
-    group = StepGroup(Path(plan["cgroup_root"]) / f"{_PREFIX}{plan['name']}")
+    job = job_group(plan["cgroup_root"], plan["job_id"])
+    group = StepGroup(job.path / plan["name"])
     try:
+        job.path.mkdir(exist_ok=True)
+        job.hand_down()
         group.path.mkdir(exist_ok=True)
-        group.limits_memory = group.write("memory.max", str(plan["memory_mib"] << 20)) if plan["memory_mib"] else False
+        if plan.get("denied"):
+            device_filter.deny(group.path, plan["denied"])
     except OSError:
         return None
+    swap_percent = plan.get("programs", {}).get("swap_percent", 0)
+    job.limit_memory(plan.get("job_memory_mib", 0), swap_percent)
+    job.write("pids.max", str(_most_processes()))
+    group.limit_memory(plan["memory_mib"], swap_percent)
     if group.limits_memory:
-        group.write("memory.swap.max", "0")
         group.write("memory.oom.group", "1")
     if plan["cpu_ids"]:
         group.write("cpuset.cpus", ",".join(map(str, plan["cpu_ids"])))
     return group
 
 
+def _most_processes() -> int:
+    """Of one job: a quarter of what the machine can have."""
+    return min(int(Path("/proc/sys/kernel", each).read_text()) for each in ("pid_max", "threads-max")) // 4
+
+
 class StepGroup:
-    """One step's control group."""
+    """The control group of a step, or one above it."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -85,6 +116,17 @@ class StepGroup:
         except OSError:
             return False
         return True
+
+    def hand_down(self) -> None:
+        """Gives the groups below it those controllers that it has."""
+        for name in ("cpuset", "memory", "pids"):
+            self.write("cgroup.subtree_control", f"+{name}")
+
+    def limit_memory(self, mib: int, swap_percent: float) -> None:
+        """0 is no limit."""
+        self.limits_memory = bool(mib) and self.write("memory.max", str(mib << 20))
+        if self.limits_memory:
+            self.write("memory.swap.max", str(int((mib << 20) * swap_percent / 100)))
 
     def enter(self) -> None:
         """Moves the calling process in; raises OSError where the kernel refuses."""
@@ -104,5 +146,6 @@ class StepGroup:
 
     def remove(self) -> None:
         """Takes the group away."""
-        with contextlib.suppress(OSError):
-            self.path.rmdir()
+        for each in (*self.path.glob("job*"), self.path):
+            with contextlib.suppress(OSError):
+                each.rmdir()

@@ -11,6 +11,7 @@ import signal
 import socket
 from typing import Any
 
+from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.identity import become_user, let_go, reset_signals
 from flurm.node.outputs import read_piece
@@ -29,6 +30,8 @@ def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None
         let_go(block, answer.fileno())
         reset_signals()
         signal.alarm(PATIENCE_S + 1)
+        if order.get("private"):
+            private_dirs.enter(order["private"])
         become_user(order | {"umask": 0o022})
         _ERRANDS[order["do"]](order, block)
         number = 0

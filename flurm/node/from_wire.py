@@ -10,9 +10,12 @@ from __future__ import annotations
 import pwd
 from collections.abc import Sequence
 
+from flurm.node.cards.card import Card
+from flurm.node.cards.granted import for_programs
 from flurm.node.environment import expand_counts, read_submitted
 from flurm.node.programs import JobFacts
 from flurm.node.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
+from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import BatchLaunch, LaunchTasks
 from protocol.versions import Version
@@ -86,13 +89,17 @@ def launch_spec(
     )
 
 
-def job_facts(credential: CredentialBody, *, work_dir: str | None = None) -> JobFacts:
+def job_facts(
+    credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = ""
+) -> JobFacts:
     """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about."""
     identity = credential.id
     uid, gid = owner_of(credential)
     counts, repetitions = tuple(credential.cpu_array), tuple(credential.cpu_array_reps)
     limits = {"start_s": credential.job_start_time, "end_s": credential.job_end_time}
+    hosts = expand(credential.job_hostlist or "") if credential.job_gres_list else []
     return JobFacts(
+        cards=for_programs(cards, credential.job_gres_list, hosts.index(node)) if node in hosts else {},
         job_id=credential.step_id.job_id,
         uid=uid,
         gid=gid,

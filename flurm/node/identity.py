@@ -14,6 +14,7 @@ import resource
 import signal
 from typing import Any
 
+from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
 
 __all__ = [
@@ -70,12 +71,14 @@ def let_go(*kept: int) -> None:
 
 
 def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
-    """Takes this process, while it is root's, into the job's control group, CPUs and limits."""
+    """Takes this process, while it is root's, into the job's control group, folders, CPUs and limits."""
     reset_signals()
     set_oom_score(0)
     _leave_keyring()
     if cgroup:
         cgroup.enter()
+    if plan.get("private"):
+        private_dirs.enter(plan["private"])
     bind_cpus(plan["cpu_ids"])
     _limit(plan["limits"], plan["memory_mib"])
 

@@ -27,7 +27,7 @@ from typing import Any
 
 import structlog
 
-from flurm.node import cgroups, ends, outputs, spool
+from flurm.node import cgroups, ends, outputs, private_dirs, spool
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.spec import (
     Event,
@@ -142,6 +142,7 @@ class Launcher:
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
         with self._lock:
+            plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
             if prolog is None:
@@ -149,6 +150,18 @@ class Launcher:
             if not key.is_sruns:
                 outputs.note(self.spool_dir, plan)
         return True
+
+    def private_places(self, job_id: int, uid: int, gid: int, bases: dict[str, str]) -> dict[str, str]:
+        """The folders that a job has for itself. Raises OSError."""
+        with self._lock:
+            return private_dirs.of_job(self.spool_dir, job_id, uid, gid, bases)
+
+    def release(self, job_id: int) -> None:
+        """Removes what the steps of a job that is over have had in common."""
+        if self._cgroup_root:
+            cgroups.job_group(self._cgroup_root, job_id).remove()
+        if (noted := private_dirs.give_up(self.spool_dir, job_id)) is not None:
+            helper("removes a job's private folders", lambda: private_dirs.remove(noted)).start()
 
     def begin(self, key: StepKey) -> None:
         """Starts a step that has waited for its prolog."""

@@ -36,6 +36,8 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     appends: bool = False
     slurm_conf: str = ""
     conf_dir: str = ""
+    swap_percent: float = 0.0
+    private_dirs: dict[str, str] = {}
 
 
 NO_PROGRAMS = StepPrograms()
@@ -74,7 +76,9 @@ def make_plan(
         "gid": spec.gid,
         "gids": list(spec.gids),
         "arguments": list(spec.argv[1:]),
-        "environment": variables,
+        "environment": spec.sight.inherited(variables) | spec.sight.variables[0],
+        "denied": list(spec.sight.denied),
+        "job_memory_mib": spec.memory_mib,
         "login": submitted.wants_login,
         "limits": submitted.limits,
         "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,

@@ -44,7 +44,7 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
 
     slurm_conf: str = ""
     conf_dir: str = ""
-    """Where an oci.conf is looked for."""
+    """Where oci.conf, gres.conf and their kin are looked for."""
     prolog: tuple[str, ...] = ()
     epilog: tuple[str, ...] = ()
     task_prolog: str = ""
@@ -87,6 +87,7 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     std_err: str = ""
     start_s: int = 0
     end_s: int = 0
+    cards: dict[str, str] = {}
 
 
 def programs_of(config: Config) -> Programs:
@@ -181,4 +182,4 @@ def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf:
         "SLURM_JOB_STDOUT": facts.std_out,
         "SLURM_JOB_WORK_DIR": facts.work_dir,
     }
-    return always | {name: value for name, value in told.items() if value}
+    return always | facts.cards | {name: value for name, value in told.items() if value}

@@ -83,6 +83,20 @@ class StepKey(NamedTuple):
         return cls(int(parts[0]), int(parts[1]), BATCH_STEP if parts[2] == "batch" else int(parts[2]))
 
 
+class Sight(msgspec.Struct, frozen=True):
+    """What a step sees of its node's cards: the variables of each task, those that it does not inherit, the files that
+    it cannot open, and what each task says of that."""
+
+    variables: tuple[dict[str, str], ...] = ({},)
+    stale: tuple[str, ...] = ()
+    denied: tuple[str, ...] = ()
+    notices: tuple[str, ...] = ()
+
+    def inherited(self, environment: dict[str, str]) -> dict[str, str]:
+        """What stays of an environment."""
+        return {name: value for name, value in environment.items() if name not in self.stale}
+
+
 class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     """One batch script to run on this node.
 
@@ -132,6 +146,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     container: str = ""
     start_s: int = 0
     end_s: int = 0
+    sight: Sight = Sight()
 
     @property
     def key(self) -> StepKey:

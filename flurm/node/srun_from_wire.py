@@ -10,6 +10,7 @@ import hashlib
 import os
 from collections.abc import Mapping, Sequence
 
+from flurm.node.cards.granted import NO_EQUIPMENT, Equipment, sight_of
 from flurm.node.cpu_bind import bind
 from flurm.node.environment import expand_counts, read_submitted
 from flurm.node.filenames import LONGEST_NAME
@@ -41,9 +42,10 @@ def srun_spec(
     core_cpus: Sequence[Sequence[int]] = (),
     kill_wait_s: float = 30.0,
     addresses: Mapping[str, tuple[str, int]] = {},
+    equipment: Equipment = NO_EQUIPMENT,
 ) -> SrunSpec:
     """What this node shall run for the srun on `host`; raises DecodeError where the request contradicts itself,
-    CpuBindError where its tasks cannot be bound as it wants."""
+    CpuBindError where its tasks cannot be bound as it wants, and CardsDiffer."""
     named = message.complete_nodelist or credential.step_hostlist or ""
     nodes = expand(named) if count(named) == len(message.node_tasks) else []
     if is_unattended := bool(message.flags & LaunchFlag.LOCAL_IO):
@@ -62,6 +64,10 @@ def srun_spec(
     is_launcher = credential.step_id.step_id == SpecialStep.INTERACTIVE or message.flags & LaunchFlag.EXT_LAUNCHER
     binds = cpu_ids and not is_launcher  # what that starts would take its binding for a wish
     wish = (message.cpu_bind_type, message.cpu_bind or "")
+    binding = bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task) if binds else None
+    on_cpus = binding.cpu_ids if binding and equipment.cards else [()] * len(task_ids)
+    on_cores = [sum(1 << core for core, cpus in enumerate(core_cpus) if {*cpus} & {*e}) if e else 0 for e in on_cpus]
+    job_memory_mib = _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index)
     if message.flags & LaunchFlag.PTY:  # the first task alone, and its errors are output
         message.ifname = message.ofname = message.efname = "0"
     outputs = _files(message.ofname, task_ids, message.ntasks)
@@ -101,9 +107,17 @@ def srun_spec(
         node_id=node_id,
         cpus_on_node=_cpus_on_node(credential, index),
         cpu_ids=cpu_ids,
-        binding=bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task) if binds else None,
+        binding=binding,
+        sight=sight_of(
+            equipment,
+            credential.job_gres_list if is_launcher else credential.step_gres_list,
+            index,
+            on_cores,
+            message.tres_bind,
+        ),
+        job_memory_mib=job_memory_mib,
         memory_mib=_at(credential.step_mem_alloc, credential.step_mem_alloc_rep_count, _place(credential, node_name))
-        or _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index),
+        or job_memory_mib,
         kill_wait_s=kill_wait_s,
         start_s=credential.job_start_time,
         end_s=credential.job_end_time,

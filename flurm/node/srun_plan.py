@@ -44,7 +44,9 @@ def make_srun_plan(
         "uid": spec.uid,
         "gid": spec.gid,
         "gids": list(spec.gids),
-        "environment": _environment(spec, submitted, node_name, programs.slurm_conf),
+        "environment": spec.sight.inherited(_environment(spec, submitted, node_name, programs.slurm_conf)),
+        "denied": list(spec.sight.denied),
+        "job_memory_mib": spec.job_memory_mib,
         "login": False,
         "limits": submitted.limits,
         "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
@@ -129,6 +131,9 @@ def _task(spec: SrunSpec, names: LaunchSpec, local: int, host: str, node_name: s
         bound["cpu_ids"] = spec.binding.cpu_ids[local]
         if spec.binding.is_verbose:
             bound["notice"] = spec.binding.notice(node_name, spec.task_ids[local], local)
+    own |= spec.sight.variables[local % len(spec.sight.variables)]
+    if any(spec.sight.notices):
+        bound["notice"] = f"{bound.get('notice', '')}\n{spec.sight.notices[local]}".strip()
     return {
         "id": spec.task_ids[local],
         **bound,

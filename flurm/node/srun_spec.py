@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
-from flurm.node.spec import OpenMode, StepKey
+from flurm.node.spec import OpenMode, Sight, StepKey
 
 __all__ = ["Display", "MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
 
@@ -121,6 +121,8 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     oom_kill_step: bool | None = None
+    sight: Sight = Sight()
+    job_memory_mib: int = 0
 
     script = None
     """A step of srun has none."""

@@ -93,6 +93,8 @@ def _be_the_task(
         let_go(manager.fileno(), *kept)
         if "pmi" in own:
             os.set_inheritable(own["pmi"], True)
+        if plan.get("denied") and cgroup is None:
+            raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
         enter_job(plan, cgroup)
         bind_cpus(own.get("cpu_ids", []))
         stage = "identity"

@@ -59,7 +59,9 @@ def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocatio
     """What a job counts for with a place, or at least."""
     name = shape.partition.name
     amounts = tres.asked_for(cluster, spec, name) if allocation is None else tres.given(cluster, spec, name, allocation)
-    return Need(amounts, shape.duration_s // 60, allocation)
+    on_nodes = [tres.tracked(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres] if allocation else ()
+    densest = dict(sorted(pair for each in on_nodes for pair in each.items())) if on_nodes else None
+    return Need(amounts, shape.duration_s // 60, allocation, densest)
 
 
 def verdict(tally: Tally, terms: Terms, need: Need) -> Verdict | None:

@@ -13,12 +13,13 @@ from functools import cached_property
 from typing import NamedTuple
 
 from flurm.core.commands import Preemption
+from flurm.core.places import devices
 from flurm.core.places.placement import Free
 from flurm.core.places.quotas import held_by
 from flurm.core.policy import precedence
 from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Allocation, Job
+from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import Timeline
 
@@ -174,7 +175,7 @@ class Preemptor:
         return None
 
     def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> None:
-        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps his memory."""
+        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps the rest."""
         jobs = self._cluster.jobs
         for job, nodes, mode, _ in victims:
             held = held_by(self._cluster, job)
@@ -187,23 +188,35 @@ class Preemptor:
                 others = self._timeline.taken.get(index, 0)
                 if index in self._timeline.contested or held.shared_in or job.allocation.is_idle:
                     for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in gone):
-                        others |= 0 if other.pause.by_hand else _cores(other, index)
+                        others |= 0 if other.pause.by_hand else _share(other, index).cores
                 kept_mib = share.held.memory_mib if mode == SUSPEND else 0
                 free.put(index, (free.cores[index] | share.cores) & ~others, free.memory[index] - kept_mib)
+                if share.gres and mode == SUSPEND:
+                    free.grant(index, share.gres)
 
     def _room(self, allocation: Allocation, victims: list[Victim]) -> Room:
-        """With those alone that are on its cores, or whose memory it needs."""
+        """With those alone that are on its cores or devices, or whose memory it needs."""
         needed: dict[int, Victim] = {}
         nodes = allocation.node_mask
         there = [each for each in (*self._leaving, *victims) if each.nodes & nodes]
         for share in allocation.shares:
             lack_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
-            here = [(not _cores(e.job, share.node) & share.cores, e) for e in there if e.nodes >> share.node & 1]
+            here = [(not self._is_in_the_way(e, share), e) for e in there if e.nodes >> share.node & 1]
             for is_aside, each in sorted(here, key=lambda pair: pair[0]):
                 if not is_aside or (lack_mib > 0 and each.mode != SUSPEND):
                     needed[each.job.id] = each
-                    lack_mib -= 0 if each.mode == SUSPEND else _memory_mib(each.job, share.node)
+                    lack_mib -= 0 if each.mode == SUSPEND else _share(each.job, share.node).held.memory_mib
         return Room(allocation, list(needed.values()))
+
+    def _is_in_the_way(self, victim: Victim, share: NodeShare) -> bool:
+        his = _share(victim.job, share.node)
+        if his.cores & share.cores or not (his.gres and share.gres) or victim.mode == SUSPEND:
+            return bool(his.cores & share.cores)
+        free = self._timeline.free
+        every = free.layout.nodes[share.node].devices
+        lacking = [each for each in share.gres if not devices.has_all(free.stock(share.node), (each,))]
+        wanted = tuple(e.grant(e.count) for e in every if any((e.name, e.index) == (g.name, g.index) for g in lacking))
+        return not devices.has_all(devices.left(every, his.gres), wanted)
 
     def clear(self, room: Room, heir: Job) -> None:
         """Decide that they give way. Nobody is suspended before all have left that are to."""
@@ -217,11 +230,6 @@ class Preemptor:
                     self._leaving.append(Victim(job, each.nodes))
 
 
-def _cores(job: Job, node: int) -> int:
+def _share(job: Job, node: int) -> NodeShare:
     assert job.allocation is not None
-    return next((share.cores for share in job.allocation.shares if share.node == node), 0)
-
-
-def _memory_mib(job: Job, node: int) -> int:
-    assert job.allocation is not None
-    return next(share.held.memory_mib for share in job.allocation.shares if share.node == node)
+    return next((share for share in job.allocation.shares if share.node == node), NodeShare(node, 0))

@@ -14,6 +14,7 @@ from flurm.core.places.placement import Demand, Free, place
 from flurm.core.policy.precedence import borrows
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import Grants
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.resources import NOTHING, Resources
@@ -26,6 +27,7 @@ class Booked(NamedTuple):
     reservation: Reservation
     nodes: int
     cores: dict[int, int]
+    grants: dict[int, Grants]
 
 
 class Fence(NamedTuple):
@@ -51,13 +53,24 @@ class Fence(NamedTuple):
             closed += each.cores.items()
         if own is not None and self.within != -1:
             closed += [(node, ~cores) for node, cores in own.cores.items()]
-        free = free.without(closed) if closed else free
+        if closed:
+            free = free.without(closed)
+            self._close_devices(free, start_s, end_s)
         if own is not None and self.within == -1 and (inside := candidates & own.nodes):
             outside = bits_of(candidates & ~inside & free.with_cores(1))
             for count in (0, *(1 << power for power in range(len(outside).bit_length()))):
                 if found := place(demand, free, inside | sum(1 << node for node in outside[:count])):
                     return found
         return place(demand, free, candidates)
+
+    def _close_devices(self, free: Free, start_s: int, end_s: int) -> None:
+        for each in self.met(start_s, end_s):
+            for node, grants in each.grants.items():
+                free.grant(node, grants)
+        for node, own in self.own.grants.items() if self.own is not None and self.within != -1 else ():
+            cards = {(each.name, each.index) for each in own}
+            named = (each for each in free.stock(node) if any(each.name == name for name, _ in cards))
+            free.grant(node, tuple(each.grant(each.count) for each in named if (each.name, each.index) not in cards))
 
     def windows(self, after_s: int) -> Iterator[tuple[int, int]]:
         """The next times of the others."""
@@ -74,14 +87,17 @@ class Calendar:
         self._cluster, self._now_s = cluster, now_s
         self.booked = {
             name: Booked(
-                each.at(now_s), access.nodes_of(cluster, each), access.cores_of(cluster, each) if each.cores else {}
+                each.at(now_s),
+                access.nodes_of(cluster, each),
+                access.cores_of(cluster, each) if each.cores else {},
+                access.grants_of(cluster, each),
             )
             for name, each in sorted(cluster.reservations.items())
         }
         every = [each.reservation for each in self.booked.values()]
         self.magnetic = [each for each in every if each.has("MAGNETIC") and each.meets(now_s, now_s + 1)]
         self.lending = [each for each in every if each.max_start_delay_s]
-        self._free_licenses = licenses.free(cluster) if cluster.settings.licenses else NOTHING
+        self._free_licenses = licenses.free(cluster) if licenses.configured(cluster) else NOTHING
         self._kept_licenses = {
             each.name: licenses.wanted(each.licenses) - licenses.used(cluster, each.name)
             for each in every

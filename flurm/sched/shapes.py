@@ -6,6 +6,7 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from flurm.core.places.asks import BadGres
 from flurm.core.places.names import BadNodeList, compress
 from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of, eligible_for, fits_when_idle, misfit_of
 from flurm.core.policy.tally import Need
@@ -46,7 +47,7 @@ def shape_of(cluster: Cluster, layout: Layout, wanted: Wanted, partition: Partit
     """A new one."""
     try:
         demand = demand_of(cluster, wanted, partition)
-    except (KeyError, BadNodeList):
+    except (KeyError, BadNodeList, BadGres):
         return Shape(partition, standing=Verdict(Reason.BAD_CONSTRAINTS))
     eligible, name = (
         eligible_for(layout, demand, partition) & fence.within,

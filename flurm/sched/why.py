@@ -8,7 +8,8 @@ from itertools import islice, takewhile
 
 from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.defaults import time_limit_of
-from flurm.core.places import licenses
+from flurm.core.places import devices, licenses
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess
@@ -88,6 +89,10 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             cpus, all_cpus = sum(node.cpus - node.used.cpus for node in nodes), sum(node.cpus for node in nodes)
             mib = tres.asked_for(cluster, spec, partition.name)[MEMORY]
             needs = f"{_count(spec.cpus, 'CPU')}{f' and {mib} MiB' * bool(mib)}"
+            for ask in valid_asks_of(spec):
+                count = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
+                idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
+                needs = f"{count} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
             needs += f" on {_count(spec.min_nodes, 'node')}" if spec.max_nodes else ""
             return f"is next in {there}, where {cpus} of {all_cpus} CPUs in service are idle, and waits for {needs}"
         case Reason.PRIORITY if job.id in verdicts:

@@ -22,6 +22,11 @@ __all__ = [
 GRES_MAGIC = 0x438A34D4
 
 
+def plugin_id(name: str) -> int:
+    """The number of a name: its letters added up, each group of four as one number."""
+    return sum(ord(letter) << 8 * (place % 4) for place, letter in enumerate(name)) & 0xFFFFFFFF
+
+
 class GresFound(Record):
     """One element of `rec` in GresFoundList. As real slurmd 22.05 and 24.11 were seen to send it."""
 

@@ -215,11 +215,11 @@ def test_an_unknown_environment_is_the_users_at_login_and_is_noted():
     assert "environment" in imported.differs[0].text
 
 
-def test_steps_generic_resources_and_repetitions_that_end_are_noted():
-    jobs = [running(70000, gres_total="gpu:1", bitflags=int(BitFlag.CRON_JOB))]
+def test_steps_and_repetitions_that_end_are_noted():
+    jobs = [running(70000, bitflags=int(BitFlag.CRON_JOB))]
     texts = [str(note) for note in taken(jobs, steps=(step(70000, 0), step(70000, 0xFFFFFFFB))).differs]
-    assert len(texts) == 3, texts
-    assert [word for word in ("gpu:1", "scrontab", "step 0") if not any(word in t for t in texts)] == []
+    assert len(texts) == 2, texts
+    assert [word for word in ("scrontab", "step 0") if not any(word in t for t in texts)] == []
 
 
 def test_jobs_go_on_counting_their_steps():

@@ -6,15 +6,26 @@ The accounts are those of real slurmd 22.05 and 24.11 with `NodeName=n1 Gres=gpu
 import pytest
 
 from actors.node_daemon import registration
-from actors.node_daemon.settings import Settings
+from actors.node_daemon.settings import settings_of
 from flurm.bridge.nodes import gres as node_gres
+from flurm.config import Config, SlurmdConfig
+from flurm.core.nodes import equipment
+from flurm.core.records.gres import declared
+from flurm.core.records.nodes import Node
 from flurm.node import inventory
+from flurm.node.cards.card import account_of
+from flurm.node.cards.conf import cards_of
+from flurm.node.cards.detect import Machine
 from protocol.codec import pack
 from protocol.versions import Version
 
 GPU = "438a34d4000000000000000100000002000009e6007570670000000000000000000000046770750000000005613130300000000000"
 NIC = "438a34d400000000000000030000000200000000" + "79c4dbd1000000000000000000000008637261796e6963000000000000000000"
 GRES = "gpu:a100:2,craynic:3"
+
+
+def shortage(gres, told, version):
+    return equipment.fault(Node("n1", 0, gres=gres), node_gres.found_in(told, version))
 
 
 def account(version: int, *records: str) -> bytes:
@@ -33,16 +44,16 @@ def account(version: int, *records: str) -> bytes:
     ],
 )
 def test_what_is_missing_is_named_with_both_counts(version, records, reason):
-    assert node_gres.shortage(GRES, account(version, *records), version) == reason
+    assert shortage(GRES, account(version, *records), version) == reason
 
 
 @pytest.mark.parametrize("text", [None, ""])
 def test_a_node_that_needs_none_lacks_none(text):
-    assert node_gres.shortage(text, b"", Version.V24_11) is None
+    assert shortage(text, b"", Version.V24_11) is None
 
 
 def test_an_account_that_cannot_be_read_is_one_of_nothing():
-    assert "(0 < 2)" in node_gres.shortage(GRES, b"\x26\x00\x00\x09rubbish", Version.V22_05)
+    assert "(0 < 2)" in shortage(GRES, b"\x26\x00\x00\x09rubbish", Version.V22_05)
 
 
 @pytest.mark.parametrize(
@@ -56,23 +67,23 @@ def test_an_account_that_cannot_be_read_is_one_of_nothing():
     ],
 )
 def test_a_nodes_gres_is_counted_as_slurm_counts_it(text, counts):
-    assert node_gres.configured(text) == counts
+    assert {(each.name, each.type or None): each.count for each in declared(text)} == counts
 
 
-def test_flurmd_takes_what_its_node_is_configured_to_have_for_granted():
-    told = pack(node_gres.found_list(GRES, 2, Version.V24_11), Version.V24_11)
-    assert node_gres.shortage(GRES, told, Version.V24_11) is None
+def test_flurmd_takes_what_its_node_is_configured_to_have_for_granted(tmp_path):
+    told = pack(account_of(cards_of("n1", GRES, tmp_path, Machine(root=tmp_path)), 2, Version.V24_11), Version.V24_11)
+    assert shortage(GRES, told, Version.V24_11) is None
     assert bytes.fromhex(NIC) in told, "as slurmd without a gres.conf tells it"
 
 
 @pytest.mark.parametrize(
     ("given", "wanted"),
-    [({"gres": GRES}, GRES), ({"joins_with": "Feature=x Gres=gpu:2", "gres": None}, "gpu:2"), ({}, None)],
+    [(None, "craynic:3"), ("Feature=x Gres=fpga:2", "fpga:2")],
 )
 def test_what_flurmd_registers_is_what_its_node_is_said_to_have(given, wanted):
-    settings = Settings(node_name="n1", hostname="n1", spool_dir="", controllers=(), **given)
+    settings = settings_of(Config(slurmd=SlurmdConfig(gres="craynic:3")), own_uid=0, joins_with=given)
     told = registration.registration(
         settings, inventory.hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
     )
-    assert node_gres.shortage(wanted, told.gres_info, Version.V24_11) is None
-    assert node_gres.shortage("nic:1", told.gres_info, Version.V24_11) is not None
+    assert shortage(wanted, told.gres_info, Version.V24_11) is None
+    assert shortage("nic:1", told.gres_info, Version.V24_11) is not None

@@ -7,6 +7,7 @@ import pytest
 from flurm.bridge.shown.nodes import Load, hidden_nodes, nodes_response, one_node_response, state_word
 from flurm.bridge.shown.partitions import in_configured_order, partition_info, partitions_response
 from flurm.bridge.shown.resources import memory_text, tres_text
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
@@ -124,4 +125,4 @@ def test_a_limit_overrun_without_end_fits_into_its_field(minutes, told):
 
 def test_memory_is_written_in_the_largest_unit_of_which_it_is_whole_halves():
     assert [memory_text(m) for m in (0, 1000, 1024, 1536, 1 << 20)] == ["0M", "1000M", "1G", "1.50G", "1T"]
-    assert tres_text(2, 0, 1) == "cpu=2,node=1,billing=2"
+    assert tres_text(Cluster(), {1: 2, 2: 0, 4: 1, 5: 2}) == "cpu=2,node=1,billing=2"

@@ -110,7 +110,6 @@ DIFFERENT = {
         "scontrol update nodename=n1 cpubind=off": ABSENT,
         "scontrol update nodename=n1 cpubind=x": ABSENT,
         "scontrol update partitionname=debug cpubind=core": ABSENT,
-        "scontrol update partitionname=debug jobdefaults=DefCpuPerGPU=2": ABSENT,
         "scontrol update frontendname=f state=up": ABSENT,
         "scontrol show job 0": "0 is no job",
         "scontrol show step": "each is shown",

@@ -310,6 +310,8 @@ def test_steps_come_back_from_a_snapshot():
         (4, [2, 2], step_tasks.BLOCK, 0, [[0, 1], [2, 3]]),
         (3, [2, 2], step_tasks.BLOCK, 0, [[0, 1], [2]]),
         (3, [2, 2], step_tasks.CYCLIC, 0, [[0, 2], [1]]),
+        (4, [8, 6], step_tasks.BLOCK, 0, [[0, 1], [2, 3]]),
+        (4, [8, 6], step_tasks.BLOCK | 0x800000, 0, [[0, 1, 2], [3]]),
         (3, [1, 2], step_tasks.BLOCK, 0, [[0], [1, 2]]),
         (4, [3, 1], step_tasks.BLOCK, 0, [[0, 1, 2], [3]]),
         (8, [2, 2], step_tasks.BLOCK, 0, [[0, 1, 2, 3], [4, 5, 6, 7]]),
@@ -318,25 +320,24 @@ def test_steps_come_back_from_a_snapshot():
     ],
 )
 def test_tasks_are_dealt_as_slurm_deals_them(tasks, rooms, how, plane, dealt):
-    rooms = [(room, room) for room in rooms]
-    assert step_tasks.ids(step_tasks.counts(tasks, rooms, how, plane), how, plane) == dealt
+    turn = step_tasks.turn_of(StepSpec(num_tasks=tasks, distribution=how, plane_size=plane), packs=False)
+    assert step_tasks.ids(step_tasks.counts(tasks, rooms, turn), step_tasks.way_of(how), plane) == dealt
 
 
 @settings(max_examples=200, deadline=None)
 @given(
     tasks=st.integers(1, 40),
-    rooms=st.lists(st.tuples(st.integers(1, 4), st.integers(4, 9)), min_size=1, max_size=6),
+    rooms=st.lists(st.integers(1, 9), min_size=1, max_size=6),
     how=st.integers(1, 4),
     plane=st.integers(0, 5),
 )
 def test_every_task_has_one_node_and_every_node_a_task(tasks, rooms, how, plane):
     tasks = max(tasks, len(rooms))
-    dealt = step_tasks.ids(step_tasks.counts(tasks, rooms, how, plane), how, plane)
+    dealt = step_tasks.ids(step_tasks.counts(tasks, rooms, plane + 1), how, plane)
     assert sorted(task for node in dealt for task in node) == list(range(tasks))
     assert all(dealt)
-    for level in (0, 1):
-        if sum(room[level] for room in rooms) >= tasks:
-            assert all(len(node) <= room[level] for node, room in zip(dealt, rooms, strict=True))
+    if sum(rooms) >= tasks:
+        assert all(len(node) <= room for node, room in zip(dealt, rooms, strict=True))
 
 
 @settings(max_examples=60, deadline=None)

@@ -1,6 +1,7 @@
 """Control groups, on a tree of plain files that looks like the kernel's."""
 
 import os
+import shutil
 
 import pytest
 
@@ -34,16 +35,19 @@ def own_group(tmp_path, path):
 
 def plan(mount, **changes):
     given = {"name": "job00001.0.batch", "cgroup_root": str(mount / "flurm"), "memory_mib": 100, "cpu_ids": [0, 2]}
-    return given | changes
+    return given | {"job_id": 1} | changes
 
 
 def test_a_daemon_in_a_group_beside_its_steps_finds_their_root(mount, tmp_path):
     assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) == mount / "flurm"
 
 
-def test_a_group_that_hands_no_memory_controller_down_is_no_root(mount, tmp_path):
-    knobs(mount / "flurm", "pids")
-    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm/daemon")) is None
+def test_a_daemon_in_its_units_own_group_hands_nothing_down_or_systemd_could_not_start_it_again(mount, tmp_path):
+    knobs(mount / "flurm", "")
+    shutil.rmtree(mount / "flurm/daemon")
+    assert cgroups.delegated_root(mount, own_group(tmp_path, "/flurm")) == mount / "flurm"
+    assert (mount / "flurm/cgroup.subtree_control").read_text() == "\n"
+    assert "memory" not in cgroups.confined(mount / "flurm")
 
 
 def test_a_machine_without_cgroup_v2_has_no_root(mount, tmp_path):
@@ -95,7 +99,7 @@ def test_a_group_that_cannot_be_made_leaves_the_step_without_one(mount):
 
 def test_a_job_is_told_and_charged_what_the_kernel_has_counted_in_its_group(node):
     node.launcher._cgroup_root = str(node.place)
-    (group := node.place / "flurm-job00001.0.batch").mkdir()
+    (group := node.place / "flurm-job1/job00001.0.batch").mkdir(parents=True)
     (group / "memory.events").write_text("oom 1\noom_kill 2\n")
     (group / "cpu.stat").write_text("usage_usec 77000000\n")
     (group / "memory.peak").write_text("5000000000\n")

@@ -13,11 +13,11 @@ from flurm.bridge.shown.resources import Sizes
 from flurm.core.commands import AnyCommand, BatchEnded, KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.targets import describe
-from flurm.core.policy.tres import billing
+from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
-from flurm.core.records.registry import ENERGY, NORMAL
+from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
 from flurm.core.watching import Change
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
@@ -26,7 +26,7 @@ from protocol.hostlist import fold
 from protocol.messages import DbdJobComplete, DbdJobStart, DbdJobSuspend
 from protocol.versions import NEWEST
 
-__all__ = ["index_of", "of", "places", "runs", "stored"]
+__all__ = ["index_of", "of", "places", "runs", "stored", "written"]
 
 _SHOWN = attrgetter("state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s")
 _SCHEDULED_BY = {"Main": int(DbJobFlag.SCHED), "Backfill": int(DbJobFlag.BACKFILL)}
@@ -122,7 +122,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         submit_line=script.submit_line,
         submit_time=queued_s,
         timelimit=shown.time_limit_min(job, partition),
-        tres_req_str=_tres(cluster, job, cpus, memory_mib, spec.min_nodes),
+        tres_req_str=written(tres.asked_for(cluster, spec, job.partition, (cpus, memory_mib))),
         uid=spec.user_id,
         wckey=spec.wckey,
         work_dir=script.work_dir,
@@ -143,9 +143,9 @@ def _sizes(fingerprint: str, shape_version: int) -> Sizes:
     return {}
 
 
-def _tres(cluster: Cluster, job: Job, cpus: int, memory_mib: int, nodes: int) -> str:
-    cost = billing(cluster, job.partition, cpus, memory_mib, nodes, job.spec.licenses)
-    return f"1={cpus},2={memory_mib},4={nodes},5={cost}" if memory_mib else f"1={cpus},4={nodes},5={cost}"
+def written(amounts: tres.Amounts) -> str:
+    """As the history has them."""
+    return ",".join([f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key != MEMORY)])
 
 
 def _tell_array(told: DbdJobStart, job: Job) -> None:
@@ -158,13 +158,13 @@ def _tell_array(told: DbdJobStart, job: Job) -> None:
 
 def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if job.allocation is not None and job.state is not JobState.PENDING and job.start_s:
-        held = job.allocation.held
+        held = tres.given(cluster, job.spec, job.partition, job.allocation)
         told.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
         told.eligible_time = min(told.eligible_time, told.start_time)
         told.partition, told.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
         told.nodes, told.node_inx = fold(job.node_names), places(cluster, job.node_names)
         told.alloc_nodes = len(job.node_names)
-        told.tres_alloc_str = _tres(cluster, job, held.cpus, held.memory_mib, told.alloc_nodes)
+        told.tres_alloc_str = written(held)
 
 
 def _end(job: Job, state: int, change: Change) -> Report:
@@ -190,8 +190,8 @@ def _end(job: Job, state: int, change: Change) -> Report:
 def _with_energy(cluster: Cluster, job: Job, command: AnyCommand) -> str | None:
     """A script's node has measured all that a job without further nodes has drawn."""
     if isinstance(command, BatchEnded) and command.job_id == job.id and job.allocation and len(job.node_names) == 1:
-        held = job.allocation.held
+        held = tres.given(cluster, job.spec, job.partition, job.allocation)
         for gauge in command.used.gauges:
             if (gauge.tres, gauge.way) == (ENERGY, "in") and gauge.total:
-                return f"{_tres(cluster, job, held.cpus, held.memory_mib, 1)},{ENERGY}={gauge.total}"
+                return f"{written(held)},{ENERGY}={gauge.total}"
     return None

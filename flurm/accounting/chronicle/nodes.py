@@ -5,9 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flurm.accounting.reports import Report
+from flurm.core.policy.tres import of_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
+from flurm.core.records.registry import BILLING
 from flurm.core.watching import Change
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import NodeStateChange
@@ -23,7 +25,7 @@ def resources(cluster: Cluster, now_s: int) -> DbdClusterTres:
     """All that the cluster has."""
     nodes = list(cluster.nodes.values())
     cpus, memory_mib = sum(each.cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
-    tres = f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0"
+    tres = f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0{_gres(cluster, nodes)}"
     return DbdClusterTres(fold(cluster.node_order), now_s, tres)
 
 
@@ -41,8 +43,12 @@ def of(change: Change) -> Iterator[Report]:
         told = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s)
         if node is not None and (absence := _absence(node)) is not None:
             told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
-            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={node.cpus}"
+            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={node.cpus}{_gres(after, [node])}"
         yield Dbd.DBD_NODE_STATE, told
+
+
+def _gres(cluster: Cluster, nodes: list[Node]) -> str:
+    return "".join(f",{key}={count}" for key, count in of_nodes(cluster, nodes).items() if key > BILLING)
 
 
 def _absence(node: Node | None) -> tuple[int, str | None] | None:

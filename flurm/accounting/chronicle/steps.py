@@ -6,10 +6,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flurm.accounting import measured
-from flurm.accounting.chronicle.jobs import index_of, places, runs
+from flurm.accounting.chronicle.jobs import index_of, places, runs, written
 from flurm.accounting.reports import Report
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.jobs.steps import as_told
+from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -50,7 +51,9 @@ def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH, (), job.start_s)
     if runs(job) and not runs(was) and job.allocation is not None:
         host = after.nodes[job.node_names[0]]
-        shares = tuple(StepShare(host.name, s.cores, s.held) for s in job.allocation.shares if s.node == host.index)
+        shares = tuple(
+            StepShare(host.name, s.cores, s.held, 1, s.gres) for s in job.allocation.shares if s.node == host.index
+        )
         yield _start(after, job, step.with_(shares=shares))
     elif isinstance(command, BatchEnded) and command.job_id == job.id and not command.slurm_rc:
         yield _end(job, step.with_(exit_status=command.exit_status, used=command.used), command.now_s, is_told=True)
@@ -64,7 +67,9 @@ def _of_extern(job: Job, change: Change) -> Report:
     step = Step(EXTERN_STEP, StepSpec(name="extern", num_tasks=len(job.node_names)), (), job.start_s)
     if not runs(job) or job.allocation is None:
         return _end(job, step, change.command.now_s, is_told=True)
-    shares = (StepShare(cluster.node_order[each.node], each.cores, each.held) for each in job.allocation.shares)
+    shares = (
+        StepShare(cluster.node_order[each.node], each.cores, each.held, 1, each.gres) for each in job.allocation.shares
+    )
     return _start(cluster, job, step.with_(shares=tuple(shares)))
 
 
@@ -73,6 +78,7 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
     held = sum((share.held for share in step.shares), NOTHING)
     shares, mask = job.allocation.shares if job.allocation else (), cluster.mask_of(names)
     memory_mib = held.memory_mib or sum(share.held.memory_mib for share in shares if mask >> share.node & 1)
+    gres = tres.tracked(cluster, tres.by_name([grant for share in step.shares for grant in share.gres]))
     return Dbd.DBD_STEP_START, DbdStepStart(
         db_index=index_of(job.id, queued_s),
         container=spec.container,
@@ -91,7 +97,7 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
         task_dist=spec.distribution,
         time_limit=spec.time_limit_min or INFINITE,
         total_tasks=spec.num_tasks,
-        tres_alloc_str=f"1={held.cpus or spec.cpus},2={memory_mib},4={len(names)}",
+        tres_alloc_str=f"1={held.cpus or spec.cpus},2={memory_mib},4={len(names)},{written(gres)}".rstrip(","),
     )
 
 

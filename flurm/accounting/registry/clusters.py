@@ -5,7 +5,7 @@ from __future__ import annotations
 from flurm.accounting import tres
 from flurm.accounting.registry import associations, shown, wckeys
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
-from flurm.core.records.registry import ROOT, Association, Site, Tres, with_site
+from flurm.core.records.registry import ROOT, Association, Site, next_tres, with_site
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES
@@ -13,8 +13,6 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno
 
 __all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
-
-_BEFORE_A_SITES_TRES = 1000
 
 
 def _chosen(cond: wire.DbClusterCond, draft: Draft) -> list[Site]:
@@ -105,6 +103,5 @@ def add_tres(request: wire.DbdTres, draft: Draft) -> None:
     """DBD_ADD_TRES."""
     for record in request.items or ():
         name = tres.name(name_of(record.type), record.name)
-        if name_of(name) not in map(str.lower, draft.registry.tres):
-            last = max(_BEFORE_A_SITES_TRES, *(each.id for each in draft.registry.tres.values()))
-            draft.change(Dbd.DBD_ADD_TRES, Tres(name, last + 1))
+        if name_of(name) and (new := next_tres(draft.registry, name)) is not None:
+            draft.change(Dbd.DBD_ADD_TRES, new)

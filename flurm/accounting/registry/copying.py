@@ -8,7 +8,7 @@ from typing import Any
 from flurm.accounting import tres
 from flurm.accounting.registry import limits
 from flurm.core.records.bits import bits_of
-from flurm.core.records.registry import Association, Qos, Registry, Row, Site, Tres, User, WcKey
+from flurm.core.records.registry import Association, Qos, Registry, Row, SharedResource, Site, Tres, User, WcKey
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
@@ -46,6 +46,9 @@ def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str]
         qos = tuple(sorted(filter(None, each.qos_list or ())))
         yield Association(*whose, each.id, "" if each.user else each.parent_acct or "", qos, limits.changed({}, each))
     yield from (WcKey(cluster, each.user, each.name, each.id) for each in keys)
+    for each in ask(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
+        allowed = {part.cluster: part.allowed or part.percent_allowed for part in each.clus_res_list or ()}
+        yield SharedResource(f"{each.name}@{each.server}", each.id, count=each.count, flags=each.flags, allowed=allowed)
 
 
 def differences(known: Registry, rows: list[Row]) -> list[Row]:

@@ -304,8 +304,6 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
         notes.append("an allocation of salloc or srun: it holds its nodes until they end it")
     elif runs and job.script.digest is None:
         notes.append("slurmctld does not give its script: it runs on, and is not requeued")
-    if runs and (info.gres_total or any(info.gres_detail_str)):
-        notes.append(f"holds {info.gres_total or 'generic resources'}, which FLURM does not count")
     if runs and job.reason is Reason.NONE and job.launch == "wanted":
         notes.append("was about to be launched, and is launched again")
     if not job.state.is_finished and info.bitflags & BitFlag.CRON_JOB:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable
 
+from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import COUNTED, Grant, Grants, count_in, declared, merged
 from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.resources import Resources
 from protocol.constants import NO_VAL, JobShared
@@ -34,9 +38,12 @@ def allocation_of(info: JobInfo, cluster: Cluster) -> Allocation | None:
     """What the job holds or held of nodes that the cluster has, of one that is ending on the nodes where it still is;
     None where there is no such node."""
     held = info.job_resrcs
+    gres = dict(zip(names_of(held.nodes), info.gres_detail_str, strict=False))
     left = set(names_of(info.nodes))
     shares = [
-        NodeShare(node=cluster.nodes[name].index, cores=cores, held=Resources(cpus, memory_mib))
+        NodeShare(
+            node=cluster.nodes[name].index, cores=cores, held=Resources(cpus, memory_mib), gres=_grants(gres.get(name))
+        )
         for name, cores, cpus, memory_mib in _held(held, cluster)
         if name in cluster.nodes and name in left
     ]
@@ -53,6 +60,21 @@ def allocation_of(info: JobInfo, cluster: Cluster) -> Allocation | None:
         shared_in=info.partition if shares_cores else None,
         owner=info.user_id if info.shared == JobShared.USER else None,
     )
+
+
+def _grants(text: str | None) -> Grants:
+    """Of `gpu:a100:2(IDX:0,3)`, `scratch(CNT:5)` and `shard:3(0/4,3/4)`."""
+    found = []
+    for label, detail in re.findall(r"([^,()]+)\(([^()]*)\)", text or ""):
+        name, kind, count = next(((e.name, e.type, e.count) for e in declared(label)), ("", "", 0))
+        if detail.startswith("CNT:"):
+            found.append(Grant(name, COUNTED, kind, count_in(detail[4:]) or 0))
+        elif detail.startswith("IDX:"):
+            cards = bits_of(parse_tasks(detail[4:], 1 << 16) or 0)
+            found += [Grant(name, index, kind, max(1, count // len(cards))) for index in cards]
+        else:
+            found += [Grant(name, at, kind, int(part)) for at, part in enumerate(re.findall(r"([0-9]+)/", detail))]
+    return merged(found)
 
 
 def _held(held: JobResources, cluster: Cluster) -> Iterable[tuple[str, int, int, int]]:

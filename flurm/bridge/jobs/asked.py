@@ -14,8 +14,9 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, given
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
+from flurm.core.places import asks
 from flurm.core.places.features import is_expression
-from flurm.core.places.licenses import are_valid
+from flurm.core.places.licenses import are_valid, configured
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
 from protocol.hostlist import HostlistError, expand, fold_sorted
@@ -28,7 +29,8 @@ NAME, PATH, LINE = 1024, 4096, 128 * 1024
 LONGEST = {
     **dict.fromkeys(
         ("name", "account", "qos", "wckey", "comment", "admin_comment", "extra", "partition", "reservation", "licenses",
-         "mcs_label", "network", "mail_user", "cluster_features", "x11_magic_cookie", "x11_target"),
+         "mcs_label", "network", "mail_user", "cluster_features", "x11_magic_cookie", "x11_target",
+         *asks.TEXTS),
         NAME,
     ),
     **dict.fromkeys(
@@ -60,10 +62,10 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.INVALID_FEATURE)
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
-    if fields.get("licenses") and not are_valid(str(fields["licenses"]), context.cluster.settings.licenses):
+    if fields.get("licenses") and not are_valid(str(fields["licenses"]), configured(context.cluster)):
         return Rejected(Refusal.INVALID_LICENSES)
-    if _asks_for_gres(fields) and not any(node.gres for node in context.cluster.nodes.values()):
-        return Rejected(Refusal.INVALID_GRES)
+    if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
+        return Rejected(code)
     bound_wait_for_switches(fields, context.config.max_switch_wait)
     return fields
 
@@ -108,6 +110,14 @@ def _fold_nodes(fields: Changes) -> Rejected | None:
     return None
 
 
-def _asks_for_gres(fields: Changes) -> bool:
-    texts = (fields.get(name) for name in ("tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task"))
-    return any("gres" in str(text) for text in texts if text)
+def _refusal_of_gres(fields: Changes, context: Context) -> Refusal | None:
+    """Of texts that cannot be read, and of names that neither the site nor a node has."""
+    try:
+        names = {name for key in asks.TEXTS for name, _ in asks.counts_in(str(fields.get(key)))}
+    except asks.BadGres as bad:
+        return bad.refusal
+    nodes = context.cluster.nodes.values()
+    for name in names.difference((context.config.gres_types or "").split(",")):
+        if not any(device.name == name for node in nodes for device in node.devices):
+            return Refusal.INVALID_GRES
+    return None

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import re
+from typing import Any
+
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.asked import PATH
@@ -12,6 +15,8 @@ from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
+from flurm.core.places import asks
+from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
@@ -38,6 +43,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     job = _job_of(record, context.cluster)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
+    if record.num_tasks == record.cpu_count == NO_VAL:
+        _fill_the_nodes(record, job, context.cluster)
     refusal = _beyond_limits(record, job, context) or _not_built(record, context)
     if refusal is not None:
         return Rejected(refusal)
@@ -46,6 +53,21 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
         spec = _interactive(spec, job)
     command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec)
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
+
+
+def _fill_the_nodes(record: wire.StepCreateRequest, job: Job, cluster: Cluster) -> None:
+    """A newer srun with -c and without -n leaves the tasks to be counted here: as many as its nodes have CPUs for."""
+    said = re.search(r"\bcpu[:=]([1-9][0-9]{0,4})", record.tres_per_task or "")
+    each, threads = int(said[1]) if said else 1, _given(record.threads_per_core, NO_VAL16)
+    try:
+        named, excluded = (set(expand(text or "")) for text in (record.node_list, record.exc_nodes))
+    except BadNodeList:
+        return
+    shares = [(cluster.node_order[e.node], e) for e in job.allocation.shares] if job.allocation else []
+    shares = sorted((pair for pair in shares if pair[0] not in excluded), key=lambda pair: pair[0] not in named)
+    cpus = [min(e.held.cpus, e.cores.bit_count() * threads) for _, e in shares[: _given(record.min_nodes, 1)]]
+    record.num_tasks = sum(max(1, count // each) for count in cpus)
+    record.cpu_count = record.num_tasks * each
 
 
 def _unattended(command: CreateStep, record: wire.StepCreateRequest, job: Job, context: Context) -> Mapped:
@@ -104,7 +126,7 @@ def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | No
         return Refusal.NOT_SUPPORTED
     if any(len(text or "") > _LISTED for text in (record.node_list, record.exc_nodes, record.features)):
         return Refusal.PATHNAME_TOO_LONG
-    if _other_resources(record):
+    if any(len(text) > _SHOWN for text in _of_gres(record).values()):
         return Refusal.INVALID_GRES
     asks_for_more = (
         record.step_id.step_id != NO_VAL
@@ -116,14 +138,10 @@ def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | No
     return Refusal.NOT_SUPPORTED if asks_for_more else None
 
 
-def _other_resources(record: wire.StepCreateRequest) -> bool:
-    """Whether the step asks for more than CPUs and memory."""
-    texts = (
-        record.tres_per_step, record.tres_per_node, record.tres_per_socket, record.tres_per_task,
-        record.cpus_per_tres, record.mem_per_tres,
-    )  # fmt: skip
-    names = {part.replace("=", ":").partition(":")[0] for text in texts if text for part in text.split(",")}
-    return not names <= {"cpu", "mem"}
+def _of_gres(record: wire.StepCreateRequest) -> dict[str, Any]:
+    """The texts that speak of generic resources."""
+    texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TEXTS}
+    return {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
 
 
 def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
@@ -159,6 +177,8 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         cpu_freq_min=None if record.cpu_freq_min == NO_VAL else record.cpu_freq_min,
         cpu_freq_max=None if record.cpu_freq_max == NO_VAL else record.cpu_freq_max,
         cpu_freq_governor=None if record.cpu_freq_gov == NO_VAL else record.cpu_freq_gov,
+        ntasks_per_tres=_given(record.ntasks_per_tres, 0) or None,
+        **({} if external else _of_gres(record)),
     )
 
 

@@ -7,6 +7,7 @@ the nodes: it is signed.
 from __future__ import annotations
 
 from flurm.bridge import users
+from flurm.bridge.nodes import gres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -42,7 +43,9 @@ def step_credential(job: Job, step: Step, cluster: Cluster, now_s: int, *, versi
     """The body of the credential with which `srun` launches a step."""
     nodes = fold(share.node for share in step.shares)
     cores = _cores(job, cluster, step)
-    return _body(job, cluster, now_s, cores, version=version, step_id=step.id, step_nodes=nodes)
+    body = _body(job, cluster, now_s, cores, version=version, step_id=step.id, step_nodes=nodes)
+    body.step_gres_list = gres.of_step(job, step, cluster)
+    return body
 
 
 def _cores(job: Job, cluster: Cluster, step: Step | None = None) -> list[NodeCores]:
@@ -88,6 +91,7 @@ def _body(
         std_out=script.std_out,
         std_err=script.std_err,
     )
+    body.job_gres_list = gres.of_job(job, cluster)
     body.job_comment = script.comment
     body.job_constraints = spec.features
     body.job_extra = script.extra

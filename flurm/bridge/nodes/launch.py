@@ -9,6 +9,7 @@ from __future__ import annotations
 from typing import NamedTuple, Protocol
 
 from flurm.bridge import releases, users
+from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
@@ -135,6 +136,7 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
     spec, script, nodes = job.spec, job.script, fold(job.node_names)
     body = credential_of(job, cluster, now_s, version=version, step_id=EXTERN_STEP, step_nodes=nodes)
     record = wire.PrologLaunch(
+        job_gres_prep=gres.for_programs(job, cluster),
         job_id=job.id,
         uid=spec.user_id,
         gid=spec.group_id,
@@ -266,6 +268,7 @@ def termination(
     record.nodes = fold(job.node_names) or node.name
     if cluster is not None and job.allocation is not None:
         body = credential_of(job, cluster, now_s, version=version)
+        record.job_gres_prep = gres.for_programs(job, cluster)
         record.has_slurm_cred, record.slurm_cred = 1, unsigned_or_token(body, version, signer, now_s)
     if job.preempted_s and job.state in (JobState.PREEMPTED, JobState.PENDING):
         return MessageType.REQUEST_KILL_PREEMPTED, record

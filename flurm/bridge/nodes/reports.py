@@ -48,6 +48,8 @@ _NODE_FAULTS = frozenset(
 
 OF_FLURM = 0x8000
 """Of a registration's flags: the daemon is FLURM's own."""
+CONFINES = {"devices": 0x4000, "memory": 0x2000}
+"""And what it has the kernel keep jobs to."""
 PARTITIONS = "Partitions"
 """The key with which a node daemon names its partitions when it joins."""
 
@@ -73,7 +75,10 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             since_s=said_s - context.config.batch_start_timeout,
             startup=bool(record.flags & RegistrationFlag.RESP),
             joins=_joins(name, record, context),
-            drain_reason=_fault_of(name, record, context),
+            drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
+            found=node_gres.found_in(record.gres_info, context.version)
+            if context.cluster.machine_version >= 2
+            else None,
         )
     )
 
@@ -81,13 +86,6 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
 def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:
     """The steps of srun that the node has."""
     return tuple(sorted({(step.job_id, step.step_id) for step in record.step_id if step.step_id <= INTERACTIVE}))
-
-
-def _fault_of(name: str, record: wire.NodeRegistration, context: Context) -> str | None:
-    if record.status in _PROLOG_FAULTS:
-        return _PROLOG_ERROR
-    node = context.cluster.nodes.get(name)
-    return None if node is None else node_gres.shortage(node.gres, record.gres_info, context.version)
 
 
 def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node | None:
@@ -133,6 +131,7 @@ def _facts(name: str, record: wire.NodeRegistration, context: Context) -> NodeFa
         boot_s = known.facts.boot_s
     return NodeFacts(
         version=record.version or "",
+        confines=tuple(what for what, flag in CONFINES.items() if record.flags & flag),
         protocol_version=context.version,
         arch=record.arch,
         os=record.os,

@@ -44,7 +44,9 @@ def can_run(node: Node) -> bool:
 def orders_of(record: wire.StepCreateRequest) -> list[bytes]:
     """The blobs of a step."""
     asked = record.launch_params
-    rest = wire.StepCreateRequest(flags=record.flags, launch_params=msgspec.structs.replace(asked, env=[]))
+    rest = wire.StepCreateRequest(
+        flags=record.flags, tres_bind=record.tres_bind, launch_params=msgspec.structs.replace(asked, env=[])
+    )
     return [pack(rest, KEPT_AS), "\0".join(filter(None, asked.env)).encode(errors="surrogateescape")]
 
 
@@ -68,6 +70,7 @@ def launch(
         body.step_id, layout, cred=launch_credential(body, version, signer, now_s), cred_version=version,
         env=[f"{name}={value}" for name, value in variables.items()], mpi_plugin_id=NO_VAL,
         flags=sum(int(flag) for flag, is_wanted in flags.items() if is_wanted),
+        tres_bind=request.tres_bind,
         ifname=_file(asked.input_filename), ofname=_file(output), efname=_file(asked.error_filename or output),
         **{name: getattr(asked, name) for name in _AS_ASKED},
     )  # fmt: skip

@@ -14,16 +14,17 @@ from itertools import pairwise
 from signal import strsignal
 
 from flurm.bridge.jobs.fields import form, show_script
+from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
 from flurm.core.jobs.dependencies import describe as describe_dependencies
 from flurm.core.places.names import BadNodeList, node_mask
-from flurm.core.policy import precedence
-from flurm.core.policy.tres import billing
+from flurm.core.policy import precedence, tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import BILLING, CPU, NODE
 from protocol.constants import (
     MEM_PER_CPU,
     NO_VAL,
@@ -109,6 +110,10 @@ def job_info(
         info.user_name = spec.user_name or user_name(spec.user_id)
     if show_flags & _SHOW_DETAIL:
         info.job_resrcs = job_resources(cluster, job, requested_cpus(job))
+    if job.allocation is not None and job.allocation.gres and job.id in cluster.active:
+        held = [(cluster.node_at(share.node), share.gres) for share in job.allocation.shares]
+        info.gres_total = gres.in_all(held[0][0], job.allocation.gres)
+        info.gres_detail_str = [gres.held_on(*each, version) for each in held]
     return info
 
 
@@ -259,8 +264,8 @@ def _show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partitio
     spec = job.spec
     cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
     cpus_per_node, _ = sizes_of(cluster, mask, sizes)
-    size = cpus, requested_memory_mib(cluster, job, sizes), spec.min_nodes
-    info.tres_req_str = tres_text(*size, billing=billing(cluster, job.partition, *size, spec.licenses))
+    size = cpus, requested_memory_mib(cluster, job, sizes)
+    info.tres_req_str = tres_text(cluster, tres.asked_for(cluster, spec, job.partition, size))
     info.num_cpus = cpus
     info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
     info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
@@ -320,13 +325,12 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
         info.partition = ",".join(named) or job.partition
         return
     allocation, partition = job.allocation, job.partition
-    nodes, held = len(allocation.shares), allocation.held
+    held = tres.given(cluster, job.spec, partition, allocation)
     info.partition = partition
     info.nodes = fold(job.node_names)
     info.node_inx = node_bits(cluster, allocation.node_mask)
-    info.num_cpus, info.num_nodes = held.cpus, nodes
-    info.billable_tres = cost = billing(cluster, partition, held.cpus, held.memory_mib, nodes, job.spec.licenses)
-    info.tres_alloc_str = tres_text(held.cpus, held.memory_mib, nodes, billing=cost)
+    info.num_cpus, info.num_nodes, info.billable_tres = held[CPU], held[NODE], held[BILLING]
+    info.tres_alloc_str = tres_text(cluster, held)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s
     if (
         cluster.scheduling.preempting.by != "none"

@@ -16,7 +16,7 @@ def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
         ",".join(each.licenses or "" for each in cluster.reservations.values() if each.has_begun)
     )
     shown = [
-        LicenseInfo(name, total, held.count(name), reserved.count(name))
-        for name, total in sorted(licenses.parse(cluster.settings.licenses).items())
+        LicenseInfo(name, total, held.count(name), reserved.count(name), int(name in licenses.remote(cluster)))
+        for name, total in sorted(licenses.parse(licenses.configured(cluster)).items())
     ]
     return LicenseInfoResponse(len(shown), now_s, shown)

@@ -9,11 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
+from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import tres_text
+from flurm.core.jobs.targets import describe
+from flurm.core.policy import tres
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import BILLING, NODE
 from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
 from protocol.messages import ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
 from protocol.versions import Version
@@ -32,6 +37,7 @@ class Load(NamedTuple):
 Loads = Callable[[str], Load | None]
 
 _NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
+_NO_CLUSTER = Cluster()
 _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
 _UNKNOWN_LOAD = Load(NO_VAL, NO_VAL64)
 _EMPTY = NodeInfo(power=NO_VAL, select_nodeinfo=SelectNodeInfo(SELECT_CONS_TRES, 0, 0, None, 0.0))
@@ -49,7 +55,7 @@ def nodes_response(
         if node.state is NodeState.FUTURE and not show_flags & ShowFlag.FUTURE:
             infos.append(_nameless(node))
         elif not hidden >> node.index & 1:
-            infos.append(node_info(node, loads(node.name) or unknown, show_flags))
+            infos.append(node_info(node, loads(node.name) or unknown, show_flags, cluster))
         elif version >= Version.V24_11:
             infos.append(None)
         else:
@@ -93,7 +99,7 @@ def one_node_response(
     if node is None or hidden >> node.index & 1:
         return NodeInfoResponse(0, now_s, [], None)
     load = loads(node.name) or _unknown_load(version)
-    return NodeInfoResponse(1, now_s, _with_reservations(cluster, [node_info(node, load, show_flags)]), None)
+    return NodeInfoResponse(1, now_s, _with_reservations(cluster, [node_info(node, load, show_flags, cluster)]), None)
 
 
 def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = frozenset()) -> int:
@@ -117,13 +123,18 @@ def state_word(node: Node) -> int:
     return int(base) | int(node.flags)
 
 
-def node_info(node: Node, load: Load | None, show_flags: int = 0) -> NodeInfo:
+def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Cluster = _NO_CLUSTER) -> NodeInfo:
     """The record of one node."""
     facts = node.facts
     load = load or _UNKNOWN_LOAD
     features = ",".join(node.features) or None
     active = features if node.active_features is None else ",".join(node.active_features) or None
-    used_tres = tres_text(node.used.cpus, node.used.memory_mib, billing=0) if node.used.cpus else None
+    used = tres.amounts(cluster, "", node.used.cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
+    used_tres = tres_text(cluster, used, BILLING) if node.used.cpus or node.used_gres else None
+    priced = [e.name for e in cluster.partitions.values() if e.billing_weights and e.node_mask >> node.index & 1]
+    there = max((tres.of_nodes(cluster, [node], each) for each in priced or [""]), key=lambda each: each[BILLING])
+    threads = node.cpus_per_core
+    system_cpus = sum((1 << threads) - 1 << core * threads for core in bits_of(node.system_cores))
     return NodeInfo(
         name=node.name,
         node_hostname=node.hostname or node.name,
@@ -140,7 +151,10 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0) -> NodeInfo:
         real_memory=node.real_memory_mib,
         tmp_disk=node.tmp_disk_mib,
         owner=NO_VAL if node.owner is None else node.owner,
-        cpus_efctv=node.cpus,
+        cpus_efctv=node.job_cpus,
+        core_spec_cnt=node.system_cores.bit_count(),
+        cpu_spec_list=describe(system_cpus) if system_cpus else None,
+        mem_spec_limit=node.system_memory_mib,
         cpu_load=load.cpu_load,
         free_mem=load.free_memory_mib,
         weight=node.weight,
@@ -161,11 +175,12 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0) -> NodeInfo:
         os=facts.os if facts else None,
         features=features,
         features_act=active,
-        gres=node.gres,
+        gres=gres.of_node(node),
+        gres_used=gres.used_on(node) if show_flags & ShowFlag.DETAIL else None,
         gres_drain="N/A" if show_flags & ShowFlag.DETAIL else None,
         comment=node.comment,
         extra=node.extra,
         ext_sensors=_NO_SENSORS,
         power=NO_VAL,
-        tres_fmt_str=tres_text(node.cpus, node.real_memory_mib),
+        tres_fmt_str=tres_text(cluster, there, NODE),
     )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from flurm.bridge.shown.resources import node_bits, node_list, tres_text
-from flurm.core.policy.tres import billing
+from flurm.core.policy.tres import of_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Partition
 from protocol.constants import (
@@ -18,7 +18,7 @@ from protocol.constants import (
     PreemptMode,
     ShowFlag,
 )
-from protocol.messages import PartitionInfo, PartitionInfoResponse
+from protocol.messages import JobDefaults, PartitionInfo, PartitionInfoResponse
 
 __all__ = ["in_configured_order", "partition_info", "partitions_response"]
 
@@ -46,7 +46,6 @@ def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
     """The record of one partition."""
     nodes = cluster.nodes_in(partition.node_mask)
     cpus = sum(node.cpus for node in nodes)
-    memory_mib = sum(node.real_memory_mib for node in nodes)
     default_time = partition.default_time_min
     return PartitionInfo(
         name=partition.name,
@@ -81,12 +80,14 @@ def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
         deny_qos=partition.deny_qos,
         nodes=node_list(cluster, partition.node_mask),
         node_inx=node_bits(cluster, partition.node_mask),
+        job_defaults_list=[
+            JobDefaults(*each)
+            for each in enumerate((partition.cpus_per_gpu, partition.memory_per_gpu_mib), 1)
+            if each[1]
+        ]
+        or None,
         billing_weights_str=partition.billing_weights,
-        tres_fmt_str=tres_text(
-            cpus, memory_mib, len(nodes), billing=billing(cluster, partition.name, cpus, memory_mib, len(nodes))
-        )
-        if nodes
-        else None,
+        tres_fmt_str=tres_text(cluster, of_nodes(cluster, nodes, partition.name)) if nodes else None,
     )
 
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from itertools import groupby
 
+from flurm.core.policy.tres import Amounts
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.registry import BILLING, CPU, MEMORY, STANDARD_TRES
 from protocol.constants import NO_VAL16, SelectFlag
 from protocol.hostlist import fold
 from protocol.messages import JobResources
@@ -22,6 +24,7 @@ __all__ = ["Sizes", "cpu_groups", "job_resources", "memory_text", "node_bits", "
 Sizes = dict[int, tuple[int, int]]
 """What `sizes_of` has found, by node mask; good for as long as the configured nodes are."""
 
+_NAMES = dict(enumerate(STANDARD_TRES, 1))
 _UNITS = "MGTPE"
 
 
@@ -34,16 +37,11 @@ def memory_text(mebibytes: int) -> str:
     return f"{amount:.0f}{_UNITS[unit]}" if amount.is_integer() else f"{amount:.2f}{_UNITS[unit]}"
 
 
-def tres_text(cpus: int, memory_mib: int, nodes: int | None = None, *, billing: int | None = None) -> str:
-    """TRES as text; no memory where it is 0, no nodes where they are None; billed by its CPUs where nothing is said."""
-    parts = [f"cpu={cpus}"]
-    if memory_mib:
-        parts.append(f"mem={memory_text(memory_mib)}")
-    if nodes is not None:
-        parts.append(f"node={nodes}")
-    if billing != 0:
-        parts.append(f"billing={billing or cpus}")
-    return ",".join(parts)
+def tres_text(cluster: Cluster, amounts: Amounts, *without: int) -> str:
+    """TRES as text, but for those that are 0."""
+    names = _NAMES if max(amounts) <= BILLING else _NAMES | {e.id: name for name, e in cluster.registry.tres.items()}
+    told = ((key, amount) for key, amount in amounts.items() if key in names and key not in without)
+    return ",".join(f"{names[key]}={memory_text(n) if key == MEMORY else n}" for key, n in told if n or key == CPU)
 
 
 def node_bits(cluster: Cluster, mask: int) -> Bits:

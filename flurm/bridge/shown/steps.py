@@ -11,7 +11,9 @@ from typing import Protocol
 from flurm.bridge.shown.jobs import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
 from flurm.core.jobs.step_tasks import ARBITRARY, ids, ids_listed, way_of
+from flurm.core.places import asks
 from flurm.core.places.names import expand
+from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
@@ -162,7 +164,11 @@ def _running_step(cluster: Cluster, job: Job, step: Step, now_s: int) -> StepInf
     info.container = spec.container
     info.node_inx = node_bits(cluster, cluster.mask_of([name for name in names if name in cluster.nodes]))
     memory = memory_text(held.memory_mib) if held.memory_mib else "0"
-    info.tres_fmt_alloc_str = None if spec.external else f"cpu={held.cpus},mem={memory},node={len(names)}"
+    named = tres.by_name([grant for share in step.shares for grant in share.gres])
+    gres = "".join(sorted(f"{name}={count}," for name, count in named.items() if name in cluster.registry.tres))
+    for field in asks.TEXTS:
+        setattr(info, field.replace("job", "step"), getattr(spec, field))
+    info.tres_fmt_alloc_str = None if spec.external else f"cpu={held.cpus},{gres}mem={memory},node={len(names)}"
     info.start_protocol_ver = spec.srun.protocol_version
     info.submit_line = spec.submit_line
     return info

@@ -132,6 +132,7 @@ _KEYS: dict[str, Setter] = {
     "E[xclusiveUser]": _flag(PartitionFlag.EXCLUSIVE_USER, PartitionFlag.EXC_USER_CLR),
     "Grace[Time]": integer("grace_time", NO_VAL - 1),
     "H[idden]": _flag(PartitionFlag.HIDDEN, PartitionFlag.HIDDEN_CLR),
+    "JobD[efaults]": text("job_defaults_str"),
     "L[LN]": _flag(PartitionFlag.LLN, PartitionFlag.LLN_CLR),
     "MaxC[PUsPerNode]": limit("max_cpus_per_node", INFINITE),
     "MaxMemPerC[PU]": _memory("max_mem_per_cpu", MEM_PER_CPU),

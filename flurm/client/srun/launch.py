@@ -20,8 +20,10 @@ _BINDS = {
     "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
     "none": CpuBindType.NONE, "rank": CpuBindType.RANK, "thread": CpuBindType.TO_THREADS, "core": CpuBindType.TO_CORES,
     "socket": CpuBindType.TO_SOCKETS, "ldom": CpuBindType.TO_LDOMS, "map_cpu": CpuBindType.MAP,
-    "mask_cpu": CpuBindType.MASK,
+    "mask_cpu": CpuBindType.MASK, "rank_ldom": CpuBindType.LDRANK, "map_ldom": CpuBindType.LDMAP,
+    "mask_ldom": CpuBindType.LDMASK,
 }  # fmt: skip
+_WITH_A_LIST = CpuBindType.MAP | CpuBindType.MASK | CpuBindType.LDMAP | CpuBindType.LDMASK
 _LISTED = re.compile(r"((?:0x)?[0-9a-f]+)(?:\*([0-9]{1,4}))?")
 _FLAGS = {
     "multi_prog": LaunchFlag.MULTI_PROG,
@@ -46,7 +48,7 @@ def cpu_bind_of(options: Options, voice: Voice) -> tuple[int, str | None]:
     """`verbose,map_cpu:0*2,1` as it travels: flags, and the list. Raises CommandError."""
     flags, listed = 0, []
     for word in filter(None, re.split("[,:]", (options.get("cpu_bind") or "").lower())):
-        if flags & (CpuBindType.MAP | CpuBindType.MASK) and (found := _LISTED.fullmatch(word)):
+        if flags & _WITH_A_LIST and (found := _LISTED.fullmatch(word)):
             listed += [found[1]] * int(found[2] or 1)
         elif word.removesuffix("s") in _BINDS:
             flags |= _BINDS[word.removesuffix("s")]
@@ -67,6 +69,12 @@ def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -
     return command
 
 
+def _implied_binding(options: Options) -> str | None:
+    if each := options.get("gpus_per_task"):
+        return f"gpu:per_task:{each.rpartition(':')[2]}"
+    return f"gpu:single:{options['ntasks_per_gpu']}" if options.get("ntasks_per_gpu") else None
+
+
 def launch_request(
     step: wire.StepId, made: wire.StepCreateResponse, job: wire.JobDescription, options: Options
 ) -> wire.LaunchTasks:
@@ -77,6 +85,7 @@ def launch_request(
         cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task,
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
+        tres_bind=job.tres_bind or _implied_binding(options),
         switch_job=made.switch_step, select_jobinfo=made.select_jobinfo,
         **{name: getattr(job, name) for name in _AS_THE_JOBS},
     )  # fmt: skip

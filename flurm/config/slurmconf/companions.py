@@ -1,14 +1,13 @@
 """The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf, job_container.conf and oci.conf.
 
 FLURM reads them to tell what is wrong with them before a switch. Of topology.conf the tree of switches counts
-(flurm.config.topology). Real slurmd goes on reading its own gres.conf; FLURM takes no devices from there yet.
+(flurm.config.topology). The others are for the node daemons, each of which reads its own.
 """
 
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
 from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO
 
 _SLURMD = "of the node daemon: real slurmd reads it from its own file"
-_NO_GRES = "of the node daemon: what it finds by it is compared with Gres of its NodeName line"
 
 
 def _keys(state: State, note: str, **names: str) -> tuple[Key, ...]:
@@ -18,13 +17,13 @@ def _keys(state: State, note: str, **names: str) -> tuple[Key, ...]:
     )
 
 
-_GRES = _keys(State.ACCEPTED, _NO_GRES, text="AutoDetect Cores CPUs Count File Flags Links MultipleFiles Type")
+_GRES = _keys(State.ACTS, "", text="AutoDetect Cores CPUs Count File Flags Links MultipleFiles Type")
 GRES_CONF = Grammar(
     "gres.conf",
-    _keys(State.ACCEPTED, _NO_GRES, text="AutoDetect"),
+    _keys(State.ACTS, "", text="AutoDetect"),
     (
-        RecordKind("NodeName", (*_GRES, *_keys(State.ACCEPTED, _NO_GRES, text="Name"))),
-        RecordKind("Name", (*_GRES, *_keys(State.ACCEPTED, _NO_GRES, text="NodeName"))),
+        RecordKind("NodeName", (*_GRES, *_keys(State.ACTS, "", text="Name"))),
+        RecordKind("Name", (*_GRES, *_keys(State.ACTS, "", text="NodeName"))),
     ),
 )
 TOPOLOGY_CONF = Grammar(
@@ -37,25 +36,29 @@ TOPOLOGY_CONF = Grammar(
 )
 CGROUP_CONF = Grammar(
     "cgroup.conf",
-    _keys(
+    _keys(State.ACTS, "", text="AllowedSwapSpace", yes_no="ConstrainDevices")
+    + _keys(
         State.ACCEPTED,
         _SLURMD,
         text="""
-            AllowedKmemSpace AllowedRAMSpace AllowedSwapSpace CgroupMountpoint CgroupPlugin MaxKmemPercent MaxRAMPercent
+            AllowedKmemSpace AllowedRAMSpace CgroupMountpoint CgroupPlugin MaxKmemPercent MaxRAMPercent
             MaxSwapPercent MemorySwappiness MinKmemSpace MinRAMSpace SystemdTimeout
             """,
         yes_no="""
-            CgroupAutomount ConstrainCores ConstrainDevices ConstrainKmemSpace ConstrainRAMSpace ConstrainSwapSpace
+            CgroupAutomount ConstrainCores ConstrainKmemSpace ConstrainRAMSpace ConstrainSwapSpace
             EnableControllers EnableExtraControllers IgnoreSystemd IgnoreSystemdOnFailure SignalChildrenProcesses
             TaskAffinity
             """,
     ),
 )
-_CONTAINER = _keys(
-    State.ACCEPTED,
-    _SLURMD,
-    text="BasePath CloneNSEpilog CloneNSProlog CloneNSScript CloneNSScript_Wait Dirs EntireStepInNS InitScript",
-    yes_no="AutoBasePath Shared",
+_CONTAINER = (
+    *_keys(State.ACTS, "", text="BasePath Dirs", yes_no="AutoBasePath"),
+    *_keys(
+        State.ACCEPTED,
+        _SLURMD,
+        text="CloneNSEpilog CloneNSProlog CloneNSScript CloneNSScript_Wait EntireStepInNS InitScript",
+        yes_no="Shared",
+    ),
 )
 JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),))
 OCI_CONF = Grammar(

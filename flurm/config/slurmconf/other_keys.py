@@ -26,7 +26,6 @@ ALWAYS, NEVER = Told.ALWAYS, Told.NEVER
 DIFFERING = (
     *block(
         State.DIFFERS, "not done yet",
-        Key("AllowSpecResourcesUsage", YES_NO),
         Key("BurstBufferParameters", TEXT),
         Key("BurstBufferType", TEXT, "bb_type"),
         Key("CpuFreqDef", TEXT),
@@ -38,10 +37,14 @@ DIFFERING = (
         Key("NodeFeaturesPlugins", TEXT, "node_features_plugins"),
     ),
     *block(
-        State.DIFFERS, "generic resources are not counted yet",
-        Key("DefCpuPerGPU", U32),
-        Key("DefMemPerGPU", U32),
-        Key("GresTypes", TEXT, "gres_plugins", told=ALWAYS),
+        State.ACTS, "see resources.md",
+        Key("AccountingStorageTRES", TEXT, default="cpu,mem,energy,node,billing,fs/disk,vmem,pages",
+            sets="accounting_storage_tres"),
+        Key("AllowSpecResourcesUsage", YES_NO, sets="allow_spec_resources_usage"),
+        Key("DefCpuPerGPU", U32, sets="def_cpu_per_gpu"),
+        Key("DefMemPerGPU", U32, sets="def_mem_per_gpu"),
+        Key("JobContainerType", TEXT, "namespace_plugin", was("job_container/none"), sets="job_container_type"),
+        Key("GresTypes", TEXT, "gres_plugins", sets="gres_types", told=ALWAYS),
     ),
     *block(
         State.ACTS, "see accounting.md",
@@ -57,10 +60,9 @@ DIFFERING = (
         Key("TrackWCKey", YES_NO, sets="track_wckey"),
     ),
     *block(
-        State.DIFFERS, "one accounting daemon is told, of the standard TRES, with the cluster's own key",
+        State.DIFFERS, "one accounting daemon is told, with the cluster's own key",
         Key("AccountingStorageExternalHost", TEXT, "accounting_storage_ext_host"),
         Key("AccountingStoragePass", TEXT, told=NEVER),
-        Key("AccountingStorageTRES", TEXT, default="cpu,mem,energy,node,billing,fs/disk,vmem,pages"),
     ),
     *block(
         State.ACCEPTED, "of earlier releases or slurmctld's own; reports wait in files for any time",
@@ -71,7 +73,7 @@ DIFFERING = (
         Key("MaxDBDMsgs", U32, "max_dbd_msgs", 0),
     ),
     *block(
-        State.DIFFERS, "licenses are counted here alone, none of an accounting daemon's",
+        State.DIFFERS, "remote licenses go by their whole name, NAME@SERVER",
         Key("LicenseParameters", TEXT, "license_params", since="25.05"),
     ),
     *block(
@@ -134,7 +136,6 @@ TAKEN = (
         Key("JobAcctGatherFrequency", TEXT, "job_acct_gather_freq", 30),
         Key("JobAcctGatherParams", TEXT, "job_acct_gather_params"),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
-        Key("JobContainerType", TEXT, "namespace_plugin", was("job_container/none")),
         Key("NamespaceType", TEXT, since="25.05"),
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),
         Key("PropagatePrioProcess", U16, "propagate_prio_process", 0),

@@ -10,7 +10,7 @@ from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
-from flurm.core.places import licenses
+from flurm.core.places import asks, licenses
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
@@ -108,7 +108,7 @@ def _is_too_late(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> bo
     """A job keeps the terms that it was started on; it may give licenses back, and an operator may change its QOS."""
     changes = command.spec_changes
     return bool(
-        "reservation" in changes
+        not changes.keys().isdisjoint(("reservation", *asks.TEXTS))
         or ("account" in changes and cluster.accounting.enforced)
         or ("qos" in changes and cluster.accounting.is_named and not is_operator(cluster, command.user_id))
         or not licenses.wanted(job.spec.licenses).fits(licenses.wanted(was.spec.licenses))

@@ -1,7 +1,9 @@
 """What a job is given where its user left something open: a partition, memory, a time limit."""
 
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.memory import within_limits
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -36,7 +38,8 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
     partitions = partition_names(cluster, spec)
     changes: dict[str, object] = {"partitions": partitions} if partitions != spec.partitions else {}
     if spec.memory_per_cpu_mib is None and spec.memory_per_node_mib is None and partitions:
-        changes |= _default_memory(cluster, cluster.partitions[partitions[0]])
+        named = cluster.partitions[partitions[0]]
+        changes |= _memory_by_gpus(cluster, spec, named) or _default_memory(cluster, named)
     spec = spec.with_(**changes) if changes else spec
     if not partitions or cluster.machine_version < 2:
         return spec
@@ -45,6 +48,14 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
         spec = spec.with_(min_nodes=first.min_nodes)
     limited = within_limits(cluster.settings, spec, first)
     return spec.with_(**limited) if limited else spec
+
+
+def _memory_by_gpus(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:
+    each_mib = partition.memory_per_gpu_mib or cluster.settings.memory_per_gpu_mib
+    if not (each_mib or spec.mem_per_tres) or cluster.machine_version < 2:
+        return {}
+    has_gpus = any(ask.name == GPU for ask in valid_asks_of(spec))
+    return {"mem_per_tres": spec.mem_per_tres or f"gres/gpu:{each_mib}"} if has_gpus else {}
 
 
 def _default_memory(cluster: Cluster, partition: Partition) -> dict[str, object]:

@@ -1,20 +1,24 @@
 """Where in its job a step runs, and what it gets there.
 
-Steps share what their job has: two have a core or memory in common only where one of them wants it so (--overlap). What
+Steps share what their job has: two have anything in common only where one of them wants it so (--overlap). What
 there is no room for now may wait; what the job has not at all is refused. Nodes without a step come first.
 """
 
 from typing import NamedTuple
 
 from flurm.core.jobs.acceptance import known_features
-from flurm.core.jobs.step_tasks import ARBITRARY, counts, way_of
+from flurm.core.jobs.step_tasks import ARBITRARY, counts, turn_of, way_of
+from flurm.core.places import devices
+from flurm.core.places.asks import Ask, BadGres, asks_of, valid_asks_of
 from flurm.core.places.demand import features_of
 from flurm.core.places.features import check, matches
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.bits import lowest
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import Device, Devices, Grants
 from flurm.core.records.jobs import Job
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import Resources
 from flurm.core.records.steps import Step, StepShare, StepSpec
 
@@ -37,9 +41,25 @@ class Room(NamedTuple):
     all_memory_mib: int
     steps: int
     """How many others are there."""
+    stock: Devices = ()
+    all_stock: Devices = ()
+    asks: tuple[Ask, ...] = ()
+
+    def most(self, ask: Ask) -> int:
+        """How many devices it has for an ask, each with its CPUs and its memory."""
+        pairs = (self.cores.bit_count() * self.threads, ask.cpus_each), (self.memory_mib, ask.memory_each_mib)
+        return min([devices.most(self.stock, ask), *(there // each for there, each in pairs if each)])
 
     def tasks(self, spec: StepSpec) -> int:
         """How many tasks there is room for; with --overcommit one more always is."""
+        tasks = self._tasks_on_cpus(spec)
+        for ask in self.asks:
+            there = self.most(ask)
+            tasks = 0 if there < ask.on_a_node(1) else min(tasks, there // ask.per_task) if ask.per_task else tasks
+            tasks = min(tasks, there * spec.ntasks_per_tres) if spec.ntasks_per_tres else tasks
+        return tasks if not _takes_all(spec) or self.stock == self.all_stock else 0
+
+    def _tasks_on_cpus(self, spec: StepSpec) -> int:
         if spec.whole_nodes and self.cores != self.all_cores:
             return 0
         cpus = self.cores.bit_count() * self.threads
@@ -51,14 +71,34 @@ class Room(NamedTuple):
             return min(cpus, spec.num_tasks)
         return min(cpus // cpus_per_task(spec), self.cores.bit_count() * (spec.tasks_per_core or self.threads))
 
-    def tasks_apart(self, spec: StepSpec) -> int:
-        """How many tasks there are cores for that no other task has."""
-        return min(self.tasks(spec), self.cores.bit_count() // -(-cpus_per_task(spec) // self.threads))
-
 
 def cpus_per_task(spec: StepSpec) -> int:
     """CPUs that each task is to have."""
     return max(1, spec.cpus // max(1, spec.num_tasks))
+
+
+def _takes_all(spec: StepSpec) -> bool:
+    """Whether it has all of the job's devices on its nodes: it says nothing of them, not even --gres=none."""
+    texts = (spec.tres_per_job, spec.tres_per_node, spec.tres_per_socket, spec.tres_per_task)
+    return not spec.ntasks_per_tres and not any("gres" in each or "none" in each.lower() for each in texts if each)
+
+
+def _asks(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[Ask, ...]:
+    """Raises BadGres."""
+    found = []
+    for ask in asks_of(spec):
+        ask = ask._replace(per_node=ask.per_node or ask.per_socket * (job.spec.sockets_per_node or 1), per_socket=0)
+        found.append(ask if cluster.settings.memory_is_consumed else ask._replace(memory_each_mib=0))
+    return tuple(found)
+
+
+def _inherited(job: Job, spec: StepSpec) -> StepSpec:
+    """A step that says nothing of devices in a job with whole nodes has those that the job has asked for."""
+    if not (job.allocation and job.allocation.whole_nodes and _takes_all(spec)) or spec.external:
+        return spec
+    if job.spec.tres_per_node:
+        return spec.with_(tres_per_node=job.spec.tres_per_node)
+    return spec if valid_asks_of(job.spec) else spec.with_(tres_per_node="none")
 
 
 class Wish(NamedTuple):
@@ -76,9 +116,13 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
     wish = _read(cluster, spec)
     if isinstance(wish, Refusal):
         return wish
-    spec, required = wish.spec, set(wish.listed)
+    spec, required = _inherited(job, wish.spec), set(wish.listed)
+    try:
+        asks = _asks(cluster, job, spec)
+    except BadGres as bad:
+        return bad.refusal
     free = [
-        room
+        room._replace(asks=asks)
         for room in _rooms(cluster, job, running, spec)[spec.first_node :]
         if room.node not in wish.excluded and matches(spec.features, features_of(cluster.nodes[room.node]))
     ]
@@ -87,7 +131,8 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
     if spec.overlap and _has_no_memory(free, required, spec):
         return Refusal.INVALID_TASK_MEMORY
     chosen = _chosen(free, required, spec)
-    return _shares(chosen, spec, wish.listed) if chosen else _why_not(free, required, spec)
+    turn = turn_of(spec, packs="cr_pack_nodes" in cluster.settings.selection)
+    return _shares(chosen, spec, wish.listed, turn) if chosen else _why_not(free, required, spec)
 
 
 def kept(spec: StepSpec) -> StepSpec:
@@ -115,9 +160,15 @@ def _read(cluster: Cluster, spec: StepSpec) -> Wish | Refusal:
 
 def _why_not(rooms: list[Room], required: set[str], spec: StepSpec) -> Refusal:
     """Why there is no room for a step: others have it, or the job has not so much."""
-    emptied = [room._replace(cores=room.all_cores, memory_mib=room.all_memory_mib, steps=0) for room in rooms]
+    emptied = [
+        room._replace(cores=room.all_cores, memory_mib=room.all_memory_mib, steps=0, stock=room.all_stock)
+        for room in rooms
+    ]
     if _chosen(emptied, required, spec):
         return Refusal.NODES_BUSY
+    emptied = [room._replace(asks=()) for room in emptied]
+    if _chosen(emptied, required, spec):
+        return Refusal.INVALID_GRES
     enough = _chosen(emptied, required, _without_memory(spec))
     return Refusal.INVALID_TASK_MEMORY if enough else Refusal.TOO_MANY_REQUESTED_CPUS
 
@@ -132,22 +183,26 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
     taken: dict[str, int] = {}
     memory: dict[str, int] = {}
     steps: dict[str, int] = {}
+    granted: dict[str, Grants] = {}
     for step in running:
         for share in step.shares:
             steps[share.node] = steps.get(share.node, 0) + 1
             if not step.spec.overlap:
                 taken[share.node] = taken.get(share.node, 0) | share.cores
                 memory[share.node] = memory.get(share.node, 0) + kept_memory_mib(step.spec, share)
+                granted[share.node] = granted.get(share.node, ()) + share.gres
     rooms = []
     for held in job.allocation.shares:
         node = cluster.node_at(held.node)
         cores = held.cores if spec.overlap else held.cores & ~taken.get(node.name, 0)
         used = 0 if spec.overlap and not spec.memory_per_cpu_mib else memory.get(node.name, 0)
         all_mib, others = held.held.memory_mib, steps.get(node.name, 0)
-        threads = min(node.threads_per_core, spec.threads_per_core or node.threads_per_core)
+        threads = min(node.cpus_per_core, spec.threads_per_core or node.cpus_per_core)
+        own = tuple(Device(e.name, e.index, e.type, e.count or UNLIMITED, is_consumed=e.count > 0) for e in held.gres)
         rooms.append(
             Room(
-                node.name, threads, node.threads_per_core, cores, held.cores, all_mib - used, all_mib, others,
+                node.name, threads, node.cpus_per_core, cores, held.cores, all_mib - used, all_mib, others,
+                own if spec.overlap or not own else devices.left(own, granted.get(node.name, ())), own,
             )
         )  # fmt: skip
     return rooms
@@ -155,7 +210,7 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
 
 def kept_memory_mib(spec: StepSpec, share: StepShare) -> int:
     """What a step keeps from others of a node's memory."""
-    return share.held.memory_mib if spec.memory_per_node_mib or spec.memory_per_cpu_mib else 0
+    return share.held.memory_mib if spec.memory_per_node_mib or spec.memory_per_cpu_mib or spec.mem_per_tres else 0
 
 
 def _has_no_memory(rooms: list[Room], required: set[str], spec: StepSpec) -> bool:
@@ -171,31 +226,51 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec) -> list[Room]
         return []
     able.sort(key=lambda room: (room.node not in required, room.steps > 0))
     by_size = sorted(able, key=lambda room: (room.node not in required, -room.tasks(spec)))
+    by_devices = sorted(able, key=lambda room: (room.node not in required, -sum(map(room.most, room.asks))))
     fewest = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
     for count in range(fewest, min(max(fewest, spec.max_nodes), spec.num_tasks, len(able)) + 1):
-        for order in (able, by_size):
-            if spec.overcommit or sum(room.tasks(spec) for room in order[:count]) >= spec.num_tasks:
+        for order in (able, by_size, by_devices):
+            if _suffice(order[:count], spec):
                 chosen = {room.node for room in order[:count]}
                 return [room for room in rooms if room.node in chosen]
     return []
 
 
-def _shares(rooms: list[Room], spec: StepSpec, listed: list[str]) -> tuple[StepShare, ...]:
+def _suffice(rooms: list[Room], spec: StepSpec) -> bool:
+    for ask in rooms[0].asks:
+        there = [room.most(ask) - room.most(ask) % (ask.per_task or 1) for room in rooms]
+        if sum(there) < ask.total(len(rooms), spec.num_tasks):
+            return False
+    return spec.overcommit or sum(room.tasks(spec) for room in rooms) >= spec.num_tasks
+
+
+def _shares(rooms: list[Room], spec: StepSpec, listed: list[str], turn: int) -> tuple[StepShare, ...] | Refusal:
     how = way_of(spec.distribution)
     if how == ARBITRARY:
-        return tuple(_share(room, listed.count(room.node), spec) for room in rooms)
-    rooms_for = [(room.tasks_apart(spec), room.tasks(spec)) for room in rooms]
-    tasks_on = counts(spec.num_tasks, rooms_for, how, spec.plane_size)
-    return tuple(_share(room, tasks, spec) for room, tasks in zip(rooms, tasks_on, strict=True))
+        tasks_on = [listed.count(room.node) for room in rooms]
+    else:
+        tasks_on = counts(spec.num_tasks, [room.tasks(spec) for room in rooms], turn)
+    picked = [room.stock if _takes_all(spec) else () for room in rooms]
+    for ask in rooms[0].asks:
+        dealt = devices.dealt(ask.in_all, [room.most(ask) for room in rooms])
+        for at, room in enumerate(rooms):
+            count = dealt[at] if ask.is_dealt else ask.on_a_node(tasks_on[at])
+            if (more := devices.pick(room.stock, ask, count, ())) is None:
+                return Refusal.INVALID_GRES
+            picked[at] += more
+    return tuple(_share(*each, spec) for each in zip(rooms, tasks_on, picked, strict=True))
 
 
-def _share(room: Room, tasks: int, spec: StepSpec) -> StepShare:
+def _share(room: Room, tasks: int, picked: Devices, spec: StepSpec) -> StepShare:
     """So many tasks of a step on a node: with just the cores that they want, or with all."""
     cores, used = room.cores, room.cores.bit_count() * room.threads
+    amounts = [(each.count, ask) for ask in room.asks for each in picked if ask.matches(each)]
     if not spec.whole_nodes:
-        used = min(tasks * cpus_per_task(spec), used)
+        used = min(max(tasks * cpus_per_task(spec), sum(count * ask.cpus_each for count, ask in amounts)), used)
         cores = lowest(cores, -(-used // room.threads))
     counts_cores = spec.whole_nodes or room.threads < room.all_threads
     cpus = cores.bit_count() * room.all_threads if counts_cores else used
     memory_mib = spec.memory_per_node_mib or (spec.memory_per_cpu_mib or 0) * used or room.all_memory_mib
-    return StepShare(room.node, cores, Resources(cpus, memory_mib), tasks)
+    memory_mib = sum(count * ask.memory_each_mib for count, ask in amounts) or memory_mib
+    grants = tuple(sorted(each.grant(each.count) for each in picked))
+    return StepShare(room.node, cores, Resources(cpus, memory_mib), tasks, grants)

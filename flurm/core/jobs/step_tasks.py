@@ -1,13 +1,16 @@
 """How the tasks of a step are dealt to its nodes (srun(1), --distribution): how many each gets, and which.
 
-Every node has one at least. Block fills one node after the other, cyclic gives each node one in turn, plane as many in
-turn as a plane has. An arbitrary distribution is a list of nodes, one for each task.
+Nodes get equally many as far as they have room, unless they are to be packed. Block numbers them node by node, cyclic
+one in turn, plane as many in turn as a plane has.
+An arbitrary distribution is a list of nodes, one for each task.
 """
 
 from collections.abc import Sequence
 
+from flurm.core.records.steps import StepSpec
+
 CYCLIC, BLOCK, ARBITRARY, PLANE = 1, 2, 3, 4
-_HOW = 0x0F
+_HOW, _NO_PACK, _PACK = 0x0F, 0x400000, 0x800000
 
 
 def way_of(distribution: int) -> int:
@@ -15,21 +18,28 @@ def way_of(distribution: int) -> int:
     return distribution & _HOW or BLOCK
 
 
-def counts(tasks: int, rooms: Sequence[tuple[int, int]], how: int, plane_size: int = 0) -> list[int]:
-    """How many of the tasks each node gets. `rooms` says how many it has cores for, and how many CPUs: tasks share a
-    core only where there are no others. What is beyond that is spread evenly, as it is over the CPUs."""
+def counts(tasks: int, rooms: Sequence[int], turn: int = 1) -> list[int]:
+    """How many of the tasks each node gets that has room for so many. What is beyond that is spread evenly."""
     found = [1] * len(rooms)
     left = tasks - len(rooms)
-    on_cores, on_cpus = ([room[level] for room in rooms] for level in (0, 1))
-    for limits, turn in ((on_cores, _turn(how, tasks, plane_size)), (on_cpus, 1), ([tasks] * len(rooms), 1)):
-        reach = turn if limits is on_cores else min(found) + 1
+    for limits, step in ((rooms, turn), ([tasks] * len(rooms), 1)):
+        reach = step
         while left and any(count < limit for count, limit in zip(found, limits, strict=True)):
             for place, count in enumerate(found):
                 more = min(left, max(0, min(reach, limits[place]) - count))
                 found[place] += more
                 left -= more
-            reach += turn
+            reach += step
     return found
+
+
+def turn_of(spec: StepSpec, *, packs: bool) -> int:
+    """How many a node is counted before the next one is; `packs`: as a site with CR_Pack_Nodes has it."""
+    how, packs = (
+        way_of(spec.distribution),
+        bool(spec.distribution & _PACK or (packs and not spec.distribution & _NO_PACK)),
+    )
+    return 1 if how == BLOCK and not packs else _turn(how, spec.num_tasks, spec.plane_size)
 
 
 def ids(tasks_on: Sequence[int], how: int, plane_size: int = 0) -> list[list[int]]:

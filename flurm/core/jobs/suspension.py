@@ -1,7 +1,7 @@
 """Jobs that are stopped for a while: by an operator, for a job that outranks them, or to take turns (gang scheduling).
 
-A suspended job keeps its memory and its licenses, and its clock stands still. It gives up its cores, and goes on only
-when it can have the same ones again. Jobs that take turns have their cores in common anyway, and keep them.
+A suspended job keeps its memory, devices and licenses, and its clock stands still. It gives up its cores, and goes on
+only when it can have the same ones again. Jobs that take turns have their cores in common anyway, and keep them.
 """
 
 from flurm.core.commands import PauseTold, SuspendJob, TakeTurns

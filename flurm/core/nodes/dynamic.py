@@ -18,6 +18,7 @@ from flurm.core.records.nodes import Node
 _PLACE = ("hostname", "address", "port", "partitions")
 _HARDWARE = (
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib",
+    "system_cores", "system_memory_mib",
 )  # fmt: skip
 _DECLARED = ("declared", "weight", "features", "active_features", "gres")
 

@@ -16,7 +16,7 @@ from flurm.core.effects import (
 )
 from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import reboots
+from flurm.core.nodes import equipment, reboots
 from flurm.core.nodes.numbering import with_members
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
@@ -46,7 +46,10 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     before, cluster = cluster.nodes.get(command.name), joined
     node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
-    fault = _fault(node, command)
+    fault, drain_reason = _fault(node, command), command.drain_reason
+    if fault is None and command.found not in (None, node.found) and (command.found or node.found or node.gres):
+        drain_reason = drain_reason or equipment.loss(node, command.found or ())
+        node, cluster = node.with_(found=command.found), cluster.with_(shape_version=cluster.shape_version + 1)
     if fault is not None:
         node = node.with_(
             state=NodeState.IDLE if node.state is NodeState.UNKNOWN else node.state,
@@ -59,8 +62,8 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         node = reboots.come_back(node, command.now_s)
     elif node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs):
         node = _revived(cluster, node)
-    if command.drain_reason is not None:
-        node = lifecycle.drained(node, command.drain_reason, command.now_s)
+    if drain_reason is not None:
+        node = lifecycle.drained(node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
     lost = steps.lost_on(cluster, node, command)
@@ -83,7 +86,7 @@ def _fault(node: Node, command: RegisterNode) -> str | None:
         return f"Low RealMemory (reported:{facts.real_memory_mib} < {share:.2f}% of configured:{node.real_memory_mib})"
     if facts.tmp_disk_mib < node.tmp_disk_mib:
         return f"Low TmpDisk (reported:{facts.tmp_disk_mib} < configured:{node.tmp_disk_mib})"
-    return None
+    return None if command.found is None else equipment.fault(node, command.found)
 
 
 def _revived(cluster: Cluster, node: Node) -> Node:

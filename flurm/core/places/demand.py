@@ -1,4 +1,4 @@
-"""What a job needs of nodes, worked out once from what it wants and a partition, and which nodes could ever serve it.
+"""What a job needs of nodes, worked out once from what it wants and a partition.
 
 A `Demand` is the common ground of submission (could this ever run?), of placement (where does it run now?) and of the
 planner, which treats jobs of equal demand alike. CPUs are counted in whole cores: a node with two threads per core
@@ -8,13 +8,22 @@ gives two CPUs per core, even where the job uses one thread of each.
 import msgspec
 
 from flurm.core.places import features, names, oversubscription
-from flurm.core.places.free import Layout
-from flurm.core.places.memory import memory_of
+from flurm.core.places.asks import Ask, asks_of
+from flurm.core.places.memory import Memory, memory_of
 from flurm.core.places.quotas import Quota, quota_of
-from flurm.core.places.wanted import Wanted
-from flurm.core.records.cluster import Cluster
+from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted
+from flurm.core.records.cluster import Cluster, Settings
+from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
+
+SELECTION = (
+    "cr_cpu", "cr_socket", "cr_pack_nodes", "cr_one_task_per_core", "cr_core_default_dist_block",
+    "enforce_binding_gres",
+)  # fmt: skip
+"""The words that `Settings.selection` may have."""
+_OVER_SOCKETS, _IN_BLOCKS = 0xF0, 0x20
+_OF_THREADS = 0x8000
 
 
 class Demand(msgspec.Struct, frozen=True):
@@ -59,13 +68,32 @@ class Demand(msgspec.Struct, frozen=True):
     """Nodes with the most free CPUs come first."""
     too_much_memory: bool = False
     """More than a node may give by a limit."""
+    gres: tuple[Ask, ...] = ()
+    likes_near: bool = False
+    """It would rather have cores that are near its cards."""
+    stays_near: bool = False
+    """It takes no others."""
+    is_bound: bool = False
+    """Nor a card that has none of its cores near (--gres-flags=enforce-binding)."""
+    goes_round: bool = False
+    """Its cores are from each socket in turn."""
+    fills_sockets: bool = False
+    """Or from the fullest one that has enough."""
+    tasks_apart: bool = False
+    """No two tasks are on one core."""
+    counts_threads: bool = False
+    """It is charged for no more threads of its cores than it asks for."""
+    whole_sockets: bool = False
+    spared_cores: int = 0
+    """Of whole nodes it leaves so many to the system (--core-spec)."""
 
     @property
     def is_plain(self) -> bool:
-        """Whether free cores and memory alone decide what a node gives, and any nodes will do."""
+        """Whether free cores, memory and devices alone decide what a node gives, and any nodes will do."""
         return not (
             self.whole_nodes
             or self.all_memory
+            or self.whole_sockets
             or self.tasks_per_socket
             or self.required
             or self.contiguous
@@ -84,8 +112,72 @@ def _is_simple(text: str) -> bool:
 
 
 def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
-    """The demand of a request in a partition. Raises KeyError or BadNodeList for node lists that name no node."""
-    memory = memory_of(cluster.settings, wanted, partition)
+    """The demand of a request in a partition. Raises KeyError or BadNodeList for node lists that name no node, and
+    BadGres."""
+    words, asks = cluster.settings.selection, _completed(cluster.settings, wanted, partition)
+    for ask in asks:
+        wanted = _sized_for(wanted, ask)
+    if "cr_one_task_per_core" in words and not wanted.ntasks_per_core:
+        wanted = wanted._replace(ntasks_per_core=1)
+    spared = _spared_cores(cluster, wanted)
+    is_by_cards = any(ask.memory_each_mib for ask in asks)
+    memory = Memory() if is_by_cards else memory_of(cluster.settings, wanted, partition)
+    demand = _of_tasks(cluster, wanted._replace(exclusive=0) if spared else wanted, partition, memory)
+    fills = _fills_sockets(words, wanted)
+    likes_near = bool(asks) and not wanted.bit_flags & DISABLE_BINDING
+    is_bound = likes_near and bool(wanted.bit_flags & ENFORCE_BINDING or "enforce_binding_gres" in words)
+    most_nodes = min([demand.max_nodes, *(min(e.in_all, wanted.num_tasks or e.in_all) for e in asks if e.in_all)])
+    return msgspec.structs.replace(
+        demand, gres=asks, likes_near=likes_near, stays_near=is_bound, is_bound=is_bound, spared_cores=spared,
+        fills_sockets=fills, goes_round=not fills and (wanted.cpus_per_task or 1) == 1,
+        counts_threads="cr_cpu" in words, whole_sockets="cr_socket" in words,
+        tasks_apart=wanted.ntasks_per_core == 1 and not wanted.overcommit,
+        ceiling=partition.max_cpus_per_node if any(e.is_dealt and e.cpus_each for e in asks) else demand.ceiling,
+        max_nodes=most_nodes, target_nodes=min(demand.target_nodes, most_nodes) if asks else demand.target_nodes,
+    )  # fmt: skip
+
+
+def _completed(settings: Settings, wanted: Wanted, partition: Partition) -> tuple[Ask, ...]:
+    """Its asks, with the CPUs and the memory that a GPU comes with."""
+    found = []
+    for ask in asks_of(wanted):
+        if ask.per_task and wanted.overcommit:
+            ask = ask._replace(per_task=0, in_all=ask.per_task * (wanted.num_tasks or 1))
+        if ask.name == GPU:
+            usual = 0 if wanted.cpus_per_task else partition.cpus_per_gpu or settings.cpus_per_gpu
+            of_tasks = (wanted.ntasks_per_tres or 0) * (wanted.cpus_per_task or 1)
+            ask = ask._replace(cpus_each=max(ask.cpus_each or usual, of_tasks))
+        found.append(ask if settings.memory_is_consumed else ask._replace(memory_each_mib=0))
+    return tuple(found)
+
+
+def _sized_for(wanted: Wanted, ask: Ask) -> Wanted:
+    """The nodes, tasks and CPUs that follow from an ask."""
+    on_a_node = ask.on_a_node(1, wanted.sockets_per_node or 1)
+    if ask.in_all and (ask.per_node or ask.per_socket):
+        nodes = -(-ask.in_all // on_a_node)
+        wanted = wanted._replace(min_nodes=nodes, max_nodes=nodes)
+    if ask.per_task:
+        cpus = max(wanted.cpus_per_task or 1, ask.per_task * ask.cpus_each)
+        wanted = wanted._replace(num_tasks=ask.in_all // ask.per_task or wanted.num_tasks, cpus_per_task=cpus)
+    return wanted._replace(min_cpus_per_node=max(wanted.min_cpus_per_node or 1, on_a_node * ask.cpus_each))
+
+
+def _spared_cores(cluster: Cluster, wanted: Wanted) -> int:
+    if not (wanted.core_spec and cluster.settings.jobs_may_spare_cores):
+        return 0
+    threads = max((each.cpus_per_core for each in cluster.nodes.values()), default=1)
+    return -(-(wanted.core_spec ^ _OF_THREADS) // threads) if wanted.core_spec & _OF_THREADS else wanted.core_spec
+
+
+def _fills_sockets(words: tuple[str, ...], wanted: Wanted) -> bool:
+    if "cr_cpu" in words or "cr_socket" in words:
+        return True
+    asked = (wanted.task_distribution or 0) & _OVER_SOCKETS
+    return asked == _IN_BLOCKS if asked else "cr_core_default_dist_block" in words
+
+
+def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Memory) -> Demand:
     unit = max(1, wanted.cpus_per_task or 1) * memory.cpus_for_one
     tasks = None if wanted.overcommit else wanted.num_tasks
     floor = max(1, wanted.min_cpus_per_node or 1, unit, memory.least_cpus)
@@ -142,59 +234,6 @@ def _lowest(mask: int, count: int) -> int:
     return mask
 
 
-def eligible_nodes(cluster: Cluster, wanted: Wanted, partition: Partition) -> int:
-    """The nodes of the partition, as a mask, any of which could serve the job once it is idle and up."""
-    return eligible_for(Layout(cluster), demand_of(cluster, wanted, partition), partition)
-
-
-def eligible_for(layout: Layout, demand: Demand, partition: Partition) -> int:
-    """`eligible_nodes` for a demand: those with all features of the partition and a variant of the job's."""
-    mask = 0
-    variants = features.variants(demand.features)
-    for node, alike in layout.kinds:
-        if (
-            is_big_enough(demand, node)
-            and (not demand.features or any(features.matches(each.every, features_of(node)) for each in variants))
-            and set(partition.features_required) <= set(features_of(node))
-        ):
-            mask |= alike
-    return mask & partition.node_mask & ~demand.excluded
-
-
 def features_of(node: Node) -> tuple[str, ...]:
     """The features that count for placement: the active ones where they are known."""
     return node.features if node.active_features is None else node.active_features
-
-
-def is_big_enough(demand: Demand, node: Node) -> bool:
-    """Whether the node, when idle, gives the floor of CPUs with their memory, and has the shape asked for."""
-    return (
-        node.tmp_disk_mib >= demand.tmp_disk_mib
-        and node.sockets * node.boards >= demand.sockets
-        and node.cores_per_socket >= demand.cores_per_socket
-        and node.threads_per_core >= demand.threads_per_core
-        and most_cpus(demand, node) >= demand.floor
-    )
-
-
-def most_cpus(demand: Demand, node: Node) -> int:
-    """CPUs that an idle node of this kind can give to the tasks of a job."""
-    threads = node.threads_per_core
-    cores = node.cores
-    memory = node.real_memory_mib
-    if demand.memory_per_node_mib > memory:
-        return 0
-    if demand.tasks_per_socket:
-        per_core = min(demand.threads, threads)
-        per_socket = -(-demand.tasks_per_socket // per_core)
-        cores = min(cores, node.sockets * min(per_socket, max(1, node.cores // node.sockets)))
-    if demand.memory_per_cpu_mib:
-        if demand.whole_nodes:
-            if demand.memory_per_cpu_mib * node.cpus > memory:
-                return 0
-        else:
-            cores = min(cores, memory // (demand.memory_per_cpu_mib * threads))
-    if demand.quota is not None:
-        cores = min(cores, demand.quota.of(node, (1 << node.cores) - 1).bit_count())
-    cpus = min(cores * min(demand.threads, threads), demand.ceiling)
-    return cpus - cpus % demand.unit

@@ -1,4 +1,4 @@
-"""What is free on the nodes: a core bitmap and an amount of memory for each, changed in place, cheap to copy.
+"""What is free on the nodes: cores, memory and devices of each, changed in place, cheap to copy.
 
 Planning takes what it hands out and gives back what running jobs will release, so one `Free` describes one moment, now
 or later. Masks of the nodes with at least so many free cores or so much memory are kept once asked for, which is what
@@ -10,11 +10,14 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from operator import attrgetter
 
+from flurm.core.places import devices
+from flurm.core.places.asks import Ask
 from flurm.core.places.oversubscription import Shared
 from flurm.core.places.quotas import Quota, held_by, quota_of
 from flurm.core.places.switching import reaches
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import Devices, Grants, merged
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Node
 
@@ -23,7 +26,17 @@ class Free:
     """Free cores and memory per node index. Nodes that may not start jobs are outside `usable`."""
 
     __slots__ = (
-        "_with_cores", "_with_memory", "core_counts", "cores", "counted", "layout", "memory", "shared", "usable",
+        "_with_cores",
+        "_with_gres",
+        "_with_memory",
+        "core_counts",
+        "cores",
+        "counted",
+        "granted",
+        "layout",
+        "memory",
+        "shared",
+        "usable",
     )  # fmt: skip
 
     def __init__(
@@ -40,6 +53,8 @@ class Free:
         self.core_counts = [bits.bit_count() for bits in cores]
         self._with_cores = _masks_by_least(self.core_counts, layout.most_cores)
         self._with_memory: dict[int, int] = {}
+        self.granted: dict[int, Grants] = {}
+        self._with_gres: dict[tuple[Ask, int], int] = {}
 
     @classmethod
     def of(cls, cluster: Cluster, layout: Layout | None = None) -> Free:
@@ -50,18 +65,22 @@ class Free:
             0 if node.exclusive_job else every & ~node.used_cores
             for node, every in zip(nodes, layout.all_cores, strict=True)
         ]
-        memory = [node.real_memory_mib - node.used.memory_mib for node in nodes]
+        memory = [node.job_memory_mib - node.used.memory_mib for node in nodes]
         usable = mask_of([node.index for node in nodes if node.is_schedulable])
         counted = Shared()
         for allocation in _that_count(cluster):
             for share in allocation.shares:
                 counted.add(share.node, allocation.counted_in or "", share.cores)
-        return cls(layout, cores, memory, usable, Shared(_that_share(cluster, nodes)), counted)
+        free = cls(layout, cores, memory, usable, Shared(_that_share(cluster, nodes)), counted)
+        free.granted = {node.index: node.used_gres for node in nodes if node.used_gres}
+        for node in (each for each in nodes if (each.gres or each.found) and not each.has_its_devices):
+            free.grant(node.index, tuple(each.grant(each.count) for each in node.devices))
+        return free
 
     @classmethod
     def empty(cls, layout: Layout, usable: int | None = None) -> Free:
         """All configured nodes, idle; all of them up unless `usable` says which."""
-        memory = [node.real_memory_mib for node in layout.nodes]
+        memory = [node.job_memory_mib for node in layout.nodes]
         everything = (1 << len(layout.nodes)) - 1
         return cls(layout, list(layout.all_cores), memory, everything if usable is None else usable)
 
@@ -71,6 +90,7 @@ class Free:
         twin.layout, twin.usable = self.layout, self.usable
         twin.cores, twin.memory, twin.core_counts = self.cores[:], self.memory[:], self.core_counts[:]
         twin._with_cores, twin._with_memory = self._with_cores[:], self._with_memory.copy()
+        twin.granted, twin._with_gres = self.granted.copy(), self._with_gres.copy()
         twin.shared = self.shared.copy() if self.shared else Shared()
         twin.counted = self.counted.copy() if self.counted else Shared()
         return twin
@@ -111,7 +131,9 @@ class Free:
         for share in allocation.shares:
             node = share.node
             left = memory[node] - share.held.memory_mib if most_memory is None else min(memory[node], most_memory[node])
-            put(node, free[node] & ~share.cores, left)
+            put(node, 0 if allocation.whole_nodes else free[node] & ~share.cores, left)
+            if share.gres:
+                self.grant(node, share.gres)
             if allocation.counted_in is not None:
                 self.counted.add(node, allocation.counted_in, share.cores)
         if allocation.shared_in is not None or self.shared:
@@ -129,12 +151,35 @@ class Free:
         """Take these shares back."""
         put, free, memory, shared_in = self.put, self.cores, self.memory, allocation.shared_in
         for share in allocation.shares:
-            node, cores = share.node, share.cores
+            node = share.node
+            cores = self.layout.all_cores[node] & (-1 if allocation.whole_nodes else share.cores)
+            if share.gres:
+                self.grant(node, (), share.gres)
             if allocation.counted_in is not None:
                 self.counted.remove(node, allocation.counted_in, cores)
             if shared_in is not None:
                 cores = self.shared.remove(node, shared_in, cores)
             put(node, free[node] | cores, memory[node] + share.held.memory_mib)
+
+    def grant(self, node: int, more: Grants, less: Grants = ()) -> None:
+        """Hand devices of a node out, and take some back."""
+        self.granted[node] = merged(self.granted.get(node, ()) + more, less)
+        for (ask, count), mask in self._with_gres.items():
+            self._with_gres[ask, count] = mask & ~(1 << node) | (devices.most(self.stock(node), ask) >= count) << node
+
+    def stock(self, node: int) -> Devices:
+        """The devices that are to be had there."""
+        every = self.layout.nodes[node].devices
+        return every and devices.left(every, self.granted.get(node, ()))
+
+    def with_gres(self, ask: Ask, count: int) -> int:
+        """Nodes with at least so many of what is asked for, as a mask."""
+        key = Ask(ask.name, ask.type), count
+        if key not in self._with_gres:
+            able = sum(alike for node, alike in self.layout.kinds if devices.most(node.devices, ask) >= count)
+            short = (node for node in self.granted if devices.most(self.stock(node), ask) < count)
+            self._with_gres[key] = able & ~mask_of(short)
+        return self._with_gres[key]
 
     def with_cores(self, count: int) -> int:
         """Nodes with at least so many free cores, as a mask."""
@@ -179,19 +224,21 @@ class Layout:
     configuration is asked once per kind and not once per node.
     """
 
-    __slots__ = ("all_cores", "by_weight", "kinds", "most_cores", "most_threads", "nodes", "switches")
+    __slots__ = ("all_cores", "by_weight", "kind_of", "kinds", "most_cores", "most_threads", "nodes", "switches")
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
-        self.all_cores = tuple([(1 << node.cores) - 1 for node in self.nodes])
-        self.most_cores = max([node.cores for node in self.nodes], default=0)
-        self.most_threads = max([node.threads_per_core for node in self.nodes], default=1)
         switches = cluster.settings.switches
         self.switches = reaches(switches, cluster.node_order) if switches else ()
         members: dict[tuple, list[int]] = {}
         for index, node in enumerate(self.nodes):
             members.setdefault(_KIND(node), []).append(index)
         self.kinds = tuple([(self.nodes[indexes[0]], mask_of(indexes)) for indexes in members.values()])
+        self.most_cores = max([node.cores for node, _ in self.kinds], default=0)
+        self.most_threads = max([node.cpus_per_core for node, _ in self.kinds], default=1)
+        self.kind_of = {index: kind for kind, indexes in enumerate(members.values()) for index in indexes}
+        cores = [node.job_cores for node, _ in self.kinds]
+        self.all_cores = tuple([cores[self.kind_of[index]] for index in range(len(self.nodes))])
         masks: dict[int, int] = {}
         for node, mask in self.kinds:
             masks[node.weight] = masks.get(node.weight, 0) | mask
@@ -228,7 +275,7 @@ def mask_of(indexes: Iterable[int]) -> int:
 
 _KIND = attrgetter(
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib", "weight",
-    "features", "active_features",
+    "features", "active_features", "gres", "found", "system_cores", "system_memory_mib",
 )  # fmt: skip
 
 

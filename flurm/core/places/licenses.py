@@ -13,9 +13,10 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.resources import NOTHING, Resources
 
-__all__ = ["are_valid", "free", "parse", "used", "wanted"]
+__all__ = ["are_valid", "configured", "free", "parse", "remote", "used", "wanted"]
 
 _ONE = re.compile(r"([^\s:=*|,]+)(?:[:=](\d{1,9}))?")
+_ABSOLUTE = 1
 _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 
 
@@ -40,13 +41,27 @@ def wanted(text: str | None) -> Resources:
         return Resources.counted({str(text): 1})
 
 
-def are_valid(asked: str | None, configured: str | None) -> bool:
+def are_valid(asked: str | None, there: str | None) -> bool:
     """Whether all that is asked for is configured, and in such numbers."""
     try:
-        asked_for, total = parse(asked), parse(configured)
+        asked_for, total = parse(asked), parse(there)
     except ValueError:
         return False
     return all(count <= total.get(name, -1) for name, count in asked_for.items())
+
+
+def remote(cluster: Cluster) -> dict[str, int]:
+    """What the cluster is allowed of those that several share (sacctmgr add resource)."""
+    here, found = cluster.settings.cluster_name.lower(), {}
+    for name, row in sorted(cluster.registry.resources.items()):
+        if not row.deleted and here in row.allowed and _ONE.fullmatch(f"{name}:{row.count}"):
+            found[name] = row.allowed[here] if row.flags & _ABSOLUTE else row.count * row.allowed[here] // 100
+    return found
+
+
+def configured(cluster: Cluster) -> str:
+    """All that there are, as a text."""
+    return ",".join(filter(None, [cluster.settings.licenses, *(f"{name}:{n}" for name, n in remote(cluster).items())]))
 
 
 def used(cluster: Cluster, reservation: str | None = None) -> Resources:
@@ -57,4 +72,4 @@ def used(cluster: Cluster, reservation: str | None = None) -> Resources:
 
 def free(cluster: Cluster) -> Resources:
     """What nobody holds; less than nothing where there was more once."""
-    return Resources.counted(parse(cluster.settings.licenses)) - used(cluster)
+    return Resources.counted(parse(configured(cluster))) - used(cluster)

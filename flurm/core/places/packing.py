@@ -1,26 +1,28 @@
-"""Packing: the nodes, cores and memory that a demand gets at one moment.
+"""Packing: the nodes that a demand gets at one moment.
 
 `place` answers for one moment (`Free`) and one set of candidate nodes, as select/cons_tres of Slurm 22.05 does in the
 common cases: nodes of lower weight come first; among nodes of one weight the smallest stretch of neighbours that
-suffices is used, so that large stretches stay whole; inside it a node that takes all that is left is preferred, else
+suffices is used, so that large stretches stay whole; inside it the fullest node that takes all is preferred, else
 nodes are filled in order, leaving every later node its minimum. Required nodes are filled before others. Where the
-number of nodes is bounded and filling in order would not do, nodes too small to leave a solution are passed over. Cores
-are the lowest free ones.
+number of nodes is bounded and filling in order would not do, nodes too small to leave a solution are passed over.
+What each node gives then is in `dealing` and `offers`.
 
 Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N as few as the CPUs need.
 """
 
 from bisect import bisect_left
 
+from msgspec.structs import replace
+
 from flurm.core.places import features
-from flurm.core.places.demand import Demand, features_of, most_cpus
+from flurm.core.places.dealing import Capacities
+from flurm.core.places.demand import Demand, features_of
 from flurm.core.places.free import Free, Layout, mask_of
-from flurm.core.places.quotas import sockets_of
+from flurm.core.places.offers import most_cpus
 from flurm.core.places.switching import attempts
-from flurm.core.records.bits import bits_of, lowest
-from flurm.core.records.jobs import Allocation, NodeShare
+from flurm.core.records.bits import bits_of
+from flurm.core.records.jobs import Allocation
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.resources import Resources
 
 
 def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
@@ -57,34 +59,50 @@ def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | No
 
 
 def _place_in(demand: Demand, free: Free, candidates: int) -> Allocation | None:
-    """`place` where all candidates are equally far from each other."""
+    """`place` where all candidates are equally far from each other. For cores near its cards a job takes other nodes,
+    but no more and no heavier ones."""
+    found = _place_as_is(demand, free, candidates)
+    if found is None or not demand.likes_near or demand.stays_near or demand.whole_nodes:
+        return found
+    near = replace(demand, stays_near=True, max_nodes=len(found.shares))
+    alike = sum(group for group in free.layout.by_weight if group & found.node_mask)
+    return _place_as_is(near, free, candidates & alike) or found
+
+
+def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     most_threads = free.layout.most_threads
     mask = candidates & free.usable & free.with_cores(-(-demand.floor // most_threads))
     if demand.memory_per_node_mib:
         mask &= free.with_memory(demand.memory_per_node_mib)
     elif demand.memory_per_cpu_mib:
         mask &= free.with_memory(demand.memory_per_cpu_mib * demand.floor)
-    if demand.required & ~mask or mask.bit_count() < demand.min_nodes:
+    for ask in demand.gres:
+        mask &= free.with_gres(ask, ask.on_a_node(1, demand.sockets))
+    if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
         return None
     if free.cores_in(mask) * min(demand.threads, most_threads) < demand.cpus:
         return None
-    capacities = _Capacities(demand, free)
-    if demand.is_plain and most_threads == 1:
+    capacities = Capacities(demand, free)
+    if demand.gres:
+        is_single = demand.target_nodes == 1 and demand.is_plain
+        if is_single and (index := capacities.snuggest(_lightest(free, mask), demand.cpus)) is not None:
+            return capacities.allocation({index: capacities[index]})
+    elif demand.is_plain and most_threads == 1:
         if demand.cpus <= demand.floor and demand.target_nodes == 1:
-            return _place_on_one(demand, free, mask)
+            return _place_on_one(demand, free, mask, capacities)
         chosen = _choose(demand, free, {}, mask, capacities)
-        return None if chosen is None else _allocation(demand, free, chosen)
+        return None if chosen is None else capacities.allocation(chosen)
     for variant in features.variants(demand.features):
         chosen = _choose_variant(demand, free, mask, variant, capacities)
         if chosen is not None:
-            return _allocation(demand, free, chosen)
+            return capacities.allocation(chosen)
     return None
 
 
 def fits_when_idle(demand: Demand, layout: Layout, candidates: int) -> bool:
     """Whether `place` would find room on these nodes if nothing ran on them, asked by kinds of nodes if possible."""
     variants = features.variants(demand.features)
-    if demand.required or demand.contiguous or len(variants) > 1 or variants[0].counts:
+    if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
         return place(demand, Free.empty(layout), candidates) is not None
     room, cpus, nodes = demand.max_nodes, demand.cpus, demand.min_nodes
     sizes = [(most_cpus(demand, node), (alike & candidates).bit_count()) for node, alike in layout.kinds]
@@ -96,67 +114,29 @@ def fits_when_idle(demand: Demand, layout: Layout, candidates: int) -> bool:
     return cpus <= 0 and nodes <= 0
 
 
-def capacity(demand: Demand, free: Free, index: int) -> int:
-    """CPUs that the node can give to the job's tasks now; 0 where it cannot give the floor."""
-    node = free.layout.nodes[index]
-    cores = free.core_counts[index]
-    memory = free.memory[index]
-    threads = node.threads_per_core
-    if demand.whole_nodes and cores < node.cores:
-        return 0
-    if demand.all_memory and memory < node.real_memory_mib:
-        return 0
-    if demand.tasks_per_socket:
-        cores = _spread_over_sockets(demand, free, index).bit_count()
-    if demand.memory_per_cpu_mib:
-        if demand.whole_nodes:
-            if demand.memory_per_cpu_mib * node.cpus > memory:
-                return 0
-        else:
-            cores = min(cores, memory // (demand.memory_per_cpu_mib * threads))
-    elif demand.memory_per_node_mib > memory:
-        return 0
-    cpus = cores * (threads if threads < demand.threads else demand.threads)
-    if cpus > demand.ceiling:
-        cpus = demand.ceiling
-    cpus -= cpus % demand.unit
-    return cpus if cpus >= demand.floor else 0
+def _place_on_one(demand: Demand, free: Free, mask: int, capacities: Capacities) -> Allocation | None:
+    """One node that gives all: the fullest of the shortest stretch of the lowest weight."""
+    index = capacities.snuggest(_shortest_stretch(_lightest(free, mask)), demand.floor)
+    return None if index is None else capacities.allocation({index: demand.floor})
 
 
-class _Capacities(dict[int, int]):
-    """`capacity` by node index, worked out when it is looked at."""
-
-    def __init__(self, demand: Demand, free: Free) -> None:
-        self._demand, self._free = demand, free
-        self.largest = free.layout.most_cores * free.layout.most_threads
-
-    def __missing__(self, index: int) -> int:
-        cpus = self[index] = capacity(self._demand, self._free, index)
-        return cpus
+def _lightest(free: Free, mask: int) -> int:
+    return next(mask & group for group in free.layout.by_weight if mask & group)
 
 
-def _place_on_one(demand: Demand, free: Free, mask: int) -> Allocation | None:
-    """One node that gives all: the first of the shortest stretch of the lowest weight."""
-    for group in free.layout.by_weight:
-        if mask & group:
-            index = _first_of_shortest_stretch(mask & group)
-            return Allocation((_share(demand, free, index, demand.floor),))
-    return None
-
-
-def _first_of_shortest_stretch(mask: int) -> int:
-    """Index of the first node of the shortest run of set bits."""
+def _shortest_stretch(mask: int) -> int:
+    """The first of the shortest runs of set bits."""
     starts = mask & ~(mask << 1)
-    if starts & (starts - 1):
-        length = 1
-        while not (ended := starts & ~(mask >> length)):
-            length += 1
-        starts = ended
-    return (starts & -starts).bit_length() - 1
+    if not starts & (starts - 1):
+        return mask
+    length = 1
+    while not (ended := starts & ~(mask >> length)):
+        length += 1
+    return ((1 << length) - 1) * (ended & -ended)
 
 
 def _choose_variant(
-    demand: Demand, free: Free, mask: int, variant: features.Variant, capacities: _Capacities
+    demand: Demand, free: Free, mask: int, variant: features.Variant, capacities: Capacities
 ) -> dict[int, int] | None:
     """Index and capacity of the nodes to use under one variant of the features, in the order to fill them."""
     nodes = free.layout.nodes
@@ -172,11 +152,18 @@ def _choose_variant(
     if not required.issubset(indexes) or len(indexes) < demand.min_nodes or len(required) > demand.max_nodes:
         return None
     first = {index: capacities[index] for index in sorted(required)}
-    return _choose(demand, free, first, mask_of(index for index in indexes if index not in required), capacities)
+    others = mask_of(index for index in indexes if index not in required)
+    chosen = _choose(demand, free, dict(first), others, capacities)
+    if chosen is None or capacities.have_the_devices(chosen):
+        return chosen
+    for more in capacities.with_the_devices(first, others):
+        if chosen := _choose(demand, free, more, others & ~mask_of(more), capacities):
+            return chosen
+    return None
 
 
 def _choose(
-    demand: Demand, free: Free, first: dict[int, int], others: int, capacities: _Capacities
+    demand: Demand, free: Free, first: dict[int, int], others: int, capacities: Capacities
 ) -> dict[int, int] | None:
     if demand.least_loaded:
         return _emptiest(demand, free, first, others, capacities)
@@ -193,7 +180,7 @@ def _choose(
 
 
 def _emptiest(
-    demand: Demand, free: Free, chosen: dict[int, int], others: int, capacities: _Capacities
+    demand: Demand, free: Free, chosen: dict[int, int], others: int, capacities: Capacities
 ) -> dict[int, int] | None:
     """Take nodes by weight, then those with the most free CPUs, until CPUs and nodes suffice."""
     cpus, nodes = demand.cpus - sum(chosen.values()), demand.target_nodes - len(chosen)
@@ -211,11 +198,15 @@ def _suffices(demand: Demand, chosen: dict[int, int]) -> bool:
     return demand.min_nodes <= len(chosen) <= demand.max_nodes and sum(chosen.values()) >= demand.cpus
 
 
-def _fill(demand: Demand, free: Free, chosen: dict[int, int], others: int, capacities: _Capacities) -> dict[int, int]:
+def _fill(demand: Demand, free: Free, chosen: dict[int, int], others: int, capacities: Capacities) -> dict[int, int]:
     """Take nodes by weight, then by the stretch that fits best, until CPUs and nodes suffice or none are left."""
     cpus = demand.cpus - sum(chosen.values())
     nodes = demand.target_nodes - len(chosen)
     for group in free.layout.by_weight:
+        for index in _beside(demand.required & group, others & group) if demand.required & group else ():
+            if cpus > 0 or nodes > 0:
+                chosen[index] = capacities[index]
+                cpus, nodes, others = cpus - capacities[index], nodes - 1, others ^ 1 << index
         stretches = _stretches(others & group)
         ranked: list[tuple[int, int, range]] | None = None
         while stretches and (cpus > 0 or nodes > 0):
@@ -234,6 +225,13 @@ def _fill(demand: Demand, free: Free, chosen: dict[int, int], others: int, capac
     return chosen
 
 
+def _beside(required: int, others: int) -> list[int]:
+    """The others in the stretch of the first required node: those above it, then those below."""
+    first = (required & -required).bit_length() - 1
+    run = next(each for each in _stretches(required | others) if first in each)
+    return [index for index in (*range(first, run.stop), *range(first, run.start - 1, -1)) if others >> index & 1]
+
+
 def _stretches(mask: int) -> list[range]:
     """The runs of neighbouring nodes in a mask."""
     found = []
@@ -249,7 +247,7 @@ def _stretches(mask: int) -> list[range]:
     return found
 
 
-def _smallest_sufficient(stretches: list[range], capacities: _Capacities, cpus: int, nodes: int) -> range | None:
+def _smallest_sufficient(stretches: list[range], capacities: Capacities, cpus: int, nodes: int) -> range | None:
     """The shortest stretch with enough nodes and CPUs."""
     for stretch in sorted(stretches, key=len):
         if len(stretch) < nodes or len(stretch) * capacities.largest < cpus:
@@ -262,8 +260,11 @@ def _smallest_sufficient(stretches: list[range], capacities: _Capacities, cpus: 
     return None
 
 
-def _in_filling_order(stretch: range, capacities: _Capacities, cpus: int, nodes: int) -> list[int]:
+def _in_filling_order(stretch: range, capacities: Capacities, cpus: int, nodes: int) -> list[int]:
     """The nodes of a stretch to take: one that gives all that is left as soon as one is enough, else the next."""
+    may_be_one = nodes <= 1 and 0 < cpus <= capacities.largest
+    if may_be_one and (one := capacities.snuggest((1 << stretch.stop) - (1 << stretch.start), cpus)) is not None:
+        return [one]
     taken: list[int] = []
     for index in stretch:
         if cpus <= 0 and nodes <= 0:
@@ -317,41 +318,3 @@ def _window(demand: Demand, run: range, capacities: dict[int, int]) -> dict[int,
         if cpus <= 0 and len(window) >= demand.target_nodes and not demand.required & ~mask_of(window):
             return window
     return window if cpus <= 0 and len(window) >= demand.min_nodes else None
-
-
-def _allocation(demand: Demand, free: Free, chosen: dict[int, int]) -> Allocation:
-    """Deal the CPUs out over the chosen nodes: each gets its floor, earlier ones as much as they can give."""
-    shares = []
-    cpus, later = demand.cpus, len(chosen)
-    for index, most in chosen.items():
-        later -= 1
-        here = max(demand.floor, min(most, cpus - later * demand.floor))
-        here = min(most, here + -here % demand.unit)
-        cpus -= here
-        shares.append(_share(demand, free, index, here))
-    shares.sort(key=lambda share: share.node)
-    return Allocation(tuple(shares), demand.whole_nodes)
-
-
-def _share(demand: Demand, free: Free, index: int, cpus: int) -> NodeShare:
-    node = free.layout.nodes[index]
-    if demand.whole_nodes:
-        cores, cpus = free.layout.all_cores[index], node.cpus
-    else:
-        count = -(-cpus // min(demand.threads, node.threads_per_core))
-        bits = _spread_over_sockets(demand, free, index) if demand.tasks_per_socket else free.cores[index]
-        cores, cpus = lowest(bits, count), count * node.threads_per_core
-    memory = node.real_memory_mib if demand.all_memory else demand.memory_per_node_mib
-    if demand.memory_per_cpu_mib:
-        memory = demand.memory_per_cpu_mib * cpus
-    return NodeShare(index, cores, Resources(cpus, memory))
-
-
-def _spread_over_sockets(demand: Demand, free: Free, index: int) -> int:
-    """The free cores of a node that are left when no socket may carry more than its tasks."""
-    node = free.layout.nodes[index]
-    most = -(-demand.tasks_per_socket // min(demand.threads, node.threads_per_core))
-    kept = 0
-    for socket in sockets_of(node):
-        kept |= lowest(free.cores[index] & socket, most)
-    return kept

@@ -7,8 +7,10 @@ whoever carries a plan out asks `check_still_free`.
 
 from typing import NamedTuple
 
-from flurm.core.places import features, names, tenancy
-from flurm.core.places.demand import Demand, demand_of, eligible_for, eligible_nodes
+from flurm.core.places import devices, features, names, tenancy
+from flurm.core.places.asks import BadGres
+from flurm.core.places.demand import Demand, demand_of
+from flurm.core.places.eligible import eligible_for, eligible_nodes
 from flurm.core.places.free import Free, Layout
 from flurm.core.places.oversubscription import Shared
 from flurm.core.places.packing import fits_when_idle, place
@@ -80,6 +82,8 @@ def misfit(cluster: Cluster, wanted: Wanted, partition: Partition, layout: Layou
         demand = demand_of(cluster, wanted, partition)
     except (KeyError, names.BadNodeList):
         return Misfit(Refusal.INVALID_NODE_NAME)
+    except BadGres as bad:
+        return Misfit(bad.refusal)
     return misfit_of(layout or Layout(cluster), wanted, demand, partition)
 
 
@@ -89,7 +93,7 @@ def misfit_of(layout: Layout, wanted: Wanted, demand: Demand, partition: Partiti
     if demand.too_much_memory:
         return Misfit(reason=Reason.TOO_MUCH_MEMORY)
     most = partition.max_cpus_per_node
-    if demand.cpus > sum((alike & within).bit_count() * min(node.cpus, most) for node, alike in layout.kinds):
+    if demand.cpus > sum((alike & within).bit_count() * min(node.job_cpus, most) for node, alike in layout.kinds):
         return Misfit(reason=Reason.PARTITION_CONFIG)
     if wanted.min_nodes > min(within.bit_count(), partition.max_nodes):
         return Misfit(reason=Reason.PARTITION_NODE_LIMIT)
@@ -130,14 +134,16 @@ def _what_no_node_has(demand: Demand, nodes: list[Node]) -> str | None:
 
 
 def check_still_free(cluster: Cluster, allocation: Allocation, user_id: int) -> bool:
-    """Whether an allocation planned earlier can still be handed out: its nodes up, its cores and memory free."""
+    """Whether an allocation planned earlier can still be handed out: its nodes up, all of it free."""
     for share in allocation.shares:
         if share.node >= len(cluster.node_order):
             return False
         node = cluster.node_at(share.node)
         if not node.is_schedulable or node.exclusive_job or not has_room(cluster, node, allocation, share.cores):
             return False
-        if share.cores >> node.cores or share.held.memory_mib > node.real_memory_mib - node.used.memory_mib:
+        if share.cores >> node.cores or share.held.memory_mib > node.job_memory_mib - node.used.memory_mib:
+            return False
+        if share.gres and not devices.has_all(devices.left(node.devices, node.used_gres), share.gres):
             return False
         if allocation.whole_nodes and node.used_cores:
             return False

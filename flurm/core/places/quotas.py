@@ -28,11 +28,11 @@ class Quota(NamedTuple):
         one. A limit below the threads of a core is a core."""
         again, free = free & used, free & ~used
         if self.per_socket < UNLIMITED:
-            most, cores = max(1, self.per_socket // node.threads_per_core), free
+            most, cores = max(1, self.per_socket // node.cpus_per_core), free
             free = 0
             for socket in sockets_of(node):
                 free |= lowest(cores & socket, most - (used & socket).bit_count())
-        return again | lowest(free, max(1, self.per_node // node.threads_per_core) - used.bit_count())
+        return again | lowest(free, max(1, self.per_node // node.cpus_per_core) - used.bit_count())
 
 
 def quota_of(partition: Partition) -> Quota | None:
@@ -43,7 +43,7 @@ def quota_of(partition: Partition) -> Quota | None:
 
 def sockets_of(node: Node) -> Iterator[int]:
     """The cores of each socket."""
-    size = max(1, node.cores // max(1, node.sockets * node.boards))
+    size = max(1, node.cores // max(1, node.sockets))
     return (((1 << size) - 1) << start for start in range(0, node.cores, size))
 
 

@@ -8,7 +8,7 @@ from flurm.core.records.jobs import JobSpec
 
 __all__ = ["Wanted", "wanted_of"]
 
-SPREAD_JOB, USE_MIN_NODES = 0x100, 0x200
+ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x80000
 """Of `JobSpec.bit_flags`."""
 
 
@@ -38,6 +38,15 @@ class Wanted(NamedTuple):
     overcommit: bool
     time_limit_min: int | None
     bit_flags: int
+    task_distribution: int | None
+    core_spec: int | None
+    tres_per_job: str | None
+    tres_per_node: str | None
+    tres_per_socket: str | None
+    tres_per_task: str | None
+    cpus_per_tres: str | None
+    mem_per_tres: str | None
+    ntasks_per_tres: int | None
 
     @property
     def spreads(self) -> bool | None:

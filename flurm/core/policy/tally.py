@@ -15,7 +15,7 @@ from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.registry import CPU, MEMORY, NODE
 
 _PAYER = attrgetter("spec.user_id", "spec.account", "spec.qos", "spec.licenses", "partition")
-_HELD = attrgetter("held")
+_HELD = attrgetter("held", "gres")
 
 
 class Need(NamedTuple):
@@ -24,6 +24,8 @@ class Need(NamedTuple):
     amounts: Amounts
     minutes: int
     allocation: Allocation | None = None
+    densest: Amounts | None = None
+    """The most of each generic resource on one node."""
 
 
 class Excess(NamedTuple):
@@ -106,7 +108,7 @@ class Tally:
 
     def excess(self, terms: Terms, need: Need) -> Excess | None:
         """The first limit that keeps the job from starting."""
-        gates, (amounts, minutes, _) = self._gates.get(terms), need
+        gates, (amounts, minutes, _, _) = self._gates.get(terms), need
         if gates is None:
             gates = self._gates[terms] = [gate for bound in terms.bounds if (gate := self._gate(bound, terms))]
         for bound, key, taken, left, pace in gates:
@@ -168,7 +170,7 @@ def _on_a_node(key: int, need: Need) -> int:
         return 0
     if key in (CPU, MEMORY):
         return max(share.held.cpus if key == CPU else share.held.memory_mib for share in need.allocation.shares)
-    return need.amounts.get(key, 0) // need.amounts[NODE]
+    return (need.densest or {}).get(key) or need.amounts.get(key, 0) // need.amounts[NODE]
 
 
 def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Bound | None:

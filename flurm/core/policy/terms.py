@@ -5,11 +5,12 @@ from dataclasses import dataclass
 from typing import Any
 
 from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
+from flurm.core.policy.tres import WALL, of_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE, Association, Qos
+from flurm.core.records.registry import Association, Qos
 from flurm.core.records.scheduling import Payer
 
 PART_MIN_NODE, PART_MAX_NODE, PART_TIME_LIMIT, ENFORCE_USAGE_THRES, NO_RESERVE, REQ_RESV = 1, 2, 4, 8, 0x10, 0x20
@@ -91,8 +92,7 @@ def qos_named(cluster: Cluster, name: str | None) -> Qos | None:
 def totals_of(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
     """The TRES of a partition, or of the cluster."""
     nodes = list(cluster.nodes.values()) if partition is None else cluster.nodes_in(partition.node_mask)
-    cpus = sum(node.cpus for node in nodes)
-    return {CPU: cpus, MEMORY: sum(node.real_memory_mib for node in nodes), NODE: len(nodes), BILLING: cpus}
+    return {key: amount for key, amount in of_nodes(cluster, nodes).items() if key != WALL}
 
 
 def _terms(cluster: Cluster, payer: Payer) -> Terms:

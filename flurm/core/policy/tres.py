@@ -1,14 +1,20 @@
 """A job's size as limits, bills and priorities count it: amounts by TRES id."""
 
 import re
+from collections.abc import Collection
 from functools import lru_cache
 
 from flurm.core.places import licenses
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import Device, Grant, totals
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.nodes import Node
 from flurm.core.records.registry import BILLING, CPU, MEMORY, NODE
 
 Amounts = dict[int, int]
+Named = dict[str, int]
+_MOST = 1 << 62
 WALL = 0
 """Stands beside the TRES for the job itself, whose seconds are those on the wall."""
 _WEIGHT = re.compile(r"\s*([^=\s]+)=(-?\d{1,12}\.?\d*|\.\d+)([kmgtp]?)\s*")
@@ -26,8 +32,29 @@ def weights_in(text: str) -> dict[str, float]:
     return found
 
 
-def billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, asked: str | None = None) -> int:
-    """What a second of so much, and of the licenses asked for, costs by TRESBillingWeights; without any, its CPUs."""
+def amounts(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> Amounts:
+    """All that so much counts for in a partition; of what is `named`, what is tracked."""
+    cost = _billing(cluster, partition, cpus, memory_mib, nodes, named)
+    found = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
+    return found | tracked(cluster, named) if named else found
+
+
+def tracked(cluster: Cluster, named: Named) -> Amounts:
+    """Those that have an id, by it and in its order."""
+    known = cluster.registry.tres
+    return dict(sorted((known[name].id, min(n, _MOST)) for name, n in named.items() if n and name in known))
+
+
+def by_name(gres: Collection[Grant | Device], asked_licenses: str | None = None) -> Named:
+    """Generic resources and licenses as TRES."""
+    found = {f"gres/{name}": count for name, count in totals(gres).items()} if gres else {}
+    for name, count in licenses.wanted(asked_licenses).counts if asked_licenses else ():
+        found[f"license/{name}"] = count
+    return found
+
+
+def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> int:
+    """What a second of so much costs by TRESBillingWeights; without any, its CPUs."""
     known = cluster.partitions.get(partition)
     if known is None or not known.billing_weights:
         return cpus
@@ -35,34 +62,41 @@ def billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes:
         weight = weights_in(known.billing_weights).get
     except ValueError:  # the first release took any text
         return cpus
-    parts = cpus * weight("cpu", 0), memory_mib * weight("mem", 0), nodes * weight("node", 0)
-    flags = cluster.scheduling.priorities.flags
-    cost = max(parts) if "max_tres" in flags or "max_tres_gres" in flags else parts[0] + parts[1] + parts[2]
-    for name, count in licenses.wanted(asked).counts if asked else ():
-        cost += count * weight(f"license/{name.lower()}", 0)
-    return max(0, min(int(cost), 1 << 62))
+    flags, added, highest = cluster.scheduling.priorities.flags, 0.0, 0.0
+    always_added = ("license/", "gres/") if "max_tres_gres" in flags else "license/" if "max_tres" in flags else ""
+    for name, count in ({"cpu": cpus, "mem": memory_mib, "node": nodes} | named).items():
+        if name.startswith(always_added):
+            added += count * weight(name.lower(), 0)
+        else:
+            highest = max(highest, count * weight(name.lower(), 0))
+    return max(0, min(int(added + highest), _MOST))
 
 
-def amounts(cluster: Cluster, spec: JobSpec, partition: str, cpus: int, memory_mib: int, nodes: int) -> Amounts:
-    """All that a job of this size counts for."""
-    cost = billing(cluster, partition, cpus, memory_mib, nodes, spec.licenses)
-    found = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
-    for name, count in licenses.wanted(spec.licenses).counts if spec.licenses else ():
-        if (tracked := cluster.registry.tres.get(f"license/{name}")) is not None:
-            found[tracked.id] = count
-    return found
-
-
-def asked_for(cluster: Cluster, spec: JobSpec, partition: str) -> Amounts:
-    """The least that a job would get."""
+def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
+    """The least that a job would get; `size` are its CPUs and its memory, where these are known better."""
     cpus = spec.min_nodes if spec.overcommit else spec.cpus
     memory_mib = (spec.memory_per_cpu_mib or 0) * cpus or (spec.memory_per_node_mib or 0) * spec.min_nodes
-    return amounts(cluster, spec, partition, cpus, memory_mib, spec.min_nodes)
+    cpus, memory_mib = size or (cpus, memory_mib)
+    gres = []
+    for ask in valid_asks_of(spec):
+        count = ask.total(spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1)
+        cpus = max(cpus, min(count * ask.cpus_each, _MOST))
+        memory_mib = min(count * ask.memory_each_mib, _MOST) or memory_mib
+        gres.append(Grant(ask.name, type=ask.type, count=count))
+    return amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, by_name(gres, spec.licenses))
 
 
 def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
     """What it has got."""
-    cpus = memory_mib = 0
+    cpus, memory_mib, gres = 0, 0, list[Grant]()
     for share in allocation.shares:
         cpus, memory_mib = cpus + share.held.cpus, memory_mib + share.held.memory_mib
-    return amounts(cluster, spec, partition, cpus, memory_mib, len(allocation.shares))
+        gres += share.gres
+    named = by_name(gres, spec.licenses) if gres or spec.licenses else {}
+    return amounts(cluster, partition, cpus, memory_mib, len(allocation.shares), named)
+
+
+def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "") -> Amounts:
+    """What they have for jobs."""
+    cpus, memory_mib = sum(each.job_cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
+    return amounts(cluster, partition, cpus, memory_mib, len(nodes), by_name([e for n in nodes for e in n.devices]))

@@ -77,6 +77,11 @@ class Settings(Record, frozen=True):
     """Where reboots are the controller's task (SlurmctldParameters=reboot_from_controller): what it runs for them."""
     user_triggers: bool = False
     """Whether users may set triggers (SlurmctldParameters=allow_user_triggers)."""
+    cpus_per_gpu: int = 0
+    memory_per_gpu_mib: int = 0
+    selection: tuple[str, ...] = ()
+    """Words of SelectTypeParameters that say how cores are handed out; see flurm.core.places.demand."""
+    jobs_may_spare_cores: bool = False
 
 
 class Accounting(Record, frozen=True):
@@ -91,6 +96,8 @@ class Accounting(Record, frozen=True):
     """The words of AccountingStorageEnforce, with those that follow from them, and of AccountingStoreFlags."""
     tracks_wckeys: bool = False
     has_extern_steps: bool = False
+    tracked: tuple[str, ...] = ()
+    """TRES beside the standard ones."""
 
     @property
     def has_limits(self) -> bool:

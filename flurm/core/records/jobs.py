@@ -2,6 +2,7 @@
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.enums import JobFlag, JobState, Reason
+from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
 from flurm.core.records.steps import Step
@@ -200,6 +201,7 @@ class NodeShare(Record, frozen=True):
     node: int
     cores: Mask
     held: Resources = NOTHING
+    gres: Grants = ()
 
     def __post_init__(self) -> None:
         if type(self.cores) is not Mask:
@@ -225,7 +227,7 @@ class Allocation(Record, frozen=True):
         """What nobody else can have of it now."""
         if not self.is_idle:
             return self
-        return Allocation(tuple(NodeShare(e.node, EMPTY, e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
+        return Allocation(tuple(e.with_(cores=EMPTY, held=e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
 
     @property
     def node_mask(self) -> int:
@@ -239,6 +241,11 @@ class Allocation(Record, frozen=True):
     def held(self) -> Resources:
         """What it is over all nodes."""
         return sum((share.held for share in self.shares), NOTHING)
+
+    @property
+    def gres(self) -> Grants:
+        """The grants of all nodes."""
+        return tuple([grant for share in self.shares for grant in share.gres])
 
 
 class Pause(Record, frozen=True):

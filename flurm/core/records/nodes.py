@@ -2,6 +2,7 @@
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
+from flurm.core.records.gres import Devices, Grants, declared, in_service
 from flurm.core.records.record import UNLIMITED, Record
 from flurm.core.records.resources import NOTHING, Resources
 
@@ -26,6 +27,8 @@ class NodeFacts(Record, frozen=True):
     daemon_start_s: int = 0
     is_flurm: bool = False
     """Whether the daemon is FLURM's own; one of the first release does not say so."""
+    confines: tuple[str, ...] = ()
+    """What such a one enforces by control groups: "devices", "memory"."""
 
 
 class Reboot(Record, frozen=True):
@@ -88,8 +91,16 @@ class Node(Record, frozen=True):
     starts on the node until it has said of each that it is gone, and will take no older launch of it."""
     reboot: Reboot | None = None
     """What is to become of it when it has been rebooted; None: it is not to be."""
+    found: Devices | None = None
+    """Generic resources as its daemon has told them; none is given out before it has."""
+    used_gres: Grants = ()
+    system_cores: Mask = EMPTY
+    system_memory_mib: int = 0
+    """These are no job's."""
 
     def __post_init__(self) -> None:
+        if type(self.system_cores) is not Mask:
+            keep_mask(self, "system_cores")
         if type(self.used_cores) is not Mask:
             keep_mask(self, "used_cores")
         if type(self.shared_cores) is not Mask:
@@ -97,8 +108,40 @@ class Node(Record, frozen=True):
 
     @property
     def cores(self) -> int:
-        """Cores that jobs are given out of."""
-        return max(1, self.cpus // max(1, self.threads_per_core))
+        """How many it has."""
+        return self.cpus // self.cpus_per_core or 1
+
+    @property
+    def cpus_per_core(self) -> int:
+        """Its threads, unless its CPUs are said to be its cores."""
+        return 1 if self.cpus == self.sockets * self.cores_per_socket else self.threads_per_core or 1
+
+    @property
+    def job_cores(self) -> int:
+        """The cores that jobs are given out of."""
+        return (1 << self.cores) - 1 & ~self.system_cores
+
+    @property
+    def job_cpus(self) -> int:
+        """Their CPUs."""
+        return self.cpus - self.system_cores.bit_count() * self.cpus_per_core
+
+    @property
+    def job_memory_mib(self) -> int:
+        """The memory that jobs are given out of."""
+        return max(0, self.real_memory_mib - self.system_memory_mib)
+
+    @property
+    def devices(self) -> Devices:
+        """Its generic resources: those declared, as they were found; all that FLURM's daemon finds where none is."""
+        if not self.gres:
+            return self.found if self.found and self.facts and self.facts.is_flurm else ()
+        return declared(self.gres) if self.found is None else in_service(self.gres, self.found)
+
+    @property
+    def has_its_devices(self) -> bool:
+        """Whether its daemon has told of them, and has not said otherwise since."""
+        return self.found is not None and not (self.flags and self.flags & NodeFlag.INVALID_REG)
 
     @property
     def total(self) -> Resources:
@@ -120,7 +163,7 @@ class Node(Record, frozen=True):
         """The state that clients see: ALLOCATED and MIXED come from what runs there."""
         if self.state is not NodeState.IDLE or not self.used.cpus:
             return self.state
-        return NodeState.ALLOCATED if self.exclusive_job or self.used.cpus >= self.cpus else NodeState.MIXED
+        return NodeState.ALLOCATED if self.exclusive_job or self.used.cpus >= self.job_cpus else NodeState.MIXED
 
 
 class Partition(Record, frozen=True):
@@ -168,6 +211,9 @@ class Partition(Record, frozen=True):
     features_required: tuple[str, ...] = ()
     dynamic_features: tuple[str, ...] = ()
     """Dynamic nodes with one of these features belong to it as well (NodeSet=... Feature=...)."""
+    cpus_per_gpu: int = 0
+    memory_per_gpu_mib: int = 0
+    """For jobs that do not say; 0: as the settings have it."""
 
     def __post_init__(self) -> None:
         if type(self.node_mask) is not Mask:

@@ -1,4 +1,4 @@
-"""What jobs hold of nodes: cores, memory, and for as long as some last the node itself.
+"""What jobs hold of nodes: cores, memory, devices, and for as long as some last the node itself.
 
 Jobs that have cores in common count them once; a node with an owner has one until the last job has gone that wants it.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
+from flurm.core.records.gres import merged
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.nodes import Node
 from flurm.core.records.resources import Resources
@@ -28,6 +29,8 @@ def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
             changes["shared_cores"] = node.shared_cores | share.cores
         if allocation.owner is not None:
             changes["owner"] = allocation.owner
+        if share.gres:
+            changes["used_gres"] = merged(node.used_gres + share.gres)
         cluster = put_node(
             cluster,
             node.with_(
@@ -70,6 +73,8 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
         changes["shared_cores"] = node.shared_cores & ~cores
     if allocation.owner is not None:
         changes["owner"] = next((other.owner for other in others if other.owner is not None), None)
+    if share.gres:
+        changes["used_gres"] = merged(node.used_gres, share.gres)
     return put_node(
         cluster,
         node.with_(
@@ -87,7 +92,7 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
 
 def _counted(node: Node, share: NodeShare, cores: int) -> Resources:
     """What a share adds to a node of which it has only these cores for itself."""
-    return Resources(cores.bit_count() * node.threads_per_core, share.held.memory_mib, share.held.counts)
+    return Resources(cores.bit_count() * node.cpus_per_core, share.held.memory_mib, share.held.counts)
 
 
 def _others(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:

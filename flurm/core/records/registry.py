@@ -245,3 +245,17 @@ def with_site(registry: Registry, name: str) -> Registry:
             root.with_(deleted=False, default_accounts=root.default_accounts | {name: ROOT}),
         )
     )
+
+
+def next_tres(registry: Registry, name: str) -> Tres | None:
+    """A site's own TRES, numbered from 1001; None where it is there."""
+    is_known = name.lower() in map(str.lower, registry.tres)
+    return None if is_known else Tres(name, max(1000, *(each.id for each in registry.tres.values())) + 1)
+
+
+def with_tres(registry: Registry, names: tuple[str, ...]) -> Registry:
+    """The registry with these in it."""
+    for name in names:
+        if (new := next_tres(registry, name)) is not None:
+            registry = registry.with_rows((new,))
+    return registry

@@ -1,4 +1,4 @@
-"""What a reservation is: nodes, cores or licenses, kept for some people for some time, once or again and again.
+"""What a reservation is: nodes, cores, devices or licenses, kept for some people for some time, once or repeatedly.
 
 Nodes are named, not numbered: one that leaves the cluster is simply not found. See `flurm.core.reservations`.
 """
@@ -8,6 +8,7 @@ from collections.abc import Collection
 from msgspec.structs import force_setattr
 
 from flurm.core.records.bits import Mask, as_mask
+from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 
 DAY_S = 24 * 3600
@@ -40,6 +41,10 @@ class Reservation(Record, frozen=True):
     features: str | None = None
     partition: str | None = None
     licenses: str | None = None
+    gres: str | None = None
+    """As asked for, in all."""
+    grants: dict[str, Grants] = {}
+    """By node, beside `cores`."""
 
     users: tuple[str, ...] = ()
     uids: dict[str, int] = {}

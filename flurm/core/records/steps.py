@@ -7,6 +7,7 @@ A step names its nodes by name, since nodes may get other numbers while it runs.
 """
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
+from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
 from flurm.core.records.used import NOTHING_USED, Used
@@ -74,6 +75,14 @@ class StepSpec(Record, frozen=True):
     cpu_freq_governor: int | None = None
     orders: tuple[str, ...] = ()
     """Of a step that no srun attends: the digests under which is kept what it runs."""
+    tres_per_job: str | None = None
+    """For all of the step. These are named as a job's, see `flurm.core.places.asks`."""
+    tres_per_node: str | None = None
+    tres_per_socket: str | None = None
+    tres_per_task: str | None = None
+    cpus_per_tres: str | None = None
+    mem_per_tres: str | None = None
+    ntasks_per_tres: int | None = None
 
 
 class StepShare(Record, frozen=True):
@@ -83,6 +92,7 @@ class StepShare(Record, frozen=True):
     cores: Mask
     held: Resources = NOTHING
     tasks: int = 1
+    gres: Grants = ()
 
     def __post_init__(self) -> None:
         if type(self.cores) is not Mask:

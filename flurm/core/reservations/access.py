@@ -6,6 +6,7 @@ from flurm.core.places.free import mask_of
 from flurm.core.policy.terms import REQ_RESV, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import Grants
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.reservations import Reservation, lets_in
 
@@ -18,13 +19,18 @@ def nodes_of(cluster: Cluster, reservation: Reservation) -> int:
 def cores_of(cluster: Cluster, reservation: Reservation) -> dict[int, int]:
     """Its cores by node index."""
     nodes = filter(None, map(cluster.nodes.get, reservation.nodes))
-    return {node.index: reservation.cores.get(node.name, -1) & (1 << node.cores) - 1 for node in nodes}
+    return {node.index: reservation.cores.get(node.name, -1) & node.job_cores for node in nodes}
+
+
+def grants_of(cluster: Cluster, reservation: Reservation) -> dict[int, Grants]:
+    """Its devices by node index."""
+    return {cluster.nodes[name].index: each for name, each in reservation.grants.items() if name in cluster.nodes}
 
 
 def cpus_of(cluster: Cluster, reservation: Reservation) -> int:
     """How many it has."""
     cores = cores_of(cluster, reservation)
-    return sum(bits.bit_count() * cluster.node_at(index).threads_per_core for index, bits in cores.items())
+    return sum(bits.bit_count() * cluster.node_at(index).cpus_per_core for index, bits in cores.items())
 
 
 def names_in(spec: JobSpec) -> list[str]:

@@ -149,6 +149,7 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
         raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
     new = new.with_(node_count=wish.node_count or new.node_count, core_counts=wish.core_counts or new.core_counts)
     is_elsewhere = (new.features, new.partition) != (was.features, was.partition) and not new.has("SPEC_NODES")
+    is_elsewhere |= bool(new.gres and (new.gres != was.gres or wish.nodes))
     if wish.node_count or wish.core_counts or wish.nodes == "" or is_elsewhere or (new.core_counts and wish.nodes):
         return _with_chosen_nodes(cluster, new, now_s)
     if not new.nodes and not (new.licenses and new.has("ANY_NODES")):

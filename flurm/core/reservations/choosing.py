@@ -1,13 +1,21 @@
 """The nodes and cores that a reservation gets: none that another has then, nor that a job is still on."""
 
+from collections.abc import Iterator
+
 from flurm.core.places import licenses
+from flurm.core.places.asks import Ask, counts_in
+from flurm.core.places.devices import has_all
+from flurm.core.places.free import mask_of
 from flurm.core.places.placement import Demand, Free, Layout, eligible_for, place
 from flurm.core.records.bits import as_mask, bits_of, lowest
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import GPU
+from flurm.core.records.jobs import NodeShare
 from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.reservations import Reservation
-from flurm.core.reservations.access import cores_of, nodes_of
+from flurm.core.reservations.access import cores_of, grants_of, nodes_of
 
 
 def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservation]:
@@ -21,7 +29,7 @@ def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservatio
 def has_its_licenses(cluster: Cluster, wanted: Reservation, now_s: int) -> bool:
     """Whether there are so many beside those of others."""
     texts = [each.licenses or "" for each in (wanted, *rivals(cluster, wanted, now_s))]
-    return not wanted.licenses or licenses.are_valid(",".join(texts), cluster.settings.licenses)
+    return not wanted.licenses or licenses.are_valid(",".join(texts), licenses.configured(cluster))
 
 
 def clash(cluster: Cluster, wanted: Reservation, now_s: int, had: int) -> Refusal | None:
@@ -30,6 +38,11 @@ def clash(cluster: Cluster, wanted: Reservation, now_s: int, had: int) -> Refusa
     reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
     if any(cores & reserved.get(node, 0) for node, cores in own.items()):
         return Refusal.RESERVATION_OVERLAP
+    if wanted.grants:
+        free = Free.empty(Layout(cluster))
+        _take_devices(cluster, wanted, now_s, free, of_jobs=False)
+        if not all(has_all(free.stock(node), grants) for node, grants in grants_of(cluster, wanted).items()):
+            return Refusal.RESERVATION_OVERLAP
     is_busy = any(cores & busy.get(node, 0) for node, cores in own.items() if not had >> node & 1)
     return Refusal.NODES_BUSY if is_busy and not wanted.has("IGN_JOBS", "TIME_FLOAT") else None
 
@@ -42,19 +55,49 @@ def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shu
         "", node_mask=as_mask((1 << len(layout.nodes)) - 1)
     )
     candidates = eligible_for(layout, Demand(features=wanted.features), among) & ~shunned
-    if wanted.core_counts and wanted.has("SPEC_NODES"):
+    if (wanted.core_counts or wanted.gres) and wanted.has("SPEC_NODES"):
         candidates = kept = nodes_of(cluster, wanted)
     candidates &= kept | sum(1 << node.index for node in layout.nodes if node.is_schedulable or wanted.has("MAINT"))
     for in_the_way in (busy, {}) if wanted.has("IGN_JOBS", "TIME_FLOAT") else (busy,):
         free = Free.empty(layout)
         for node in reserved.keys() | in_the_way.keys():
-            on_it = 0 if kept >> node & 1 and not wanted.core_counts else in_the_way.get(node, 0)
+            on_it = 0 if kept >> node & 1 and not (wanted.core_counts or wanted.gres) else in_the_way.get(node, 0)
             free.put(node, free.cores[node] & ~reserved.get(node, 0) & ~on_it, free.memory[node])
-        cores = (_cores if wanted.core_counts else _nodes)(wanted, free, candidates, kept & candidates)
-        if cores:
+        if wanted.gres:
+            _take_devices(cluster, wanted, now_s, free, of_jobs=bool(in_the_way))
+            if found := _with_devices(cluster, wanted, free, candidates):
+                return found
+        elif cores := (_cores if wanted.core_counts else _nodes)(wanted, free, candidates, kept & candidates):
             by_name = {cluster.node_order[node]: as_mask(cores[node]) for node in sorted(cores)}
             return wanted.with_(nodes=tuple(by_name), cores=by_name if wanted.core_counts else {})
     return None
+
+
+def _take_devices(cluster: Cluster, wanted: Reservation, now_s: int, free: Free, *, of_jobs: bool) -> None:
+    for other in rivals(cluster, wanted, now_s):
+        for node, grants in grants_of(cluster, other).items():
+            free.grant(node, grants)
+    for share in _staying(cluster, wanted, now_s) if of_jobs else ():
+        free.grant(share.node, share.gres)
+
+
+def _with_devices(cluster: Cluster, wanted: Reservation, free: Free, candidates: int) -> Reservation | None:
+    """What a job would get that asks for as much; a GPU comes with a CPU at least."""
+    cpus, nodes = sum(wanted.core_counts), wanted.node_count or 1
+    asks = tuple(
+        Ask(*key, count, cpus_each=max(1, cpus // count) * (key[0] == GPU))
+        for key, count in counts_in(wanted.gres).items()
+    )
+    demand = Demand(
+        max(cpus, nodes), min_nodes=nodes, max_nodes=wanted.node_count or UNLIMITED, target_nodes=nodes, gres=asks,
+        features=wanted.features,
+    )  # fmt: skip
+    known = mask_of(node.index for node in free.layout.nodes if node.found)
+    if (found := place(demand, free, candidates & known)) is None:
+        return None
+    shares = {cluster.node_order[share.node]: share for share in found.shares}
+    cores, grants = ({name: getattr(each, what) for name, each in shares.items()} for what in ("cores", "gres"))
+    return wanted.with_(nodes=tuple(shares), cores=cores, grants=grants)
 
 
 def _nodes(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[int, int]:
@@ -94,8 +137,12 @@ def _reserved(cluster: Cluster, wanted: Reservation, now_s: int) -> dict[int, in
 
 def _busy(cluster: Cluster, wanted: Reservation, now_s: int) -> dict[int, int]:
     found: dict[int, int] = {}
+    for share in _staying(cluster, wanted, now_s):
+        found[share.node] = found.get(share.node, 0) | share.cores
+    return found
+
+
+def _staying(cluster: Cluster, wanted: Reservation, now_s: int) -> Iterator[NodeShare]:
     for job in map(cluster.jobs.__getitem__, cluster.active):
         stays = not job.is_completing and job.expected_end_s(now_s) > wanted.start_s
-        for share in job.allocation.shares if stays and job.allocation and job.spec.reservation != wanted.name else ():
-            found[share.node] = found.get(share.node, 0) | share.cores
-    return found
+        yield from job.allocation.shares if stays and job.allocation and job.spec.reservation != wanted.name else ()

@@ -81,6 +81,7 @@ class Client:
         record = JobDescription(
             user_id=ALICE, group_id=ALICE, name=name, script=f"#!/bin/sh\n# {name}\n", environment=["A=b"],
             work_dir="/tmp", min_cpus=cpus, num_tasks=cpus, time_limit=10,
+            tres_per_node=(None, "gres/gpu:1", "gres/gpu:2")[len(self.jobs) % 3],
         )  # fmt: skip
         if held:
             record.priority = 0

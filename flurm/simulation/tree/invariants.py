@@ -108,6 +108,9 @@ class Watch:
             node = cluster.node_at(index)
             if sum(share.held.cpus for share in shares) > node.cpus:
                 self.violated(f"{node.name} is over-allocated: {shares}")
+            cards = [grant.index for share in shares for grant in share.gres]
+            if len(cards) > len(set(cards)):
+                self.violated(f"two jobs have the same GPU of {node.name}")
             cores = 0
             for share in shares:
                 if cores & share.cores:

@@ -16,11 +16,11 @@ import msgspec
 
 from flurm.net import rpc
 from flurm.simulation.tree.network import Exchange
-from protocol.codec import decode_body, encode_body
-from protocol.constants import AUTH_PLUGIN_NONE, NO_VAL, MessageType
+from protocol.codec import decode_body, encode_body, pack
+from protocol.constants import AUTH_PLUGIN_NONE, NO_VAL, GresFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import AuthSection, Frame, decode_frame, encode_frame
-from protocol.messages import BatchComplete, EpilogComplete, NodeRegistration, ReturnCode
+from protocol.messages import BatchComplete, EpilogComplete, GresFound, GresFoundList, NodeRegistration, ReturnCode
 from protocol.messages.common import StepId
 from protocol.versions import Version
 
@@ -278,7 +278,9 @@ class SimNode:
 
     def _registration(self) -> NodeRegistration:
         known = [job_id for job_id, job in self.jobs.items() if job.running or job.unacknowledged]
-        gres = int(VERSION).to_bytes(2, "big") + b"\0\0"
+        gres = pack(
+            GresFoundList(VERSION, [GresFound(count=self.cpus, config_flags=GresFlag.HAS_FILE, name="gpu")]), VERSION
+        )
         return NodeRegistration(
             timestamp=int(1_700_000_000 + self.scheduler.now_s),
             slurmd_start_time=1_700_000_000 + self.boots,

@@ -439,7 +439,9 @@ def _config(name: str, names: list[str], seed: int, *, programs: bool = False) -
         def_mem_per_cpu=10,
         priority_type="priority/basic",
         nodes=tuple(
-            NodeConfig(name=each, cpus=CPUS, cores_per_socket=CPUS, real_memory_mib=4000, address=each)
+            NodeConfig(
+                name=each, cpus=CPUS, cores_per_socket=CPUS, real_memory_mib=4000, address=each, gres=f"gpu:{CPUS}"
+            )
             for each in nodes
         ),
         partitions=(PartitionConfig(name="debug", nodes=nodes, all_nodes=True, default=True),),

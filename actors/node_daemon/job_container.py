@@ -1,0 +1,35 @@
+"""Which folders each job has for itself on a node: JobContainerType and job_container.conf."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from flurm.config.errors import ConfigError
+from flurm.config.records import Config
+from flurm.config.slurmconf import read
+from flurm.config.slurmconf.companions import JOB_CONTAINER_CONF
+from protocol.hostlist import expand
+
+__all__ = ["private_dirs"]
+
+_SHARED_MEMORY = "/dev/shm"  # noqa: S108 the job's
+_USUAL = f"/tmp,{_SHARED_MEMORY}"  # noqa: S108 the job's
+
+
+def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[str, str]:
+    """Each folder, and below which one it is kept: BasePath, or without one the folder itself. Raises ConfigError."""
+    if not (config.job_container_type or "").endswith("tmpfs"):
+        return {}
+    path, said = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
+    if path.exists():
+        parsed = read(str(path), JOB_CONTAINER_CONF).checked()
+        own = (each.settings for each in parsed.records.get("NodeName", ()) if node in expand(each.name.value))
+        said = {key: each.value for settings in (parsed.last(), *own) for key, each in settings.items()}
+    base = said.get("BasePath", "").replace("%n", node).replace("%h", host)
+    folders = [] if base.lower() == "none" else said.get("Dirs", _USUAL).split(",")
+    if folders and base and said.get("AutoBasePath", "").lower() in ("yes", "true", "1"):
+        Path(base).mkdir(0o755, parents=True, exist_ok=True)
+    for each in folders:
+        if Path(config.spool_dir_of(node, host)).is_relative_to(each):
+            raise ConfigError("jobs would not find the spool, which lies there", file=str(path), key="Dirs", value=each)
+    return {each: base if base and each != _SHARED_MEMORY else each for each in folders}

@@ -1,0 +1,41 @@
+"""What a node's daemon has found of generic resources, held against what the node should have.
+
+Jobs know their cards by number, so no other list is taken while a job has one: two jobs could meet on a card.
+"""
+
+from collections import Counter
+
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import COUNTED, Devices, declared, in_service, totals
+from flurm.core.records.nodes import Node
+
+
+def fault(node: Node, found: Devices) -> str | None:
+    """Why the node takes no job for as long as its daemon says this."""
+    if reason := _lack(totals(declared(node.gres)), totals(in_service(node.gres, found)), "configured"):
+        return reason
+    for name in sorted({each.name for each in node.used_gres if each.index != COUNTED}) if node.found else ():
+        before, now = ([(e.index, e.type) for e in some or () if e.name == name] for some in (node.found, found))
+        if before != now:
+            return f"gres/{name} count changed and jobs are using them ({len(before)} != {len(now)})"
+    return None
+
+
+def loss(node: Node, found: Devices) -> str | None:
+    """Why a node that declares nothing is drained, until an administrator has seen it."""
+    return None if node.gres else _lack(totals(node.devices if node.found else ()), totals(found), "before")
+
+
+def unconfined(cluster: Cluster | None) -> dict[str, int]:
+    """On how many of FLURM's own nodes no control group holds jobs to their "memory", and to their "devices"."""
+    found = Counter[str]()
+    for node in cluster.nodes.values() if cluster else ():
+        if node.facts and node.facts.is_flurm:
+            found["memory"] += "memory" not in node.facts.confines
+            found["devices"] += "devices" not in node.facts.confines and any(e.index >= 0 for e in node.found or ())
+    return dict(+found)
+
+
+def _lack(wanted: Counter[str], there: Counter[str], than: str) -> str | None:
+    name = next(iter(wanted - there), None)
+    return name and f"gres/{name} count reported lower than {than} ({there[name]} < {wanted[name]})"

@@ -1,0 +1,106 @@
+"""What nodes have for one demand at one moment, and how its CPUs and devices are dealt to those that are chosen."""
+
+from collections.abc import Collection, Iterator
+
+from flurm.core.places import devices, offers
+from flurm.core.places.asks import Ask
+from flurm.core.places.demand import Demand
+from flurm.core.places.free import Free
+from flurm.core.records.bits import bits_of
+from flurm.core.records.jobs import Allocation
+
+
+class Capacities(dict[int, int]):
+    """CPUs by node index, worked out when they are looked at, and once for nodes that are alike."""
+
+    def __init__(self, demand: Demand, free: Free) -> None:
+        self._demand, self._free = demand, free
+        self._dealt = [ask for ask in demand.gres if ask.is_dealt]
+        self._alike: dict[tuple[object, ...], int] = {}
+        self.largest = free.layout.most_cores * free.layout.most_threads
+
+    def __missing__(self, index: int) -> int:
+        free = self._free
+        key = free.layout.kind_of[index], free.cores[index], free.memory[index], free.granted.get(index)
+        if key not in self._alike:
+            self._alike[key] = offers.capacity(self._demand, self._room(index))
+        cpus = self[index] = self._alike[key]
+        return cpus
+
+    def _room(self, index: int) -> offers.Room:
+        free = self._free
+        stock = free.stock(index) if self._demand.gres or self._demand.whole_nodes else ()
+        return offers.Room(free.layout.nodes[index], free.cores[index], free.memory[index], stock)
+
+    def _devices(self, index: int, ask: Ask) -> int:
+        return offers.most_devices(self._room(index), ask, self[index])
+
+    def snuggest(self, nodes: int, cpus: int) -> int | None:
+        """The node with the fewest CPUs that has so many; for a job with devices the first that has all."""
+        free = self._free
+        for ask in self._dealt:
+            nodes &= free.with_gres(ask, ask.in_all)
+        if self._demand.gres or self._demand.ceiling == cpus:
+            return self._first(nodes, cpus)
+        if free.layout.most_threads > 1:
+            return min((each for each in bits_of(nodes) if self[each] >= cpus), key=self.__getitem__, default=None)
+        nodes &= free.with_cores(cpus)
+        for count in range(cpus + 1, self.largest + 2):
+            if (fuller := nodes & ~free.with_cores(count)) and (found := self._first(fuller, cpus)) is not None:
+                return found
+            nodes ^= fuller
+        return None
+
+    def _first(self, nodes: int, cpus: int) -> int | None:
+        while nodes:
+            index = (nodes & -nodes).bit_length() - 1
+            if self[index] >= cpus and self.have_the_devices((index,)):
+                return index
+            nodes &= nodes - 1
+        return None
+
+    def have_the_devices(self, nodes: Collection[int]) -> bool:
+        """Whether they have as many together as the job asks for in all."""
+        return not self._dealt or all(sum(self._devices(e, ask) for e in nodes) >= ask.in_all for ask in self._dealt)
+
+    def with_the_devices(self, first: dict[int, int], others: int) -> Iterator[dict[int, int]]:
+        """These nodes and enough others for that: the richest of the lowest weights, then the richest of all."""
+        has = {index: [self._devices(index, ask) for ask in self._dealt] for index in (*first, *bits_of(others))}
+        richest = sorted(bits_of(others), key=lambda index: -sum(has[index]))
+        for order in (sorted(richest, key=lambda index: self._free.layout.nodes[index].weight), richest):
+            chosen, lacks = dict(first), [ask.in_all for ask in self._dealt]
+            for index in (*first, *order)[: self._demand.max_nodes]:
+                chosen[index] = self[index]
+                lacks = [lack - count for lack, count in zip(lacks, has[index], strict=True)]
+                if max(lacks) <= 0:
+                    yield chosen
+                    break
+
+    def allocation(self, chosen: dict[int, int]) -> Allocation | None:
+        """Each node gives its floor, earlier ones as much as they can, but no half core that later ones can spare."""
+        demand, shares = self._demand, []
+        counts, floors = self._deal_devices(chosen)
+        cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
+        for (index, most), own, floor in zip(chosen.items(), counts, floors, strict=True):
+            room, later_floors, later_most = self._room(index), later_floors - floor, later_most - most
+            here = max(floor, min(most, cpus - later_floors))
+            if later_most and demand.unit == 1:
+                whole = here - here % min(demand.threads, room.node.cpus_per_core)
+                here = whole if whole >= max(floor, cpus - later_most) else here
+            here = min(most, here + -here % demand.unit)
+            cpus -= here
+            if (share := offers.share(demand, room, here, own)) is None:
+                return None
+            shares.append(share)
+        shares.sort(key=lambda share: share.node)
+        return Allocation(tuple(shares), demand.whole_nodes)
+
+    def _deal_devices(self, chosen: Collection[int]) -> tuple[list[tuple[int, ...]], list[int]]:
+        """For each node how many it gives for each ask (0: as that says), and the least CPUs that go with them."""
+        asks, floor = self._demand.gres, self._demand.floor
+        if not self._dealt:
+            return [()] * len(chosen), [floor] * len(chosen)
+        dealt = {ask: devices.dealt(ask.in_all, [self._devices(each, ask) for each in chosen]) for ask in self._dealt}
+        counts = list(zip(*(dealt.get(ask, [0] * len(chosen)) for ask in asks), strict=True))
+        cpus = (sum(count * ask.cpus_each for count, ask in zip(own, asks, strict=True)) for own in counts)
+        return counts, [max(floor, each) for each in cpus]

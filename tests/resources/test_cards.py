@@ -1,0 +1,153 @@
+"""The controller's rules for generic resources, beyond what the stories compare."""
+
+import pytest
+
+from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
+from flurm.core.places.wanted import ENFORCE_BINDING
+from flurm.core.records.enums import Refusal
+from flurm.core.records.gres import Device, Grant
+from flurm.sched.plan import plan
+from protocol.constants import NO_VAL, MessageType
+from protocol.messages import ReservationUpdate
+from tests.bridge.importing import running, taken
+from tests.resources.gpu_site import CARDS, FOUND, GpuSite
+from tests.scheduling.site import ALICE, BOB
+
+
+@pytest.mark.parametrize(
+    ("asked", "refusal"),
+    [
+        ({"tres_per_node": "gres/gpu:a:b:1"}, Refusal.INVALID_GRES),
+        ({"tres_per_node": "gres/gpu,gres/shard"}, Refusal.INVALID_GRES),
+        ({"tres_per_node": "gres/gpu:2", "tres_per_job": "gres/gpu:3"}, Refusal.INVALID_GRES),
+        ({"tres_per_node": "gres/gpu:1", "tres_per_task": "gres/gpu=2"}, Refusal.INVALID_GRES),
+        ({"tres_per_node": "gres/gpu:a", "tres_per_job": "gres/gpu"}, Refusal.INVALID_GRES_TYPE),
+        ({"tres_per_node": "gres/shard:5"}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
+        ({"tres_per_node": f"gres/gpu:{'9' * 500}"}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
+        ({"tres_per_job": "gres/gpu:1", "min_nodes": 2}, Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE),
+    ],
+)
+def test_what_nobody_can_have_is_refused(asked, refusal):
+    assert GpuSite().submit(**asked) is refusal
+
+
+def test_no_card_is_given_out_before_its_node_has_told_of_it():
+    site = GpuSite(found=None)
+    job = site.gres("gpu")
+    assert site.states(job) == "PENDING"
+    site.register("g1", FOUND)
+    assert site.cards(job) == [0]
+
+
+def test_a_node_with_a_card_less_takes_no_job_until_it_has_all_again():
+    site = GpuSite()
+    first = site.gres("gpu")
+    assert site.register("g1", FOUND[1:]).reason == "gres/gpu count reported lower than configured (3 < 4)"
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
+    second = site.gres("gpu:a")
+    assert site.states(first, second) == "RUNNING PENDING"
+    assert site.register("g1", FOUND).reason is None and site.cards(second) == [1]
+
+
+def test_cards_are_not_numbered_anew_under_a_job_and_their_loss_waits_for_an_administrator():
+    site = GpuSite(gres="", found=CARDS)
+    job = site.gres("gpu:4")
+    node = site.register("g1", CARDS[:3])
+    assert (node.found, node.reason) == (CARDS, "gres/gpu count changed and jobs are using them (4 != 3)")
+    site.cancel(job)
+    for _ in range(2):
+        assert site.register("g1", CARDS[:3]).reason == "gres/gpu count reported lower than before (3 < 4)"
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="g1", state="resume"))
+    assert site.cards(site.gres("gpu:3")) == [0, 1, 2]
+
+
+def test_a_node_that_declares_fewer_cards_than_it_has_gives_so_many():
+    site = GpuSite(gres="Gres=gpu:b:1")
+    assert site.cards(site.gres("gpu")) == [2]
+    assert site.states(site.gres("gpu")) == "PENDING"
+
+
+def test_linked_cards_go_together():
+    links = (0, 0, 0, 4), (0, 0, 4, 0), (0, 4, 0, 0), (4, 0, 0, 0)
+    site = GpuSite(gres="", found=tuple(Device("gpu", n, links=each) for n, each in enumerate(links)))
+    site.gres("gpu")
+    assert site.cards(site.gres("gpu:2")) == [1, 2]
+
+
+def test_a_job_that_insists_waits_for_cores_near_its_card():
+    site = GpuSite()
+    site.gres("gpu:a", 4)
+    assert site.states(site.gres("gpu:a", bit_flags=ENFORCE_BINDING), site.gres("gpu:a", 1, 5)) == "PENDING RUNNING"
+    assert site.cards(site.gres("gpu:2", 8, on="g2", bit_flags=ENFORCE_BINDING)) == [0, 2]
+
+
+def test_an_explicit_resource_does_not_come_with_a_whole_node():
+    site = GpuSite(gres="", found=(CARDS[0], Device("key", is_explicit=True)))
+    assert site.cards(site.gres("gpu", exclusive=0)) == [0]
+    assert len(site.cards(site.gres("key", on="g2", exclusive=0))) == 2
+
+
+def test_a_plan_that_was_overtaken_gives_no_card_twice():
+    site = GpuSite()
+    late = site.submit(tres_per_node="gres/gpu:4", required_nodes="g1")
+    command = plan(site.cluster, [late], site.now_s).command(site.cluster, site.now_s)
+    early = site.submit(tres_per_node="gres/shard:b:1", required_nodes="g1")
+    site.do(plan(site.cluster, [early], site.now_s).command(site.cluster, site.now_s))
+    site.do(command)
+    assert site.states(early, late) == "RUNNING PENDING"
+
+
+def test_cards_are_kept_for_the_job_that_is_promised_them_and_it_is_told_so():
+    site = GpuSite()
+    site.gres("gpu")
+    wide = site.gres("gpu:4")
+    assert site.states(site.gres("gpu", 1, 60), site.gres("gpu", 1, 5)) == "PENDING RUNNING"
+    assert "4 gres/gpu" in site.why(wide)
+
+
+def test_nobody_is_suspended_for_a_card_that_he_would_keep():
+    site = GpuSite(
+        "PreemptType=preempt/partition_prio", "PreemptMode=SUSPEND,GANG", "PartitionName=high Nodes=ALL PriorityTier=2"
+    )
+    assert site.states(site.gres("gpu:4", 8), site.gres("gpu", partition="high")) == "RUNNING PENDING"
+
+
+def test_a_running_job_cannot_ask_for_others():
+    site = GpuSite()
+    update = c.UpdateJob(ALICE, Target(site.gres("gpu")), {"tres_per_node": "gres/gpu:2"}, now_s=site.now_s)
+    assert site.do(update).code is Refusal.JOB_NOT_PENDING
+
+
+def test_cards_count_for_priority_bills_and_the_limit_of_a_node():
+    weights = "PartitionName=paid Nodes=ALL TRESBillingWeights=CPU=1,GRES/gpu=10"
+    site = GpuSite(weights, "PriorityWeightTRES=GRES/gpu=800", "AccountingStorageEnforce=limits")
+    job = site.gres("gpu:2", partition="paid")
+    assert site.job(job).priority == 200
+    site.wait(100)
+    site.cancel(job)
+    assert (site.cluster.usage[5][site.gpu], site.cluster.usage[5][5]) == (200, 2100)
+    site.limit("physics", max_tres_pn={site.gpu: 3})
+    assert site.reason(site.run(2, tres_per_job="gres/gpu:5")) == "AssocMaxGRESPerNode"
+
+
+def test_reserved_cards_are_for_the_reservations_jobs_and_these_have_no_others():
+    site = GpuSite()
+    unset = dict.fromkeys(("end_time", "node_cnt", "core_cnt", "max_start_delay", "purge_comp_time"), NO_VAL)
+    asked = ReservationUpdate(
+        name="r", users="root", node_list="g1", tres_str="gres/gpu=2,cpu=4", start_time=site.now_s, duration=60, **unset
+    )
+    site.ask(MessageType.REQUEST_CREATE_RESERVATION, asked, 0)
+    inside = [site.gres("gpu", user=0, reservation="r") for _ in range(3)]
+    assert site.states(*inside) == "RUNNING RUNNING PENDING"
+    for job in inside[::-1]:
+        site.cancel(job)
+    assert site.states(*(site.gres("gpu", user=BOB) for _ in range(3))) == "RUNNING RUNNING PENDING"
+    assert site.reserve("second", nodes="g1", plain={"gres": "gres/gpu=1"}).code is Refusal.NODES_BUSY
+
+
+def test_jobs_that_are_taken_over_from_slurmctld_keep_their_cards():
+    job = running(70000, gres_detail_str=["gpu:a:2(IDX:0,3),gpu:b:0(IDX:),shard:3(0/4,3/4),scratch(CNT:5)"])
+    assert taken([job]).cluster.nodes["n1"].used_gres == (
+        Grant("gpu", 0, "a"), Grant("gpu", 3, "a"), Grant("scratch", count=5), Grant("shard", 1, count=3),
+    )  # fmt: skip
