@@ -166,6 +166,11 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         log.warning("job not launched, held", job=job.id, reason=why)
         held = owner.held_for_its_group(job, why, _now_s(env))
         return Sent(task, attempt, reached=False, done=True, error=why, commands=held)
+    if job.is_follower:
+        nothing_to_run = c.LaunchDone(job.id, job.restarts, now_s=_now_s(env))
+        return Sent(task, attempt, reached=False, done=True, commands=(nothing_to_run,))
+    if any(each.launch == "prolog" for each in cluster.parts_of(job)):
+        return Sent(task, attempt, reached=True, done=False, error="a part is not ready yet", retry_after_s=0.2)
     if job.is_awaited:
         return (yield from agent_sruns.grant(task, attempt, cluster, env))
     if not (node.facts and node.facts.is_flurm) and output_folder.is_to_come(job, _now_s(env)):

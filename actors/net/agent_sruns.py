@@ -10,8 +10,8 @@ import structlog
 from actors.net.agent_tasks import Question, Sent, Steps, Task
 from actors.surroundings import Surroundings
 from flurm.bridge.context import HostNames
+from flurm.bridge.jobs import allocations
 from flurm.bridge.jobs.news import messages_of
-from flurm.bridge.shown.steps import allocation
 from flurm.core import commands as c
 from flurm.core.jobs.allocators import listener
 from flurm.core.jobs.targets import Target
@@ -37,9 +37,9 @@ def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Step
     leader, waits no more; where somebody has had to wait and is gone, nobody would ever end the job."""
     job = cluster.jobs[task.job_id]
     spec, now_s = job.spec, int(env.clock.time())
-    record, address = allocation(job, HostNames()), (spec.response_host or "", spec.response_port)
+    message, address = allocations.told(cluster, job, HostNames()), (spec.response_host or "", spec.response_port)
     commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts),)
-    told = Question(address, MessageType.RESPONSE_RESOURCE_ALLOCATION, record, spec.protocol_version, spec.user_id)
+    told = Question(address, *message, spec.protocol_version, spec.user_id)
     if not (yield from _is_taken(told)) and job.start_s > job.submit_s + AT_ONCE_S and not (yield from _is_there(job)):
         log.warning("nobody waits for an allocation any more", job=job.id)
         commands = (*commands, c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)))

@@ -16,6 +16,8 @@ class Job(msgspec.Struct):
     """
 
     uid: int
+    leader: int = 0
+    """Of its heterogeneous job, as its srun has said."""
     running: set[StepKey] = msgspec.field(default_factory=set)
     unacknowledged: dict[StepKey, m.Ended] = msgspec.field(default_factory=dict)
     acknowledged: set[StepKey] = msgspec.field(default_factory=set)

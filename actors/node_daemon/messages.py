@@ -24,6 +24,13 @@ class Launch(msgspec.Struct, frozen=True):
     waits: bool = False
 
 
+class PartOf(msgspec.Struct, frozen=True):
+    """Which job of this user here is meant by an id, which may be that of a heterogeneous job's leader."""
+
+    job_id: int
+    uid: int
+
+
 class ForPmi(msgspec.Struct, frozen=True):
     """Give the PMI server of a step what srun has for it. Answered as `Signal`."""
 

@@ -21,17 +21,18 @@ __all__ = ["pass_on", "step_of"]
 _SOCKET = re.compile(r"sock\.pmi2\.([0-9]{1,10})\.([0-9]{1,10})")
 
 
-def step_of(record: ForwardData) -> StepId:
+def step_of(exchange: Exchange, system: NodeSystem) -> StepId:
     """Which step data is for; job 0 where that is none."""
-    found = _SOCKET.fullmatch((record.address or "").rpartition("/")[2])
+    found = _SOCKET.fullmatch((exchange.record.address or "").rpartition("/")[2])
     job_id, step_id = map(int, found.groups()) if found else (0, NO_VAL)
+    job_id = system.call(m.STEPS, m.PartOf(job_id, exchange.identity.uid), CALL_TIMEOUT_S)
     return StepId(job_id=job_id, step_id=step_id, step_het_comp=NO_VAL)
 
 
 def pass_on(exchange: Exchange, system: NodeSystem) -> Response:
     """Give the data to the step's manager."""
     record: ForwardData = exchange.record
-    step = step_of(record)
+    step = step_of(exchange, system)
     if len(record.data) > MOST_BYTES:
         return code(Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET)
     reached = system.call(m.STEPS, m.ForPmi(step.job_id, step.step_id, record.data), CALL_TIMEOUT_S)

@@ -21,6 +21,7 @@ from actors.node_daemon.registration import left_out, registration, shape
 from actors.node_daemon.settings import Settings
 from flurm.net import rpc
 from flurm.node import inventory
+from flurm.node.cards.card import present
 from flurm.node.inventory import Hardware
 from flurm.otp import GenServer, NoReply, Ok, OtpError, TimerRef
 from protocol.constants import MessageType, ShowFlag
@@ -56,6 +57,8 @@ class State(msgspec.Struct):
     last_s: float = 0.0
     left_out: dict[str, str] = {}
     """Partitions that do not have this node though it names them, and why: what was logged last."""
+    lacks: bool = False
+    """Whether a card was missing at the last heartbeat."""
 
 
 class Registrar(GenServer[NodeEnvironment]):
@@ -92,7 +95,9 @@ class Registrar(GenServer[NodeEnvironment]):
                 self._register(state)
             case "heartbeat":
                 silent_s = time.time() - max(state.controllers.heard_s, state.last_s)
-                if silent_s >= state.settings.heartbeat_s * 0.9 and state.retry is None:
+                cards = state.settings.equipment.cards
+                lacked, state.lacks = state.lacks, len(present(cards)) < len(cards)
+                if (silent_s >= state.settings.heartbeat_s * 0.9 or lacked or state.lacks) and state.retry is None:
                     self._register(state)
                 self.send_after(state.settings.heartbeat_s, HEARTBEAT)
             case "partitions":

@@ -93,7 +93,7 @@ def _owner_of_job(exchange: Exchange, system: NodeSystem) -> int | None:
     if isinstance(record, ForwardData):
         if piece := OutputPiece.at(record.address):
             return job_output.owner(piece, system)
-        step = mpi.step_of(record)
+        step = mpi.step_of(exchange, system)
     else:
         step = record if isinstance(record, StepId) else record.step_id
     owner: int | None = system.call(m.STEPS, m.OwnerOf(step.job_id), CALL_TIMEOUT_S)

@@ -140,6 +140,8 @@ def _check_wishes(record: LaunchTasks) -> None:
     """No step runs without what it wants to run with. Raises _MissingError."""
     if (mpi := srun_from_wire.mpi_of(record)) not in ("none", "pmi2", "pmix"):
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmix or pmi2")
+    if mpi == "pmix" and sum(map(len, record.het_job_tids or ())) > record.ntasks:
+        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no PMIx across parts: use --mpi=pmi2 or none")
 
 
 def host_of(exchange: Exchange, system: NodeSystem) -> str:

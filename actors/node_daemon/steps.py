@@ -1,7 +1,7 @@
 """Steps of the node: owns the launcher and knows of every job here whether it runs, has ended, or is being ended.
 
 Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
-         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid]
+         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id
 Casts    Resend, Acknowledged(key), EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
 Infos    the launcher's StepStarted, StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
@@ -108,6 +108,9 @@ class Steps(GenServer[NodeEnvironment]):
                 return NoReply(state)
             case m.Prepare():
                 return Reply(self._prepare(request, state), state)
+            case m.PartOf(job_id, uid):
+                his = (own for own, job in state.jobs.items() if (job.leader, job.uid) == (job_id, uid))
+                return Reply(job_id if job_id in state.jobs else next(his, job_id), state)
             case m.ForPmi(job_id, step_id, data):
                 return Reply(state.launcher.for_pmi(job_id, data, of=lambda key: key.step_id == step_id), state)
             case m.EndStep(job_id, step_id, grace_s, why):
@@ -180,8 +183,8 @@ class Steps(GenServer[NodeEnvironment]):
         """Take up what an earlier daemon, or an earlier one of this process, left behind."""
         for found in state.launcher.recover():
             directory = Path(state.settings.spool_dir) / found.key.name
-            uid = (spool.read_record(directory, spool.PLAN) or {}).get("uid", 0)
-            job = state.jobs.setdefault(found.key.job_id, Job(uid))
+            plan = spool.read_record(directory, spool.PLAN) or {}
+            job = state.jobs.setdefault(found.key.job_id, Job(uid := plan.get("uid", 0), plan.get("het_job_id", 0)))
             if not isinstance(found, FinishedStep):
                 job.running.add(found.key)
                 if isinstance(found, WaitingStep):
@@ -218,6 +221,7 @@ class Steps(GenServer[NodeEnvironment]):
         if fresh:
             job = state.jobs.setdefault(spec.job_id, Job(spec.uid))
             job.uid, job.end, job.epilog_rc = spec.uid, None, None
+            job.leader = spec.het_job_id or job.leader
             job.running.add(spec.key)
             if prolog is not None:
                 self._await_prolog(spec.key, prolog, job, state)

@@ -108,6 +108,9 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_SUBMIT_BATCH_JOB: Request(ANYBODY, submission.submit, By.IN_CHARGE, stores=True),
     MessageType.REQUEST_RESOURCE_ALLOCATION: Request(ANYBODY, allocations.allocate, By.IN_CHARGE, Form.ALLOCATION),
     MessageType.REQUEST_SUBMIT_BATCH_HET_JOB: Request(ANYBODY, submission.submit_het_job, By.IN_CHARGE, stores=True),
+    MessageType.REQUEST_HET_JOB_ALLOCATION: Request(
+        ANYBODY, allocations.allocate_het_job, By.IN_CHARGE, Form.ALLOCATION
+    ),
     MessageType.REQUEST_UPDATE_JOB: Request(OWNER, control.update, By.IN_CHARGE, Form.TEXT),
     MessageType.REQUEST_KILL_JOB: Request(OWNER, control.kill, By.IN_CHARGE, Form.ONE_NUMBER),
     MessageType.REQUEST_KILL_JOBS: Request(OWNER, control.kill_many, By.IN_CHARGE, Form.JOBS),
@@ -194,7 +197,6 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_BURST_BUFFER_INFO: Request(ANYBODY, queries.burst_buffer_info, By.INFORMED),
     MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.INFORMED),
     # what nothing here carries out
-    MessageType.REQUEST_HET_JOB_ALLOCATION: Request(ANYBODY, _NOT_BUILT, By.INFORMED),
     MessageType.REQUEST_UPDATE_FRONT_END: Request(
         OPERATORS, Refused(Errno.ESLURM_INVALID_NODE_NAME, "there are no front-end nodes"), By.INFORMED
     ),

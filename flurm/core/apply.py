@@ -23,6 +23,7 @@ from flurm.core.jobs import (
     control,
     dependents,
     lifecycle,
+    parts,
     plans,
     recurring,
     step_times,
@@ -108,6 +109,16 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
 }
 
 
+def _settled(outcome: Outcome, now_s: int) -> Outcome:
+    """What else follows for jobs that belong together, and for those that wait for others."""
+    while True:
+        outcome = parts.settle(outcome, now_s) if outcome.cluster.moved_parts else outcome
+        cluster, more = dependents.settle(outcome.cluster, now_s)
+        outcome = Outcome(cluster, outcome.reply, (*outcome.effects, *more))
+        if not cluster.moved_parts:
+            return outcome
+
+
 def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
     """Apply one committed command.
 
@@ -119,9 +130,7 @@ def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
         return Outcome(cluster.with_(version=cluster.version + 1), known)
     try:
         rule = machine.later_rule(cluster.machine_version, type(command)) or RULES[type(command)]
-        outcome = rule(cluster, command)
-        settled, more = dependents.settle(outcome.cluster, command.now_s)
-        outcome = Outcome(settled, outcome.reply, (*outcome.effects, *more))
+        outcome = _settled(rule(cluster, command), command.now_s)
     except Exception:
         failed = RuleFailed(type(command).__name__, traceback.format_exc())
         outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failed,))

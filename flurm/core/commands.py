@@ -50,6 +50,8 @@ class SubmitJob(Command, frozen=True):
     strict: bool = False
     """Refuse what no partition can run as it is configured, and dependencies on jobs that never were, rather than let
     the job wait."""
+    followers: tuple["SubmitJob", ...] = ()
+    """The further parts of a heterogeneous job."""
 
     @property
     def task_count(self) -> int:
@@ -129,6 +131,8 @@ class CreateStep(Command, frozen=True):
     spec: StepSpec
     blobs: dict[str, bytes] = {}
     """As of a job, for the spec's `orders`."""
+    step_id: int | None = None
+    """Where it has one in another part of a heterogeneous job."""
 
 
 class StepLaunched(Command, frozen=True):

@@ -1,21 +1,27 @@
 """Which CPUs of a step each of its tasks here has: srun's `--cpu-bind`, as slurmd with task/affinity was seen to bind.
 
-Without a wish tasks that fill the step have their own CPUs, and all others share all. CPUs are named by their numbers,
-as Linux has them.
+Without a wish tasks have their own threads, cores or sockets where the step has just as many, and else all share all.
+CPUs are named by their numbers, as Linux has them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections import deque
+from collections.abc import Iterator, Sequence
+from itertools import cycle, islice
+from typing import NamedTuple
 
 import msgspec
 
-from protocol.constants import CpuBindType
+from protocol.constants import CpuBindType, TaskDistribution
 
-__all__ = ["CpuBindError", "CpuBinding", "bind"]
+__all__ = ["CpuBindError", "CpuBinding", "Layout", "bind"]
 
 _LARGEST = 1 << 16
 _WORDS = {"MAP ": "map_cpu:", "MASK": "mask_cpu:", "RANK": "rank", "NONE": "none"}
+_WORDS |= {"LDMAP ": "map_ldom:", "LDMASK": "mask_ldom:", "LDRANK": "rank_ldom"}
+_KINDS = {CpuBindType[kind.strip()]: kind for kind in _WORDS}
+_OVER_SOCKETS = 0xF0
 
 
 class CpuBindError(Exception):
@@ -37,17 +43,31 @@ class CpuBinding(msgspec.Struct, frozen=True):
         return f"cpu-bind={self.kind} - {node}, task {task_id:2} {local:2} [{{pid}}]: mask {mask:#x}{done}"
 
 
-def bind(wish: int, given: str, cpu_ids: Sequence[int], tasks: int, cpus_per_task: int) -> CpuBinding:
+class Layout(NamedTuple):
+    """The CPUs of each of a machine's cores, sockets and NUMA nodes, and the --distribution of a step."""
+
+    cores: Sequence[Sequence[int]]
+    sockets: Sequence[Sequence[int]]
+    domains: Sequence[Sequence[int]]
+    distribution: int = 0
+
+
+def bind(
+    wish: int, given: str, cpu_ids: Sequence[int], tasks: int, cpus_per_task: int, layout: Layout | None = None
+) -> CpuBinding:
     """Binds so many tasks. `wish` is srun's cpu_bind_type, `given` the list that goes with it. Raises CpuBindError."""
-    if wish & CpuBindType.NONE:
-        kind, own, told = "NONE", [tuple(cpu_ids)] * tasks, ""
-    elif wish & CpuBindType.RANK:
-        kind, own, told = "RANK", [(cpu_ids[local % len(cpu_ids)],) for local in range(tasks)], ""
-    elif wish & (CpuBindType.MAP | CpuBindType.MASK):
-        kind, told = ("MAP " if wish & CpuBindType.MAP else "MASK"), given
-        own = _given(given, cpu_ids, tasks, are_masks=kind == "MASK")
+    layout = layout or Layout([(each,) for each in cpu_ids], [cpu_ids], [cpu_ids])
+    kind = next((kind for flag, kind in _KINDS.items() if wish & flag), "")
+    places = _within(layout.domains, cpu_ids) if kind.startswith("LD") else {each: (each,) for each in cpu_ids}
+    if kind == "NONE":
+        own, told = [tuple(cpu_ids)] * tasks, ""
+    elif kind.endswith("RANK"):
+        own, told = list(islice(cycle(places.values()), tasks)), ""
+    elif kind:
+        own, told = _given(given, places, tasks, are_masks=kind.endswith("MASK")), given
     else:
-        kind, own = "MASK", _shares(cpu_ids, tasks, 1 if cpus_per_task in (0, 0xFFFE, 0xFFFF) else cpus_per_task, wish)
+        each = 1 if cpus_per_task in (0, 0xFFFE, 0xFFFF) else cpus_per_task
+        kind, own = "MASK", _shares(cpu_ids, tasks, each, wish, layout)
         told = ",".join(f"{_mask(each):#x}" for each in own[: len(cpu_ids)])
     is_verbose = bool(wish & CpuBindType.VERBOSE)
     word, verbosity = _WORDS[kind], "verbose" if is_verbose else "quiet"
@@ -57,23 +77,58 @@ def bind(wish: int, given: str, cpu_ids: Sequence[int], tasks: int, cpus_per_tas
     )
 
 
-def _shares(cpu_ids: Sequence[int], tasks: int, each: int, wish: int) -> list[tuple[int, ...]]:
-    if tasks * each != len(cpu_ids) or wish & (CpuBindType.TO_SOCKETS | CpuBindType.TO_LDOMS):
-        return [tuple(cpu_ids)] * tasks
-    return [tuple(cpu_ids[start : start + each]) for start in range(0, len(cpu_ids), each)]
+def _within(groups: Sequence[Sequence[int]], cpu_ids: Sequence[int]) -> dict[int, tuple[int, ...]]:
+    """What a step has of each group, by its number."""
+    usable = set(cpu_ids)
+    return {n: own for n, group in enumerate(groups) if (own := tuple(cpu for cpu in group if cpu in usable))}
 
 
-def _given(text: str, cpu_ids: Sequence[int], tasks: int, *, are_masks: bool) -> list[tuple[int, ...]]:
-    """The CPUs that a list names; tasks go through it in turns."""
+def _shares(cpu_ids: Sequence[int], tasks: int, each: int, wish: int, layout: Layout) -> list[tuple[int, ...]]:
+    """Each task has the threads, cores, sockets or NUMA nodes that its CPUs are on."""
+    threads = 1 if wish & CpuBindType.ONE_THREAD_PER_CORE else None
+    in_order = [cpu for core in _within(layout.cores, cpu_ids).values() for cpu in core[:threads]]
+    cores, sockets, domains = (list(_within(groups, in_order).values()) for groups in layout[:3])
+    levels = {
+        CpuBindType.TO_THREADS: [(cpu,) for cpu in in_order], CpuBindType.TO_CORES: cores,
+        CpuBindType.TO_SOCKETS: sockets, CpuBindType.TO_LDOMS: domains,
+    }  # fmt: skip
+    asked = [units for flag, units in levels.items() if wish & flag]
+    units = next(iter(asked or [units for units in levels.values() if len(units) == tasks * each]), [tuple(in_order)])
+    is_apart = units is cores and tasks * -(-each // len(cores[0])) <= len(cores)
+    pieces = cores if is_apart else [(cpu,) for cpu in in_order]
+    count = -(-each // len(cores[0])) if is_apart and asked else min(each, len(pieces))
+    way = layout.distribution & _OVER_SOCKETS
+    rows = [pieces] if way == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
+    dealt = _dealt(rows, tasks, count, spreads=way == TaskDistribution.SOCKCFULL)
+    return [tuple(sorted(cpu for unit in units if not own.isdisjoint(unit) for cpu in unit)) for own in dealt]
+
+
+def _dealt(rows: list[list[tuple[int, ...]]], tasks: int, count: int, *, spreads: bool) -> Iterator[set[int]]:
+    """So many pieces for each task, the next task's from the next row; with `spreads` the next piece is."""
+    left: deque[deque[tuple[int, ...]]] = deque()
+    for _ in range(tasks):
+        own: set[int] = set()
+        for taken in range(1, count + 1):
+            left = left or deque(map(deque, rows))
+            own.update(left[0].popleft())
+            if not left[0]:
+                left.popleft()
+            elif spreads or taken == count:
+                left.rotate(-1)
+        yield own
+
+
+def _given(text: str, places: dict[int, tuple[int, ...]], tasks: int, *, are_masks: bool) -> list[tuple[int, ...]]:
+    """The CPUs of the places that a list names; tasks go through it in turns."""
     try:
         numbers = [int(word, 16 if are_masks else 0) for word in text.split(",")]
     except ValueError as error:
         raise CpuBindError(f"no list of CPUs: {text[:100]}") from error
     named = [_bits(number) if are_masks else (number,) for number in numbers]
-    if any(not each or not {*each} <= {*cpu_ids} for each in named):
-        allocated = f"allocated CPUs are: {_mask(cpu_ids):#x}."
+    if any(not each or not {*each} <= {*places} for each in named):
+        allocated = f"allocated CPUs are: {sum(map(_mask, places.values())):#x}."
         raise CpuBindError(f"CPU binding outside of job step allocation, {allocated}")
-    return [named[local % len(named)] for local in range(tasks)]
+    return [tuple(cpu for place in named[local % len(named)] for cpu in places[place]) for local in range(tasks)]
 
 
 def _mask(cpu_ids: Sequence[int]) -> int:

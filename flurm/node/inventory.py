@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import time
+from functools import cache
 from pathlib import Path
 
 import msgspec
@@ -78,6 +79,17 @@ def core_cpus() -> tuple[tuple[int, ...], ...]:
         cores.setdefault((_socket(cpu), _topology(cpu, "core_id", cpu)), []).append(cpu)
     order = sorted(cores, key=lambda place: (place[0], cores[place][0]))
     return tuple(tuple(cores[place]) for place in order)
+
+
+@cache
+def sockets_and_domains(cpus: tuple[int, ...]) -> tuple[list[list[int]], list[list[int]]]:
+    """These CPUs by socket, and by the number of their NUMA node."""
+    sockets = {cpu: _socket(cpu) for cpu in cpus}
+    domains = {cpu: next((int(e.name[4:]) for e in _CPU_ROOT.glob(f"cpu{cpu}/node[0-9]*")), 0) for cpu in cpus}
+    return (
+        [[cpu for cpu in cpus if sockets[cpu] == each] for each in sorted(set(sockets.values()))],
+        [[cpu for cpu in cpus if domains[cpu] == each] for each in range(max(domains.values(), default=0) + 1)],
+    )
 
 
 def _socket(cpu: int) -> int:

@@ -11,13 +11,14 @@ import os
 from collections.abc import Mapping, Sequence
 
 from flurm.node.cards.granted import NO_EQUIPMENT, Equipment, sight_of
-from flurm.node.cpu_bind import bind
+from flurm.node.cpu_bind import Layout, bind
 from flurm.node.environment import expand_counts, read_submitted
 from flurm.node.filenames import LONGEST_NAME
 from flurm.node.from_wire import allocated_cores, allocated_cpus, owner_of, present
+from flurm.node.inventory import sockets_and_domains
 from flurm.node.spec import OpenMode
 from flurm.node.srun_spec import MemoryWish, PmiAddress, PmixPlace, SrunAddress, SrunSpec, Terminal
-from protocol.constants import NO_VAL, LaunchFlag, MemBind, SpecialStep
+from protocol.constants import NO_VAL, CpuBindType, LaunchFlag, MemBind, SpecialStep
 from protocol.credential import io_key
 from protocol.errors import DecodeError
 from protocol.hostlist import count, expand
@@ -63,8 +64,12 @@ def srun_spec(
     cpu_ids = allocated_cpus(credential, index, core_cpus, of_step=True)
     is_launcher = credential.step_id.step_id == SpecialStep.INTERACTIVE or message.flags & LaunchFlag.EXT_LAUNCHER
     binds = cpu_ids and not is_launcher  # what that starts would take its binding for a wish
-    wish = (message.cpu_bind_type, message.cpu_bind or "")
-    binding = bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task) if binds else None
+    one_thread = CpuBindType.ONE_THREAD_PER_CORE if message.threads_per_core == 1 else 0
+    wish = (message.cpu_bind_type | one_thread, message.cpu_bind or "")
+    layout = Layout(
+        core_cpus, *sockets_and_domains(tuple(cpu for core in core_cpus for cpu in core)), message.task_dist
+    )
+    binding = bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task, layout) if binds else None
     on_cpus = binding.cpu_ids if binding and equipment.cards else [()] * len(task_ids)
     on_cores = [sum(1 << core for core, cpus in enumerate(core_cpus) if {*cpus} & {*e}) if e else 0 for e in on_cpus]
     job_memory_mib = _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index)
@@ -101,6 +106,7 @@ def srun_spec(
         terminal=_terminal(message) if message.flags & LaunchFlag.PTY else None,
         first_task=0 if message.het_job_task_offset == NO_VAL else message.het_job_task_offset,
         first_node=0 if message.het_job_node_offset == NO_VAL else message.het_job_node_offset,
+        het_job_id=0 if message.het_job_id == NO_VAL else message.het_job_id,
         is_unbuffered=not message.flags & LaunchFlag.BUFFERED_IO,
         task_prolog=message.task_prolog or "",
         task_epilog=message.task_epilog or "",
@@ -191,7 +197,11 @@ def _pmi(message: LaunchTasks) -> PmiAddress | None:
     port = told.get("SLURM_PMI2_SRUN_PORT", "")
     if not port.isdecimal() or len(port) >= _MOST_DIGITS:
         return None
-    return PmiAddress(port=int(port) & 0xFFFF, mapping=told.get("SLURM_PMI2_PROC_MAPPING", ""), size=message.ntasks)
+    return PmiAddress(
+        port=int(port) & 0xFFFF,
+        mapping=told.get("SLURM_PMI2_PROC_MAPPING", ""),
+        size=sum(map(len, message.het_job_tids or ())) or message.ntasks,
+    )
 
 
 def _files(name: str | None, task_ids: Sequence[int], ntasks: int) -> tuple[str | None, ...]:

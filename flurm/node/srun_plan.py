@@ -35,6 +35,7 @@ def make_srun_plan(
     return {
         "name": spec.key.name,
         "job_id": spec.job_id,
+        "het_job_id": spec.het_job_id,
         "step": spec.key.step,
         "node": node_name,
         "node_id": spec.node_id,
@@ -115,8 +116,13 @@ def _environment(spec: SrunSpec, submitted: environment.Submitted, node_name: st
 
 def _pmi(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> dict[str, Any]:
     """What the step's PMI server goes by (see flurm.node.pmi)."""
-    place = {"node": node_name, "node_id": spec.node_id, "tasks": len(spec.task_ids)}
-    return {"host": spec.srun.host, "job": f"{spec.job_id}.{spec.step_id}", **place, **msgspec.structs.asdict(pmi)}
+    place = {"node": node_name, "node_id": spec.first_node + spec.node_id, "tasks": len(spec.task_ids)}
+    return {
+        "host": spec.srun.host,
+        "job": f"{spec.het_job_id or spec.job_id}.{spec.step_id}",
+        **place,
+        **msgspec.structs.asdict(pmi),
+    }
 
 
 def _task(spec: SrunSpec, names: LaunchSpec, local: int, host: str, node_name: str) -> dict[str, Any]:

@@ -110,6 +110,7 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     """Digits of the task's number before each line in its files; 0: none."""
     first_task: int = 0
     first_node: int = 0
+    het_job_id: int = 0
     task_prolog: str = ""
     task_epilog: str = ""
     node_id: int = 0

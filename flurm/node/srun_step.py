@@ -111,8 +111,9 @@ class SrunStep(StepManager):
         """The ends of pipes that a task has for what is in no file."""
         gtaskid, own = child.plan["id"], child.plan
         if self.pmi is not None:
-            own["pmi"] = self.pmi.admit(gtaskid)
-            own["environment"] |= self.pmi.variables(gtaskid, own["pmi"])
+            rank = int(own["environment"]["SLURM_PROCID"])
+            own["pmi"] = self.pmi.admit(rank)
+            own["environment"] |= self.pmi.variables(rank, own["pmi"])
         if own["has_terminal"]:
             return self._whole_terminal(gtaskid, local)
         return (

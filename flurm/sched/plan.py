@@ -14,7 +14,7 @@ for a job whose record already says what was found.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from copy import copy
 from operator import attrgetter
 
@@ -31,7 +31,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import NODE
 from flurm.core.reservations.access import names_in
-from flurm.sched import limits, shapes
+from flurm.sched import limits, shapes, together
 from flurm.sched.limits import Standing
 from flurm.sched.preemption import Placing, Preemptor
 from flurm.sched.queue import is_ready, next_begin_s, partitions_to_try
@@ -53,6 +53,7 @@ _WANTED = attrgetter(*Wanted._fields, "licenses", "prefer", "time_min_min")
 def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
     """Decide what starts now. `order` holds the ids of pending jobs, the first to start first: it is what counts."""
     scheduler = Pass(cluster, now_s, depth)
+    scheduler.admitted = order = dict.fromkeys(order)
     for job in map(cluster.jobs.get, order):
         if job is not None and is_ready(job, now_s):
             scheduler.consider(job)
@@ -70,6 +71,8 @@ class Pass:
         self.outlooks: list[Outlook] = []
         self.verdicts: dict[int, Verdict] = {}
         self.considered = 0
+        self.admitted: Container[int] = ()
+        """All jobs that it will be told."""
         self.wakes_s: set[int] = set()
         self._rules = cluster.scheduling.backfilling
         self._calendar = Calendar(cluster, now_s)
@@ -81,6 +84,7 @@ class Pass:
         self._standings: dict[tuple[object, ...], Standing] = {}
         self._shapes: dict[tuple[object, ...], Shape] = {}
         self._allowed: dict[int, int] = {}
+        self._together: dict[tuple[int, ...], Verdict | None] = {}
         self._stays: list[tuple[int, int, Allocation]] = []
         self._tenants: Tenants | None = None
         """Only where somebody has nodes for his own jobs alone, or wants to."""
@@ -99,7 +103,12 @@ class Pass:
     def consider(self, job: Job) -> None:
         """Start the job, or as many tasks of the array record as fit, or say why not."""
         self.considered += 1
-        verdict = self.try_to_start(job, None) if job.array is None else self._start_tasks(job, job.array)
+        if job.parts:
+            if job.parts not in self._together:
+                self._together[job.parts] = self._start_parts(self.cluster.parts_of(job))
+            verdict = self._together[job.parts]
+        else:
+            verdict = self.try_to_start(job, None) if job.array is None else self._start_tasks(job, job.array)
         if verdict is None:
             return
         self.verdicts[job.id] = verdict
@@ -129,6 +138,35 @@ class Pass:
             self._allowed[array.job_id] = allowed
         return claimed
 
+    def _start_parts(self, parts: list[Job]) -> Verdict | None:
+        """Start all parts of a heterogeneous job, each in the first partition that it can run in, or none."""
+        prepared = []
+        for job in parts:
+            if job.id not in self.admitted or not is_ready(job, self.now_s):
+                return Verdict(Reason.RESOURCES, f"Part {job.parts[0]}+{job.parts.index(job.id)} is not ready")
+            reservation, names = next(iter(names_in(job.spec)), None), partitions_to_try(self.cluster, job)
+            tries = [self._prepare(job, self._partitions[n], reservation) for n in names if n in self._partitions]
+            found = min(tries, key=lambda each: isinstance(each, Verdict), default=Verdict(Reason.PARTITION_DOWN))
+            if isinstance(found, Verdict):
+                return found
+            prepared.append((job, *found))
+        every = [shape for _, shape, _ in prepared]
+        longest_s = max(shape.duration_s for shape in every)
+        asked = licenses.wanted(",".join(job.spec.licenses or "" for job in parts))
+        if not asked.fits(self._calendar.licenses_for(every[0].fence, longest_s)):
+            return Verdict(Reason.LICENSES)
+        places = together.places(every, [*map(self._candidates, every)], self.timeline.free_for(longest_s), self.now_s)
+        if places is None:
+            return self._waiting.verdict_together(parts[0], every)
+        placed = [(*each, place) for each, place in zip(prepared, places, strict=True)]
+        needs = [(its.terms, limits.need_of(self.cluster, job.spec, shape, at)) for job, shape, its, at in placed]
+        if self.cluster.accounting.has_limits and (excess := self._tally.excess_of_all(needs)):
+            return Verdict(Reason.LIMIT, excess.bound.reason, excess=excess)
+        for job, shape, standing, place in placed:
+            self._take(job, shape, standing, place)
+            self._note_start(job, None, shape, place)
+        return None
+
     def _allowed_tasks(self, array: ArrayTask) -> int:
         """How many more tasks of the array may start in this pass."""
         if not array.max_running:
@@ -156,6 +194,16 @@ class Pass:
         return first or Verdict(Reason.PARTITION_DOWN)
 
     def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Verdict | None:
+        found = self._prepare(job, partition, reservation)
+        if isinstance(found, Verdict):
+            return found
+        shape, standing = found
+        if shape.settled is not None and not (self._may_preempt and self._preemptor.may_help(job, shape)):
+            return shape.settled
+        return self._find_a_place(job, task_id, shape, standing)
+
+    def _prepare(self, job: Job, partition: Partition, reservation: str | None) -> tuple[Shape, Standing] | Verdict:
+        """What it asks for there and on which terms, or what keeps it back though there be room."""
         spec, name = job.spec, partition.name
         if reservation is not None and (opens_s := self._calendar.opens_s(reservation, spec, name)) != self.now_s:
             return Verdict(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
@@ -168,13 +216,7 @@ class Pass:
         kept = standing.refused or shape.standing
         if kept is None and (standing.terms.bounds or spec.licenses):
             kept = self._kept_back(job, shape, standing)
-        if (
-            kept is None
-            and shape.settled is not None
-            and not (self._may_preempt and self._preemptor.may_help(job, shape))
-        ):
-            return shape.settled
-        return kept or self._find_a_place(job, task_id, shape, standing)
+        return kept or (shape, standing)
 
     def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
         """By a limit or by licenses: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""

@@ -163,7 +163,7 @@ class Preemptor:
         if exempt_s and job.start_s + exempt_s > self._now_s:
             self.wakes_s.add(job.start_s + exempt_s)
             return False
-        return mode != SUSPEND or job.is_launched
+        return mode != SUSPEND or (job.is_launched and not job.parts)
 
     def _until_it_fits(self, candidates: Iterable[Victim], placing: Placing) -> Room | None:
         free, gone, victims = self._soon.copy(), set(self._gone), []

@@ -8,7 +8,7 @@ resources, so that, promises aside, the earliest moment a demand fits is found b
 from __future__ import annotations
 
 from bisect import insort
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from functools import reduce
 from operator import or_
 from typing import NamedTuple
@@ -150,7 +150,15 @@ class Timeline:
     ) -> tuple[int, Allocation, Free] | None:
         """When and where the demand fits first, and what is free then; None where it never does. `closed_at` has the
         candidates that are out of the question at a moment."""
-        closed_at = closed_at or _nothing
+        for moment, open_, then, window in self.chances(demand, candidates, duration_s, closed_at or _nothing, fence):
+            if (allocation := fence.place(demand, window, open_, moment, moment + duration_s)) is not None:
+                return moment, allocation, then
+        return None
+
+    def chances(
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _nothing, fence: Fence = OPEN
+    ) -> Iterator[tuple[int, int, Free, Free]]:
+        """The moments at which it may fit: with the open candidates, what is free then, and what stays so."""
         moments, releases = self._release_times()
         free, passed = self._first_fit(demand, candidates, moments, releases, closed_at)
         first_s = moments[passed - 1] if passed else self.now_s
@@ -168,11 +176,7 @@ class Timeline:
             open_ = candidates & ~closed_at(moment)
             if self._is_too_full(demand, free, open_, moment):
                 continue
-            then, window = self._window(free, moment, moment + duration_s)
-            allocation = fence.place(demand, window, open_, moment, moment + duration_s)
-            if allocation is not None:
-                return moment, allocation, then
-        return None
+            yield moment, open_, *self._window(free, moment, moment + duration_s)
 
     def _first_fit(
         self,

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import dataclasses
 from collections import Counter
-from functools import cached_property
+from functools import cached_property, reduce
+from operator import or_
 
 import msgspec
 
@@ -13,7 +15,8 @@ from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.scheduling import Backfilling
-from flurm.sched import shapes
+from flurm.sched import shapes, together
+from flurm.sched.reserved import Fence
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import ClosedAt, Timeline
 from flurm.sched.verdict import Verdict
@@ -73,6 +76,28 @@ class Waiting:
             shape.settled = shape.unavailable or BEHIND
             return found
         return self._promise(job, shape, found, closed_at) if self._deserves(job, least_priority) else found
+
+    def verdict_together(self, job: Job, every: list[Shape]) -> Verdict:
+        """Why the parts of a heterogeneous job wait, which block all their lanes; they are promised one moment."""
+        timeline, eligible = self._timeline, [shape.eligible for shape in every]
+        unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
+        if together.places(unfenced, eligible, self._idle, timeline.now_s) is None:
+            return Verdict(Reason.RESOURCES, "The nodes in service have no room for all parts at once")
+        lanes = {(shape.partition.name, shape.reservation) for shape in every}
+        found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
+        self.blocked |= lanes
+        self.blocked_nodes |= reduce(or_, eligible)
+        if all(self._promised[lane, None] >= self._depth for lane in lanes):
+            return found
+        self._promised.update((lane, None) for lane in lanes)
+        widest, longest_s = max(every, key=lambda e: e.demand.cpus), max(each.duration_s for each in every)
+        for at_s, _, then, window in timeline.chances(widest.demand, widest.eligible, longest_s, fence=widest.fence):
+            if places := together.places(every, eligible, window, at_s):
+                for shape, place in zip(every, places, strict=True):
+                    timeline.promise(job.id, at_s, shape.duration_s, place, then)
+                    then.take(place)
+                return msgspec.structs.replace(found, start_s=at_s)
+        return found
 
     def _deserves(self, job: Job, least_priority: int) -> bool:
         least_age_s = self._rules.least_age_s

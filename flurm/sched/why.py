@@ -90,9 +90,9 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             mib = tres.asked_for(cluster, spec, partition.name)[MEMORY]
             needs = f"{_count(spec.cpus, 'CPU')}{f' and {mib} MiB' * bool(mib)}"
             for ask in valid_asks_of(spec):
-                count = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
+                total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
                 idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
-                needs = f"{count} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
+                needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
             needs += f" on {_count(spec.min_nodes, 'node')}" if spec.max_nodes else ""
             return f"is next in {there}, where {cpus} of {all_cpus} CPUs in service are idle, and waits for {needs}"
         case Reason.PRIORITY if job.id in verdicts:

@@ -9,7 +9,7 @@ from tests.scheduling.test_stories import check
 from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
-ALL = [(each.name, release) for each in sorted((HERE / "stories").iterdir()) for release in ("22.05", "24.11")]
+ALL = sorted((e.name, path.name[-5:]) for e in (HERE / "stories").iterdir() for path in HERE.glob(f"golden/{e.name}.*"))
 DAILY = {("cards", "24.11"), ("visible", "22.05"), ("hetjobs", "22.05"), ("cores", "24.11"), ("defaults", "22.05")}
 
 

@@ -61,3 +61,8 @@ def test_the_pmix_server_is_the_users_and_leaves_nothing_behind(site):
     folder, *users = site.does("srun --mpi=pmix sh -c 'echo $PMIX_SERVER_TMPDIR; ps -o user= --ppid $PPID'").split()
     assert users == ["alice", "alice"]
     assert folder.startswith("/tmp/flurm-step-") and not Path(folder).exists()
+
+
+def test_mpich_across_the_parts_of_a_heterogeneous_job(site):
+    build(site, "mpich")
+    assert site.does("srun -Q --mpi=pmi2 -w n1 -n2 ./sum : -w n2 -n2 ./sum | sort") == SUMS

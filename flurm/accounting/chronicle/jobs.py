@@ -132,6 +132,8 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     told.exclusive, told.oversubscribe = shown.SHARED_APART.get(shared, (0, 0))
     if spec.reservation and (reservation := cluster.reservations.get(spec.reservation)):
         told.resv_id, told.resv_req = reservation.id, spec.reservation
+    if job.parts:
+        told.het_job_id, told.het_job_offset = job.parts[0], job.parts.index(job.id)
     _tell_array(told, job)
     _tell_allocation(told, cluster, job)
     return told

@@ -246,7 +246,7 @@ def _why_not(cluster: Cluster, info: JobInfo, answers: Answers) -> str | None:
     if not waits:
         return None
     if info.het_job_id:
-        return f"waits as part of heterogeneous job {info.het_job_id}, which FLURM has not"
+        return f"waits as part of heterogeneous job {info.het_job_id}, which is to be submitted again"
     if not info.batch_flag:
         return "an allocation of salloc or srun that waits: its command has to be given again"
     if _script_owner(info) not in answers.scripts:

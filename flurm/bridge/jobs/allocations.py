@@ -2,24 +2,23 @@
 
 from __future__ import annotations
 
-from flurm.bridge import releases
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.asked import dependencies_of
-from flurm.bridge.jobs.submission import request_of
+from flurm.bridge.jobs.submission import in_parts, without_script
 from flurm.bridge.replies import number
-from flurm.bridge.shown.steps import allocation
+from flurm.bridge.shown.steps import Names, allocation
 from flurm.core.commands import KillJob, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.places.placement import NODES_UNAVAILABLE
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import X11, Job
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
 
-__all__ = ["allocate", "answer", "is_decided", "withdrawal"]
+__all__ = ["allocate", "allocate_het_job", "answer", "is_decided", "told", "withdrawal"]
 
 _WHY_NOT_YET = {
     Reason.PARTITION_CONFIG: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
@@ -32,31 +31,26 @@ _WHY_NOT_YET = {
 
 def allocate(record: wire.JobDescription, context: Context) -> Mapped:
     """REQUEST_RESOURCE_ALLOCATION."""
-    request = request_of(record, context)
-    if isinstance(request, Rejected):
-        return request
+    command = _command_of(record, context)
+    return command if isinstance(command, Rejected) else for_jobs(command)
+
+
+def allocate_het_job(record: wire.JobDescriptionList, context: Context) -> Mapped:
+    """REQUEST_HET_JOB_ALLOCATION."""
+    return in_parts(record, context, _command_of, _command_of)
+
+
+def _command_of(record: wire.JobDescription, context: Context) -> SubmitJob | Rejected:
+    command = without_script(record, context)
+    if isinstance(command, Rejected):
+        return command
     if record.array_inx:
         return Rejected(Refusal.INVALID_ARRAY)
     if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
-    dependencies = dependencies_of(record)
-    if isinstance(dependencies, Rejected):
-        return dependencies
-    spec, script = request
-    if record.x11:
-        spec = spec.with_(
-            x11=X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
-        )
-    return for_jobs(
-        SubmitJob(
-            now_s=context.now_s,
-            spec=spec.with_(response_host=context.peer[0] or record.resp_host, notice_port=record.other_port),
-            script=script,
-            dependencies=dependencies or (),
-            hold=record.priority == 0,
-            strict=releases.refuses_what_never_fits(context.version),
-        )
-    )
+    spec = command.spec.with_(response_host=context.peer[0] or record.resp_host, notice_port=record.other_port)
+    x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
+    return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)
 
 
 def is_decided(job: Job | None) -> bool:
@@ -77,17 +71,25 @@ def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
     job = context.cluster.jobs.get(job_id)
     if job is None or job.state.is_finished:
         return number(Errno.ESLURM_ALREADY_DONE)
-    if job.state is JobState.RUNNING:
-        record = allocation(job, context.names)
-        record.job_submit_user_msg = message
-        return MessageType.RESPONSE_RESOURCE_ALLOCATION, record
+    return told(context.cluster, job, context.names, message)
+
+
+def told(cluster: Cluster, job: Job, names: Names, message: str | None = None) -> Answer:
+    """The message about a job, or about all parts of a heterogeneous one."""
+    records = [_waiting(e) if e.state is JobState.PENDING else allocation(e, names) for e in cluster.parts_of(job)]
+    records[0].job_submit_user_msg = message
+    if job.parts:
+        return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(records)
+    return MessageType.RESPONSE_RESOURCE_ALLOCATION, records[0]
+
+
+def _waiting(job: Job) -> wire.Allocation:
     unavailable = job.reason_text == NODES_UNAVAILABLE
     code = Errno.ESLURM_NODE_NOT_AVAIL if unavailable else _WHY_NOT_YET.get(job.reason, 0)
-    return MessageType.RESPONSE_RESOURCE_ALLOCATION, wire.Allocation(
+    return wire.Allocation(
         job_id=job.id,
         step_id=wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL),
         error_code=int(code),
-        job_submit_user_msg=message,
         partition=job.partition,
         select_jobinfo=SELECT_CONS_TRES,
         uid=job.spec.user_id,

@@ -6,10 +6,11 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs import crontabs, will_run
 from flurm.bridge.jobs.control import job_to_change
 from flurm.bridge.jobs.owner import owner_of
+from flurm.bridge.jobs.submission import MOST_PARTS
 from flurm.core.effects import Rejected
 from flurm.core.records.jobs import Job
 from protocol.constants import NO_VAL, MessageType
-from protocol.messages import CrontabUpdateRequest, JobDescription
+from protocol.messages import CrontabUpdateRequest, JobDescription, JobDescriptionList
 
 __all__ = ["to_look_at"]
 
@@ -19,6 +20,8 @@ def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[Jo
 
     New jobs lose their site factor here: a plugin may give them one, their users may not.
     """
+    if isinstance(record, JobDescriptionList):
+        return [pair for each in record.job_req_list[:MOST_PARTS] for pair in to_look_at(msg_type, each, context)]
     if not isinstance(record, JobDescription | CrontabUpdateRequest):
         return []
     records = [record] if isinstance(record, JobDescription) else crontabs.descriptions_in(record)

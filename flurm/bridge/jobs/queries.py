@@ -108,7 +108,7 @@ def _records(cluster: Cluster, job_id: int) -> list[Job]:
     """The job of this id; of an array, the record that has the id first and the others from the last one back."""
     job = cluster.jobs.get(job_id)
     if job_id not in cluster.arrays:
-        return [job] if job else []
+        return [] if job is None else [job] if job.is_follower else cluster.parts_of(job)
     others = [other for other in records_of(cluster, job_id) if other.id != job_id]
     return ([job] if job else []) + others[::-1]
 
@@ -162,12 +162,13 @@ def allocation_info(request: wire.AllocationInfoRequest, context: Context) -> An
 
 
 def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -> Answer:
-    """REQUEST_HET_JOB_ALLOC_INFO: the same, as a list of one."""
+    """REQUEST_HET_JOB_ALLOC_INFO: the same, as a list with all parts."""
     job = _job_seen(context, _job_id(request))
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
-    return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList([show_steps.allocation(job, context.names)])
+    parts = [show_steps.allocation(each, context.names) for each in context.cluster.parts_of(job)]
+    return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(parts)
 
 
 def _no_allocation(job: Job | None) -> Answer | None:

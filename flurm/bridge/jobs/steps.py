@@ -45,13 +45,15 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_JOB_ID)
     if record.num_tasks == record.cpu_count == NO_VAL:
         _fill_the_nodes(record, job, context.cluster)
-    refusal = _beyond_limits(record, job, context) or _not_built(record, context)
+    refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
     if refusal is not None:
         return Rejected(refusal)
     spec = _spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive(spec, job)
     command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec)
+    if record.step_id.step_id != NO_VAL:
+        command = command.with_(step_id=record.step_id.step_id)
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
 
 
@@ -119,7 +121,7 @@ def _beyond_limits(record: wire.StepCreateRequest, job: Job, context: Context) -
     return Refusal.STEP_LIMIT if made >= config.max_step_count else None
 
 
-def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | None:
+def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
     """Why a step that asks for what FLURM cannot give yet is refused; None where it can."""
     signer = context.authority.launch_signer if context.authority is not None else None
     if context.cluster.machine_version < 2 or signer is None:
@@ -129,9 +131,10 @@ def _not_built(record: wire.StepCreateRequest, context: Context) -> Refusal | No
     if any(len(text) > _SHOWN for text in _of_gres(record).values()):
         return Refusal.INVALID_GRES
     asks_for_more = (
-        record.step_id.step_id != NO_VAL
+        (record.step_id.step_id != NO_VAL and not job.parts)
+        or record.step_id.step_het_comp not in (0, NO_VAL)
         or record.container_id
-        or record.step_het_grps
+        or (record.step_het_grps and not job.parts)
         or record.resv_port_cnt != NO_VAL16
         or record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC)
     )

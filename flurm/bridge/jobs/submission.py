@@ -7,6 +7,8 @@ judge; refused here is what the description says of itself: whose job it is, tha
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from flurm.bridge import releases, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
@@ -22,12 +24,14 @@ from flurm.core.outcome import is_operator
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, JobFlag
-from protocol.messages import JobDescription
+from protocol.messages import JobDescription, JobDescriptionList
 
-__all__ = ["MAX_SCRIPT_BYTES", "command_of", "request_of", "submit"]
+__all__ = ["MAX_SCRIPT_BYTES", "command_of", "in_parts", "request_of", "submit", "submit_het_job", "without_script"]
 
 MAX_SCRIPT_BYTES = 4 << 20
 """max_script_size of slurm.conf(5)."""
+MOST_PARTS = 128
+_Maker = Callable[[JobDescription, Context], SubmitJob | Rejected]
 _KILL, _KEEP = int(JobFlag.KILL_INV_DEP), int(JobFlag.NO_KILL_INV_DEP)
 _STEPMGR = int(JobFlag.STEPMGR_ENABLED)
 
@@ -71,9 +75,35 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
     )
 
 
-def submit_het_job(record: object, context: Context) -> Mapped:
-    """REQUEST_SUBMIT_BATCH_HET_JOB: there are no heterogeneous jobs here."""
-    return Rejected(Refusal.NOT_SUPPORTED)
+def submit_het_job(record: JobDescriptionList, context: Context) -> Mapped:
+    """REQUEST_SUBMIT_BATCH_HET_JOB."""
+    return in_parts(record, context, command_of, without_script)
+
+
+def in_parts(record: JobDescriptionList, context: Context, leader: _Maker, follower: _Maker) -> Mapped:
+    """The one command for all parts of a heterogeneous job."""
+    if not 0 < len(record.job_req_list) <= MOST_PARTS or context.cluster.machine_version < 2:
+        return Rejected(Refusal.NOT_SUPPORTED)
+    parts: list[SubmitJob] = []
+    for each in record.job_req_list:
+        part = Rejected(Refusal.INVALID_ARRAY) if each.array_inx else (follower if parts else leader)(each, context)
+        if isinstance(part, Rejected):
+            return part
+        if parts and part.spec.user_id != parts[0].spec.user_id:
+            return Rejected(Refusal.USER_ID_MISSING)
+        parts.append(part.with_(spec=part.spec.with_(requeue=parts[0].spec.requeue, mail_type=0)) if parts else part)
+    return for_jobs(parts[0].with_(followers=tuple(parts[1:])))
+
+
+def without_script(record: JobDescription, context: Context) -> SubmitJob | Rejected:
+    """The submission of a job that only holds resources."""
+    request, dependencies = request_of(record, context), dependencies_of(record)
+    if isinstance(request, Rejected):
+        return request
+    if isinstance(dependencies, Rejected):
+        return dependencies
+    strict = releases.refuses_what_never_fits(context.version)
+    return SubmitJob(*request, None, dependencies or (), record.priority == 0, strict=strict, now_s=context.now_s)
 
 
 def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Script] | Rejected:

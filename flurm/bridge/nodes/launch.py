@@ -6,6 +6,7 @@ credentials in launches and terminations travel from the controller itself and a
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
 from flurm.bridge import releases, users
@@ -18,6 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Node
+from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,
@@ -77,7 +79,7 @@ def batch_launch(
     spec, script = job.spec, job.script
     assert job.allocation is not None
     assert script.digest is not None
-    environment = _environment(job, blobs)
+    environment = [*_environment(job, blobs), *_of_parts(job, cluster)]
     groups, repetitions = cpu_groups(job)
     memory = _requested_memory(spec)
     array = job.array
@@ -88,6 +90,7 @@ def batch_launch(
         uid=spec.user_id,
         gid=spec.group_id,
         partition=job.partition,
+        het_job_id=job.parts[0] if job.parts else 0,
         ntasks=spec.num_tasks or 0,
         pn_min_memory=memory,
         job_mem=memory,
@@ -177,6 +180,21 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     if job.spec.ntasks_per_node and job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={job.spec.num_tasks}", f"SLURM_NPROCS={job.spec.num_tasks}"]
     return items
+
+
+def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
+    """The variables that tell of each part of a heterogeneous job."""
+    yield from [f"SLURM_HET_SIZE={len(job.parts)}"] if job.parts else ()
+    for part in cluster.parts_of(job) if job.parts else ():
+        spec, cpus = part.spec, expand_counts(*cpu_groups(part))
+        told = {
+            "JOB_ACCOUNT": spec.account, "JOB_CPUS_PER_NODE": compress_counts(cpus), "JOB_ID": part.id,
+            "JOB_NAME": part.script.name, "JOB_NODELIST": fold(part.node_names), "JOB_NUM_NODES": len(cpus),
+            "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
+            "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
+            "TASKS_PER_NODE": compress_counts(tasks_per_node(spec.num_tasks or 0, spec.cpus_per_task or 1, cpus)),
+        }  # fmt: skip
+        yield from (f"SLURM_{key}_HET_GROUP_{job.parts.index(part.id)}={value}" for key, value in told.items() if value)
 
 
 def _requested_memory(spec: JobSpec) -> int:

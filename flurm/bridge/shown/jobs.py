@@ -252,6 +252,12 @@ def _show_array(info: JobInfo, job: Job) -> None:
     array = job.array
     if array is None:
         info.array_task_id = NO_VAL
+        if job.parts:
+            first, last = job.parts[0], job.parts[-1]
+            info.het_job_id, info.het_job_offset = first, job.parts.index(job.id)
+            info.het_job_id_set = (
+                f"{first}-{last}" if last - first + 1 == len(job.parts) else ",".join(map(str, job.parts))
+            )
         return
     info.array_job_id = array.job_id
     info.array_task_id = NO_VAL if array.task_id is None else array.task_id

@@ -84,7 +84,7 @@ def steps_response(
 
 def _steps_of(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[StepInfo]:
     steps = cluster.steps.get(job.id, NO_STEPS)
-    if not job.is_awaited:
+    if job.is_batch:
         yield _batch_step(cluster, job, version, now_s)
     for step in steps.running:
         yield _running_step(cluster, job, step, now_s)
@@ -212,7 +212,7 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
     step = cluster.steps.get(job.id, NO_STEPS).find(step_id)
     if step is not None:
         return layout_of(cluster, step, version)
-    if step_id not in ((EXTERN_STEP,) if job.is_awaited else (BATCH_STEP, EXTERN_STEP)) or not _holds_nodes(job):
+    if step_id not in ((BATCH_STEP, EXTERN_STEP) if job.is_batch else (EXTERN_STEP,)) or not _holds_nodes(job):
         return None
     names = job.node_names if step_id == EXTERN_STEP else job.node_names[:1]
     node_version = 0 if version <= Version.V22_05 else job.spec.protocol_version or version

@@ -47,6 +47,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the command."""
     given, command = parse("salloc", OPTIONS, argv, operands_end=True)
     voice = Voice("salloc", "quiet" in dict(given))
+    if command[:1] == [":"]:
+        raise voice.failure("heterogeneous jobs are not supported by this salloc: use Slurm's own")
     options = with_enough_tasks(settled(dict(from_environment(os.environ, OPTIONS)), dict(given), "salloc"), voice)
     job = described(options, "no-shell" if "no_shell" in options else "interactive", argv, voice)
     at_end = _signal_at_end(options, voice)

@@ -6,6 +6,7 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping
+from itertools import zip_longest
 from pathlib import Path
 
 from flurm.client import clusters
@@ -13,7 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
-from flurm.client.sbatch.directives import from_script
+from flurm.client.sbatch.directives import from_script, parts_of
 from flurm.client.sbatch.options import OPTIONS, from_environment, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.texts import moment
@@ -21,6 +22,7 @@ from protocol.constants import JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import (
     JobDescription,
+    JobDescriptionList,
     JobIdRequest,
     JobInfo,
     JobInfoResponse,
@@ -33,30 +35,46 @@ __all__ = ["OPTIONS", "run"]
 
 _WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
 _FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
-_ALWAYS = {"quiet", "parsable", "wait", "test_only", "verbose"}
+_OF_ALL_PARTS = ("account", "begin", "chdir", "comment", "job_name", "nice", "qos", "reservation", "time", "wckey")
+_SIZES = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_", "SLURM_GPUS", "SLURM_MEM_PER_GPU", "SLURM_DIST")
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Submit and return the exit status."""
-    given, operands = parse("sbatch", OPTIONS, argv, operands_end=True)
-    typed = dict(given)
+    parts, operands = [], [":", *argv]
+    while operands[:1] == [":"]:
+        given, operands = parse("sbatch", OPTIONS, operands[1:], operands_end=True)
+        parts.append(dict(given))
+    typed = {name: value for part in parts[::-1] for name, value in part.items()}
     if "version" in typed or "help" in typed or "usage" in typed:
         from flurm.client.main import run as run_command
 
         return run_command("sbatch", ["--version" if "version" in typed else "--help"])
     script = _script(typed, operands)
-    options = settled(dict(from_script(script.text, script.name)) | dict(from_environment(os.environ)), typed)
+    every = _options_by_part(script, parts)
+    options = {name: value for part in every[::-1] for name, value in part.items()}
     clusters.check("sbatch", options.get("clusters"), controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
             raise CommandError(f"sbatch: error: --{option} only permitted by root user", 255)
     if chdir := typed.get("chdir"):
         script = script._replace(argv=_found_from(chdir, script.argv, operands))
-    job = describe(options, script, " ".join(["sbatch", *argv]), time.time())
-    _become(job, options.get("uid"), options.get("gid"))
+    jobs = [describe(each, script, " ".join(["sbatch", *argv]), time.time()) for each in every]
+    for job in jobs:
+        _become(job, options.get("uid"), options.get("gid"))
     if "test_only" in options:
-        return _test(job, controller())
-    return _submit(job, options, controller())
+        return max(_test(job, controller()) for job in jobs)
+    return _submit(jobs, options, controller())
+
+
+def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list[Options]:
+    """A part of a heterogeneous job has of the one before what is not about its size and place."""
+    found: list[Options] = []
+    for text, own in zip_longest(parts_of(script.text), typed):
+        kept = {name: value for before in found[-1:] for name, value in before.items() if name in _OF_ALL_PARTS}
+        told = dict(from_script(text or "", script.name)) | dict(from_environment(os.environ))
+        found.append(settled(kept | told, own or {}))
+    return found
 
 
 def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
@@ -132,7 +150,9 @@ def _checked(raw: bytes) -> str:
     return text
 
 
-def _ask(job: JobDescription, msg_type: MessageType, controller: Controller, failure: str) -> object:
+def _ask(
+    job: JobDescription | JobDescriptionList, msg_type: MessageType, controller: Controller, failure: str
+) -> object:
     try:
         answer = controller.ask(msg_type, job)
     except Refused as error:
@@ -144,8 +164,17 @@ def _ask(job: JobDescription, msg_type: MessageType, controller: Controller, fai
     return answer
 
 
-def _submit(job: JobDescription, options: Options, controller: Controller) -> int:
-    answer = _ask(job, MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, "sbatch: error: Batch job submission failed: ")
+def _submit(jobs: list[JobDescription], options: Options, controller: Controller) -> int:
+    failure = "sbatch: error: Batch job submission failed: "
+    if len(jobs) == 1:
+        answer = _ask(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, failure)
+    else:
+        sizes = (
+            (n, each) for n, job in enumerate(jobs) for each in job.environment if each and each.startswith(_SIZES)
+        )
+        own = [each.replace("=", f"_HET_GROUP_{n}=", 1) for n, each in sizes]
+        jobs[0].environment = [*(each for each in jobs[0].environment if each and not each.startswith(_SIZES)), *own]
+        answer = _ask(JobDescriptionList(jobs), MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, controller, failure)
     if not isinstance(answer, SubmitResponse):
         raise CommandError("sbatch: error: Batch job submission failed: Unexpected message received")
     for line in (answer.job_submit_user_msg or "").splitlines():

@@ -14,7 +14,7 @@ from flurm.client.options import Given, parse
 from flurm.client.sbatch.options import OPTIONS
 from flurm.client.sbatch.other_systems import OTHERS
 
-__all__ = ["from_script"]
+__all__ = ["from_script", "parts_of"]
 
 _PIECE = re.compile(
     r"""(?P<blank>\s+)|(?P<note>#.*)|'(?P<plain>[^']*)'|"(?P<quoted>(?:[^"\\]|\\.)*)"|\\|([^\s'"#\\]+)"""
@@ -35,6 +35,12 @@ def from_script(script: str, name: str = "-") -> Given:
             for words in _directives(script, mark, name):
                 given += read(words)
     return given
+
+
+def parts_of(script: str) -> list[str]:
+    """The lines for each part of a heterogeneous job, as scripts of their own."""
+    head = re.match(r"(?:[ \t]*(?:#.*)?(?:\n|$))*", script)
+    return re.split(r"(?mi)^#SBATCH[ \t]+(?:het|pack)job[ \t]*$", head[0] if head else "")
 
 
 def _directives(script: str, mark: str, name: str) -> Iterator[list[str]]:

@@ -58,7 +58,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if not command:
         raise CommandError("srun: fatal: No command given to execute.")
     if ":" in command:
-        raise voice.failure("heterogeneous jobs and steps are not supported")
+        raise voice.failure("heterogeneous jobs and steps are not supported by this srun: use Slurm's own")
     if "pty" in options and not os.isatty(0):
         voice.complain("Not using a pseudo-terminal, disregarding --pty option")
         options = {name: value for name, value in options.items() if name != "pty"}

@@ -25,6 +25,7 @@ def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         or _check_wishes(cluster, command)
         or _check_count(cluster, command)
         or _check_can_run(cluster, command)
+        or next(filter(None, [check(cluster, each) for each in command.followers]), None)
     )
 
 

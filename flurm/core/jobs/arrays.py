@@ -71,6 +71,10 @@ def records_named(cluster: Cluster, target: Target) -> list[Job]:
     """The records that a user means, wholly or in part: what hooks are shown, rights are asked of, commands change."""
     if target.tasks is None:
         single = cluster.jobs.get(target.job_id)
+        if single is not None and single.parts and not single.is_follower:
+            return [each for each in cluster.parts_of(single) if target.part in (None, each.parts.index(each.id))]
+        if target.part is not None:
+            return []
         if single is not None and (single.array is None or single.array.job_id != single.id):
             return [single]
         return records_of(cluster, target.job_id)

@@ -303,6 +303,8 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
     if job.state is JobState.PENDING:
         if command.signal != SIGKILL:
             return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
+        if job.is_follower and command.target.part is not None:
+            return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
         if job.flags & JobFlag.COMPLETING:
             ended = job.with_(state=JobState.CANCELLED, reason=Reason.NONE, end_s=command.now_s)
             return Outcome(mail.ended(put(cluster, ended), ended, command.now_s))

@@ -80,7 +80,7 @@ def launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
     if job is None or job.state is not JobState.RUNNING or job.restarts != command.restarts:
         return Outcome(cluster)
     if command.error is None:
-        return Outcome(put(cluster, job.with_(launch=None if job.is_awaited else "sent")))
+        return Outcome(put(cluster, job.with_(launch="sent" if job.is_batch else None)))
     if command.drain_node and command.drain_node in cluster.nodes:
         cluster = _drain(cluster, command.drain_node, command.error, command.now_s)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
@@ -230,7 +230,8 @@ def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outc
 
 def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool) -> Cluster:
     """The same without a word to anybody."""
-    again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay).with_(allocation=None)
+    again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
+    again = again if job.is_completing else again.with_(allocation=None)
     return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
 
 

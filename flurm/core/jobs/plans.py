@@ -63,7 +63,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     changed = False
     for start in command.starts:
         job = _startable(cluster, start)
-        if job is None:
+        if job is None or (job.parts and not _is_with_the_others(cluster, job, command.starts)):
             continue
         if job.array is not None and job.array.task_id is None:
             assert start.task_id is not None
@@ -87,6 +87,12 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     if changed or waiting:
         cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=tuple(effects))
+
+
+def _is_with_the_others(cluster: Cluster, job: Job, starts: tuple[Start, ...]) -> bool:
+    """Whether all parts that still wait start too; a plan has them in a row."""
+    starting = {each.job_id for each in starts if each.job_id in job.parts and _startable(cluster, each)}
+    return all(each.id in starting or each.state is JobState.RUNNING for each in cluster.parts_of(job))
 
 
 def _startable(cluster: Cluster, start: Start) -> Job | None:

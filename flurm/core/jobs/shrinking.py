@@ -37,7 +37,7 @@ def to_give_back(job: Job, changes: Mapping[str, object]) -> frozenset[str] | Re
         named = set(expand(str(changes["required_nodes"] or "")) if "required_nodes" in changes else job.node_names)
     except BadNodeList:
         return Refusal.INVALID_NODE_NAME
-    if not (named and named <= set(job.node_names) and (job.is_awaited or job.batch_host in named)):
+    if not (named and named <= set(job.node_names) and (not job.is_batch or job.batch_host in named)):
         return Refusal.INVALID_NODE_NAME
     count = changes.get("min_nodes", len(named))
     if not isinstance(count, int) or count < 1:
@@ -49,7 +49,7 @@ def to_give_back(job: Job, changes: Mapping[str, object]) -> frozenset[str] | Re
 
 def outlives(cluster: Cluster, job: Job, node: str) -> bool:
     """Whether a job goes on when this node fails."""
-    is_needed = len(job.node_names) == 1 or (node == job.batch_host and not job.is_awaited)
+    is_needed = len(job.node_names) == 1 or (node == job.batch_host and job.is_batch)
     return not (job.spec.kill_on_node_fail or is_needed) and cluster.machine_version >= 2
 
 

@@ -37,7 +37,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     if job.state is not JobState.RUNNING:
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
     steps = cluster.steps.get(job.id, NO_STEPS)
-    if command.spec.interactive and steps.find(INTERACTIVE) is not None:
+    if (number := _number(cluster, job, command)) is None or steps.find(number) is not None:
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     configuring = job.launch == "prolog"
     shares = Refusal.PROLOG_RUNNING if configuring else place(cluster, job, steps.running, command.spec)
@@ -51,9 +51,20 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
         after = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
         return Outcome(after, Rejected(shares))
-    step = Step(INTERACTIVE if command.spec.interactive else steps.next_id, kept(command.spec), shares, command.now_s)
-    steps = steps.with_(next_id=steps.next_id + (step.id != INTERACTIVE), running=(*steps.running, step))
+    step = Step(number, kept(command.spec), shares, command.now_s)
+    steps = steps.with_(
+        next_id=steps.next_id if number == INTERACTIVE else max(steps.next_id, number + 1),
+        running=(*steps.running, step),
+    )
     return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id))
+
+
+def _number(cluster: Cluster, job: Job, command: CreateStep) -> int | None:
+    """The parts of a heterogeneous job count together; a step across them has in all the number that it got first."""
+    following = max(cluster.steps.get(each.id, NO_STEPS).next_id for each in cluster.parts_of(job))
+    if command.step_id is not None:
+        return command.step_id if command.step_id < following else None
+    return INTERACTIVE if command.spec.interactive else following
 
 
 def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -> Outcome:

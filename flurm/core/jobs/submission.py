@@ -16,6 +16,20 @@ from flurm.core.records.tables import give_id, put
 
 def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
     """Accept or refuse a submission. Whether it could ever run was asked before it was written (`check`)."""
+    if not command.followers:
+        return _submit_one(cluster, command)
+    after, ids = cluster, []
+    for part in (command, *command.followers):
+        after, reply, _ = _submit_one(after, part)
+        if not isinstance(reply, Submitted):
+            return Outcome(cluster, reply)
+        ids.append(reply.job_id)
+    for job_id in ids:
+        after = put(after, after.jobs[job_id].with_(parts=tuple(ids)))
+    return Outcome(after, Submitted(ids[0]), (ScheduleSoon(),))
+
+
+def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     refusal = check_rules(cluster, command)
     if refusal is not None:
         return Outcome(cluster, refusal)

@@ -18,7 +18,7 @@ _MOST_NAMED = 64_000_000
 
 _PART = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10})(?::([0-9]{1,10}))?)?")
 _LIMIT = re.compile(r"[0-9]{1,10}")
-_TARGET = re.compile(r"\+?([0-9]{1,40})(?:_(\*|[0-9\[][^*]*))?")
+_TARGET = re.compile(r"\+?([0-9]{1,40})(?:_(\*|[0-9\[][^*]*)|\+([0-9]{1,4}))?")
 _HIGHEST_JOB_ID = 0xFFFFFFFF
 
 
@@ -38,6 +38,8 @@ class Target(Record, frozen=True):
 
     job_id: int
     tasks: Mask | None = None
+    part: int | None = None
+    """Of a heterogeneous job: `12+1`."""
 
     def __post_init__(self) -> None:
         if self.tasks is not None and type(self.tasks) is not Mask:
@@ -45,19 +47,19 @@ class Target(Record, frozen=True):
 
     def __str__(self) -> str:
         if self.tasks is None:
-            return str(self.job_id)
+            return str(self.job_id) if self.part is None else f"{self.job_id}+{self.part}"
         text = describe(self.tasks)
         return f"{self.job_id}_{text}" if text.isdigit() else f"{self.job_id}_[{text}]"
 
 
 def together(targets: Iterable[Target]) -> list[Target]:
     """The same jobs, each named once."""
-    found: dict[int, Target] = {}
+    found: dict[tuple[int, int | None], Target] = {}
     for target in targets:
-        known = found.setdefault(target.job_id, target)
+        known = found.setdefault((target.job_id, target.part), target)
         if known is not target:
             tasks = None if known.tasks is None or target.tasks is None else as_mask(known.tasks | target.tasks)
-            found[target.job_id] = Target(target.job_id, tasks)
+            found[target.job_id, target.part] = target.with_(tasks=tasks)
     return list(found.values())
 
 
@@ -80,7 +82,7 @@ def parse_target(text: str, max_array_size: int = MOST_TASKS) -> Target | None:
         return None
     job_id, part = int(found[1]), found[2]
     if part is None or part == "*":
-        return Target(job_id)
+        return Target(job_id, part=int(found[3]) if found[3] else None)
     tasks = parse_tasks(part.removeprefix("[").partition("%")[0].removesuffix("]"), max_array_size)
     return None if tasks is None else Target(job_id, tasks)
 

@@ -88,6 +88,16 @@ class Tally:
         for group in terms.groups:
             self._runs[group].append(run)
 
+    def excess_of_all(self, needs: list[tuple[Terms, Need]]) -> Excess | None:
+        """The first limit that keeps several jobs from starting together."""
+        trial = Tally(self._cluster, self._now_s)
+        trial._runs = defaultdict(list, {group: [*self._runs[group]] for terms, _ in needs for group in terms.groups})
+        for terms, need in needs:
+            if found := trial.excess(terms, need):
+                return found
+            trial.add(terms, need)
+        return None
+
     def sums(self, group: Group, key: int) -> tuple[int, int, float, float]:
         """Of a TRES in a group: how much is held, on which nodes, its minutes to come, and those not billed yet."""
         seen, held, nodes, left, unbilled = self._sums.get((group, key), (0, 0, 0, 0.0, 0.0))

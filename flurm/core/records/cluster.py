@@ -147,6 +147,8 @@ class Cluster(Record, frozen=True):
     """Ids of jobs that wait or hold resources by user and name, see flurm.core.records.namesakes."""
     stirred: Index[Map[Awaited, int]] = Map()
     """What has changed of that within a command; nothing from one command to the next."""
+    moved_parts: Index[tuple[int, ...]] = ()
+    """Likewise: parts of heterogeneous jobs that have got another state."""
     bulky: Map[int, int] = Map()
     """Ids of jobs with long texts (value: characters), see flurm.core.records.bulk."""
     arrays: Index[Map[int, tuple[int, ...]]] = Map()
@@ -217,6 +219,10 @@ class Cluster(Record, frozen=True):
     def touching(self, key: int | str) -> tuple[Any, ...] | None:
         """`touched`, once this job or node has been."""
         return None if self.touched is None else (key, self.touched)
+
+    def parts_of(self, job: Job) -> list[Job]:
+        """All that is still known of its heterogeneous job; any other is its own only part."""
+        return [each for each in map(self.jobs.get, job.parts) if each and each.parts == job.parts] or [job]
 
     def node_at(self, index: int) -> Node:
         """The node with this index."""

@@ -87,7 +87,8 @@ def in_service(text: str | None, found: Devices) -> Devices:
             count = min(device.count, left[line])
             left[line] -= count
             kept.append(device.with_(count=count, type=device.type or line.type, is_consumed=line.is_consumed))
-    return tuple(kept)
+    names = [each.name for each in declared(text)]
+    return tuple(sorted(kept, key=lambda each: names.index(each.name)))
 
 
 def merged(grants: Iterable[Grant], less: Iterable[Grant] = ()) -> Grants:

@@ -338,6 +338,8 @@ class Job(Record, frozen=True):
     """When its last run was told to give way."""
     is_drawn: bool = False
     """It did not ask for its reservation, which is MAGNETIC."""
+    parts: tuple[int, ...] = ()
+    """The ids of all parts of its heterogeneous job (`flurm.core.jobs.parts`)."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -359,6 +361,16 @@ class Job(Record, frozen=True):
     def is_awaited(self) -> bool:
         """Whether it has no script, and somebody waits for its allocation to work in it: salloc, or srun."""
         return self.script.digest is None and self.spec.response_port > 0
+
+    @property
+    def is_follower(self) -> bool:
+        """Whether it is a further part of a heterogeneous job."""
+        return bool(self.parts) and self.parts[0] != self.id
+
+    @property
+    def is_batch(self) -> bool:
+        """Whether its first node runs a script."""
+        return not (self.is_awaited or self.is_follower)
 
     @property
     def may_begin_anew(self) -> bool:

@@ -1,0 +1,35 @@
+"""What only a kernel can show, in a virtual machine."""
+
+import pytest
+
+from tests.resources import machine
+from tests.resources.table import HERE
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, pytest.mark.skipif(bool(machine.why_not()), reason=str(machine.why_not()))]
+CONFINED = """\
+the first job opens: card0 alias [0]
+the second: card1 card2 [0,1]
+a step with one of its cards: card1 [0]
+one of root's without a card: []
+who binds himself elsewhere stays on: 2-3
+the first job's steps see: /dev/shm/mine /tmp/mine /tmp/sent
+another sees:
+its MiB of swap: 100
+its part of all processes: 1/4
+flurm status misses: 0
+a job above its memory: OUT_OF_MEMORY, oom_kill event
+steps that are above it together: oom_kill event
+left behind: /sys/fs/cgroup/flurmd.service /sys/fs/cgroup/flurmd.service/daemon
+with ConstrainDevices=no: card0 card1 card2 alias []
+a card is gone: gres/gpu count reported lower than configured (2 < 3)
+"""
+
+
+def test_jobs_cannot_have_each_others_cards_cores_memory_or_folders():
+    assert machine.run("confined") == CONFINED
+
+
+def test_tasks_are_bound_as_slurmd_binds_them():
+    """`python -m tests.resources.machine binding slurm` prints what is expected."""
+    assert machine.run("binding", "flurm_in_a_unit") == (HERE / "golden" / "binding.22.05").read_text()

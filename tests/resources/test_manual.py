@@ -1,0 +1,60 @@
+"""The first steps of docs/resources.md with FLURM's own commands, and what else that page says of `flurmd`."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.accounting.office import Cast, Office, why_not
+
+pytestmark = pytest.mark.slurm
+PAGE = (Path(__file__).parents[2] / "docs" / "resources.md").read_text()
+CONF = (
+    "GresTypes=gpu", "AccountingStorageTRES=gres/gpu", "gres.conf: Name=gpu File=/mnt/dev/card[0-1]",
+    "JobContainerType=job_container/tmpfs", "job_container.conf: Dirs=/dev/shm,/var/tmp", "Prolog=/mnt/root/prolog",
+    "PrologFlags=Contain",
+)  # fmt: skip
+
+
+@pytest.fixture(scope="module")
+def office():
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    with Office(Cast("embedded", controller="flurm"), conf=CONF) as site:
+        site.write("/mnt/root/prolog", "#!/bin/sh\necho $SLURM_JOB_GPUS > /mnt/root/told\n", mode=0o755)
+        yield site
+
+
+def test_the_first_steps(office):
+    printed = office.does("set -e\n" + re.search("```sh\n(.*?)```", PAGE, re.S)[1], "alice")
+    assert {"gpu:2", "0,1", "0", "1"} <= set(printed.split()) and "gres/gpu=2" in printed
+
+
+def test_without_control_groups_the_environment_hides_cards_and_the_status_says_so(office):
+    assert office.does("CUDA_VISIBLE_DEVICES=1 srun printenv CUDA_VISIBLE_DEVICES") == "\n"
+    office.until("FLURM_CONF=/mnt/cluster/flurm.toml flurm status | grep -q 'no cgroups  for devices on 2 nodes'")
+
+
+def test_a_prolog_is_told_the_cards(office):
+    assert office.does("srun -G 2 cat told") == "0,1\n"
+
+
+@pytest.mark.keys("JobContainerType")
+def test_a_jobs_steps_have_folders_in_common_that_go_with_the_job(office):
+    steps = "srun mkdir -m 0 /var/tmp/hers; srun ls /var/tmp; test ! -e /var/tmp/hers"
+    assert office.does(f"salloc -Q sh -c '{steps}' && srun ls /var/tmp", "alice") == "hers\n"
+    office.until("! ls -d /var/tmp/flurm-job*")
+
+
+def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
+    script = r"#!/bin/sh\n#SBATCH -o out\n#SBATCH hetjob\n#SBATCH -n 2\nsrun --het-group 1 printenv SLURMD_NODENAME\n"
+    assert office.does(f"printf '{script}' > het; flurm sbatch -QW -w n2 : -w n1 het; cat out", "alice") == "n1\nn1\n"
+
+
+@pytest.mark.parametrize(
+    "command",
+    ["srun --mpi=pmix true : true", "salloc -N 2 srun -N 1 true : -N 1 true", "flurm salloc -n 1 : -n 1 true"],
+)
+def test_what_is_not_there_for_parts_is_refused(office, command):
+    done = office.tries(command, "alice")
+    assert done.exit and "not supported" in done.stderr, done

@@ -1,0 +1,97 @@
+"""Heterogeneous jobs where something goes wrong, or others want the same nodes."""
+
+from hypothesis import given
+from hypothesis import strategies as st
+
+from flurm.bridge.jobs.hooked import to_look_at
+from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
+from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.registry import CPU
+from flurm.sched.plan import plan
+from protocol.constants import MessageType
+from protocol.messages import JobDescription, JobDescriptionList
+from tests.scheduling.site import ALICE, BOB, Site, spec_of
+from tests.scheduling.test_properties import arrivals, check_nodes, seeded
+
+
+def submit(site, *specs):
+    first, *others = (c.SubmitJob(each, now_s=site.now_s) for each in specs)
+    return site.job(site.do(c.decode(c.encode(first.with_(followers=tuple(others))))).job_id).parts
+
+
+def run(site, *specs):
+    parts = submit(site, *specs)
+    site.wait()
+    return parts
+
+
+def test_no_part_takes_the_node_that_another_needs():
+    site = Site()
+    assert [site.job(e).node_names for e in run(site, spec_of(), spec_of(2, required_nodes="n1"))] == [("n2",), ("n1",)]
+
+
+def test_all_parts_are_promised_one_moment_and_only_who_ends_before_overtakes():
+    site = Site()
+    first = site.run(2, 30)
+    parts = run(site, spec_of(2), spec_of(2))
+    assert site.states(site.run(1, 60), site.run(1, 20)) == "PENDING RUNNING"
+    site.wait(1900)
+    assert {site.job(each).start_s for each in parts} == {site.job(first).end_s}
+
+
+def test_parts_that_never_fit_together_hold_nobody_up():
+    site = Site()
+    parts = run(site, spec_of(4), spec_of(1))
+    assert site.states(*parts, site.run(4, 60)) == "PENDING PENDING RUNNING"
+    assert "no room for all parts" in site.reason(parts[0])
+
+
+def test_limits_and_licenses_count_all_parts_together():
+    site = Site("AccountingStorageEnforce=limits", "Licenses=cad:3")
+    site.limit("physics", grp_tres={CPU: 3})
+    assert site.reason(run(site, spec_of(2), spec_of(2))[0]) == "AssocGrpCpuLimit"
+    assert site.reason(run(site, *[spec_of(licenses="cad:2")] * 2)[1]) == "Licenses"
+
+
+def test_a_plan_that_holds_for_one_part_alone_starts_none_nor_does_one_from_which_a_part_is_kept():
+    site = Site()
+    parts = submit(site, spec_of(), spec_of())
+    assert not plan(site.cluster, parts[:1], site.now_s).starts
+    command = plan(site.cluster, parts, site.now_s).command(site.cluster, site.now_s)
+    site.do(c.UpdateJob(ALICE, Target(parts[0], part=1), priority=0, now_s=site.now_s))
+    site.do(command)
+    assert site.states(*parts) == "PENDING PENDING"
+
+
+def test_all_begin_anew_or_fail_when_one_loses_its_node():
+    site = Site()
+    again, once = run(site, spec_of(), spec_of()), run(site, *[spec_of(requeue=False)] * 2)
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n2", state="down", reason="gone"))
+    assert site.states(*again, *once) == "PENDING PENDING NODE_FAIL NODE_FAIL"
+    site.wait()
+    assert site.states(*again) == "RUNNING RUNNING"
+
+
+def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():
+    site, kind = Site("JobSubmitPlugins=require_timelimit"), MessageType.REQUEST_HET_JOB_ALLOCATION
+    hers, his = (JobDescription(user_id=each, group_id=each) for each in (ALICE, BOB))
+    assert len(to_look_at(kind, JobDescriptionList([hers, hers]), site.context(ALICE))) == 2
+    assert site.ask(kind, JobDescriptionList([hers, his])).code is Refusal.USER_ID_MISSING
+    assert not site.cluster.jobs
+
+
+@seeded
+@given(st.lists(arrivals(("debug", "high")), min_size=5, max_size=15), st.randoms(use_true_random=True))
+def test_no_part_ever_waits_while_another_runs(jobs, chance):
+    site = Site(
+        "PreemptType=preempt/partition_prio", f"PreemptMode={chance.choice(['CANCEL', 'REQUEUE'])}",
+        "PartitionName=high Nodes=ALL PriorityTier=2", nodes=3, cpus=4,
+    )  # fmt: skip
+    every = [submit(site, *(spec_of(chance.randint(1, 4), chance.randint(5, 20)) for _ in "abc")) for _ in range(4)]
+    for _ in site.moments(jobs):
+        check_nodes(site)
+        for states in ([site.job(each).state for each in parts] for parts in every):
+            assert states.count(JobState.PENDING) in (0, 3)
+            assert not states[0].is_finished or all(each.is_finished for each in states)
+    assert not (site.cluster.pending or site.cluster.active)
