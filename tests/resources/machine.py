@@ -25,7 +25,7 @@ for each in {_MODULES} {_MODULES}; do insmod /$each.ko; done  # in whichever ord
 mount -t 9p -o ro,cache=loose,msize=512000 host /host; mount -t tmpfs own /own; mkdir /own/upper /own/work
 mount -t overlay -o lowerdir=/host,upperdir=/own/upper,workdir=/own/work root /new
 mount -t 9p out /new/mnt; cp /busybox /new
-exec switch_root /new /bin/sh -c 'sh /mnt/run > /mnt/out 2>&1; sync; /busybox poweroff -f'
+exec switch_root /new /bin/sh -c ': | sh /mnt/run > /mnt/out 2>&1; sync; /busybox poweroff -f'
 """
 _FETCH = f"""set -e
 apt-get -qq download busybox-static $(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: //p')
