@@ -58,7 +58,8 @@ def bind(
     """Binds so many tasks. `wish` is srun's cpu_bind_type, `given` the list that goes with it. Raises CpuBindError."""
     layout = layout or Layout([(each,) for each in cpu_ids], [cpu_ids], [cpu_ids])
     kind = next((kind for flag, kind in _KINDS.items() if wish & flag), "")
-    places = _within(layout.domains, cpu_ids) if kind.startswith("LD") else {each: (each,) for each in cpu_ids}
+    alone: dict[int, tuple[int, ...]] = {each: (each,) for each in cpu_ids}
+    places = _within(layout.domains, cpu_ids) if kind.startswith("LD") else alone
     if kind == "NONE":
         own, told = [tuple(cpu_ids)] * tasks, ""
     elif kind.endswith("RANK"):
@@ -88,14 +89,15 @@ def _shares(cpu_ids: Sequence[int], tasks: int, each: int, wish: int, layout: La
     threads = 1 if wish & CpuBindType.ONE_THREAD_PER_CORE else None
     in_order = [cpu for core in _within(layout.cores, cpu_ids).values() for cpu in core[:threads]]
     cores, sockets, domains = (list(_within(groups, in_order).values()) for groups in layout[:3])
+    alone: list[tuple[int, ...]] = [(cpu,) for cpu in in_order]
     levels = {
-        CpuBindType.TO_THREADS: [(cpu,) for cpu in in_order], CpuBindType.TO_CORES: cores,
+        CpuBindType.TO_THREADS: alone, CpuBindType.TO_CORES: cores,
         CpuBindType.TO_SOCKETS: sockets, CpuBindType.TO_LDOMS: domains,
     }  # fmt: skip
     asked = [units for flag, units in levels.items() if wish & flag]
     units = next(iter(asked or [units for units in levels.values() if len(units) == tasks * each]), [tuple(in_order)])
     is_apart = units is cores and tasks * -(-each // len(cores[0])) <= len(cores)
-    pieces = cores if is_apart else [(cpu,) for cpu in in_order]
+    pieces = cores if is_apart else alone
     count = -(-each // len(cores[0])) if is_apart and asked else min(each, len(pieces))
     way = layout.distribution & _OVER_SOCKETS
     rows = [pieces] if way == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
