@@ -272,8 +272,7 @@ class Listener:
             return None
         self.counters.accepted += 1
         partial = _Partial(connection, peer, self.max_message)
-        connection.settimeout(PATIENCE_S if self._idle else 0.0)
-        frame = self.read(partial)
+        frame = self.read(partial, PATIENCE_S if self._idle else 0.0)
         if frame is None:
             return None
         self.counters.frames += 1
@@ -283,12 +282,12 @@ class Listener:
         """The request has been dealt with: its bytes are held no longer."""
         self.memory.release(arrival.account)
 
-    def read(self, partial: _Partial) -> bytes | None:
+    def read(self, partial: _Partial, patience_s: float = 0.0) -> bytes | None:
         """Read what has come; the frame when it is complete. Parks or drops the connection otherwise."""
         while True:
             want = min(max(partial.reader.missing, FIRST_READ), LARGE_READ)
             try:
-                data = partial.socket.recv(want)
+                data = _received(partial.socket, want, patience_s)
                 if data and not self._make_room(partial, len(data)):
                     return None
                 if data:
@@ -336,6 +335,19 @@ class Listener:
             self.dropped(partial, TRUNCATED, reason)
         else:
             self._park.drop(partial)
+
+
+def _received(connection: socket.socket, most: int, patience_s: float) -> bytes:
+    """What is there, or comes soon. A socket with a timeout would take two system calls for each read and write."""
+    try:
+        return connection.recv(most, socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        if not patience_s:
+            raise
+    waiter = select.poll()
+    waiter.register(connection, select.POLLIN)
+    waiter.poll(patience_s * 1000)
+    return connection.recv(most, socket.MSG_DONTWAIT)
 
 
 def _bound(host: str, ports: Iterable[int]) -> list[socket.socket]:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from functools import cache
-from itertools import repeat
+from itertools import compress, repeat
 from typing import Any
 
 from protocol.schema import Record
@@ -29,11 +29,11 @@ def make_readable(record: Record) -> None:
 def change_texts(record: Record, change: Callable[[str], str]) -> None:
     """Put other texts in the place of a record's, also in its lists and in the records in it."""
     names = _no_numbers(type(record))
-    for name, value in zip(names, map(getattr, repeat(record), names), strict=False):
-        if value:
-            found = _changed(value, change)
-            if found is not value:
-                setattr(record, name, found)
+    for name in compress(names, map(getattr, repeat(record), names)):
+        value = getattr(record, name)
+        found = change(value) if type(value) is str else _changed(value, change)
+        if found is not value:
+            setattr(record, name, found)
 
 
 def _changed(value: Any, change: Callable[[str], str]) -> Any:

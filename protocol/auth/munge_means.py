@@ -13,6 +13,7 @@ import importlib
 import zlib
 from collections.abc import Callable
 from enum import IntEnum
+from functools import lru_cache
 from struct import Struct
 from struct import error as StructError
 from typing import Any, NamedTuple
@@ -104,7 +105,15 @@ def _ripemd160(key: bytes, data: bytes) -> bytes:
 
 
 def _mac(name: str, size: int) -> Mac:
-    return Mac(size, lambda key, data: hmac.digest(key, data, name))
+    """`hmac.digest` would hand the interpreter to another thread for a microsecond of work, four times a request."""
+    keyed = lru_cache(16)(lambda key: hmac.new(key, digestmod=name))
+
+    def digest(key: bytes, data: bytes) -> bytes:
+        mac = keyed(key).copy()
+        mac.update(data)
+        return mac.digest()
+
+    return Mac(size, digest)
 
 
 CIPHERS: dict[int, CipherKind] = {

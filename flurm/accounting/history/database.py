@@ -8,6 +8,8 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 from importlib import import_module
+from itertools import chain
+from operator import itemgetter
 from pathlib import Path
 from typing import Any
 
@@ -31,6 +33,7 @@ _PATIENCE: dict[str, dict[str, int]] = {
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
 _OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
+_AT_ONCE = 100
 _revision = sa.table("flurm_revision", sa.column("version_num"))
 
 
@@ -116,7 +119,22 @@ def upsert(connection: sa.Connection, table: sa.Table, rows: Iterable[Mapping[st
     for row in rows:
         alike[frozenset(row)].append(row)
     for names, some in alike.items():
-        connection.execute(_upsert(connection.dialect.name, table, names), some)
+        statement = _upsert(connection.dialect.name, table, names)
+        if connection.dialect.name == "sqlite" and len(some) >= _AT_ONCE:
+            some = _in_bulk(connection, statement, some)
+        if some:
+            connection.execute(statement, some)
+
+
+def _in_bulk(connection: sa.Connection, statement: sa.Insert, rows: list[Mapping[str, Any]]) -> list[Mapping[str, Any]]:
+    """Write rows by the hundred; returns the rest. After each statement SQLite waits for the interpreter's lock."""
+    compiled = statement.compile(connection, column_keys=list(rows[0]))
+    names = compiled.positiontup or []
+    one, values = f"({', '.join('?' * len(names))})", itemgetter(*names)
+    many, end = str(compiled).replace(one, ", ".join([one] * _AT_ONCE)), len(rows) - len(rows) % _AT_ONCE
+    for at in range(0, end, _AT_ONCE):
+        connection.exec_driver_sql(many, tuple(chain.from_iterable(map(values, rows[at : at + _AT_ONCE]))))
+    return rows[end:]
 
 
 @cache

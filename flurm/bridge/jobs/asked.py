@@ -79,8 +79,9 @@ def bound_wait_for_switches(fields: Changes, longest_s: int) -> None:
 
 def is_too_long(record: JobDescription) -> bool:
     """Whether any text or list is longer than it may be; script and environment have their own limits."""
-    lengths = [len(text) if text else 0 for text in _TEXTS(record)]
-    return (sum(lengths) > _LEAST and any(map(gt, lengths, _MOST))) or any(
+    texts = _TEXTS(record)
+    may_be = sum(map(len, filter(None, texts))) > _LEAST
+    return (may_be and any(map(gt, (len(text or "") for text in texts), _MOST))) or any(
         sum(map(len, filter(None, getattr(record, name)))) > most for name, most in _LISTS.items()
     )
 

@@ -7,7 +7,8 @@ What takes more than one field (memory, partitions, whose it is) has a function 
 
 from __future__ import annotations
 
-from operator import attrgetter
+from itertools import compress
+from operator import attrgetter, ne
 from typing import Any, NamedTuple
 
 import msgspec
@@ -176,9 +177,8 @@ _TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgs
 _DEFAULTS = {field.name: field.default for field in msgspec.structs.fields(JobDescription)}
 _OF_SCRIPT = frozenset(Script.__struct_fields__)
 _VALUES = attrgetter(*(field.asked for field in FIELDS if field.asked))
-_ASKED = tuple(
-    (field.name, (_DEFAULTS[field.asked], NO_VAL), field.offset, _TYPES[field.name]) for field in FIELDS if field.asked
-)
+_ASKED = tuple((field.name, field.offset, _TYPES[field.name]) for field in FIELDS if field.asked)
+_UNSAID = tuple(_DEFAULTS[field.asked] for field in FIELDS if field.asked)
 _SHOWN = tuple(field for field in FIELDS if field.shown and field.name not in _OF_SCRIPT)
 _SHOWN_OF_SCRIPT = tuple((field.name, field.shown) for field in FIELDS if field.shown and field.name in _OF_SCRIPT)
 
@@ -192,8 +192,9 @@ def split(fields: Changes) -> tuple[Changes, Changes]:
 def given(record: JobDescription) -> Changes:
     """The fields that a description gives a value for, by name, in the core's terms."""
     found: Changes = {}
-    for (name, absent, offset, kind), value in zip(_ASKED, _VALUES(record), strict=True):
-        if value in absent:
+    values = _VALUES(record)
+    for (name, offset, kind), value in compress(zip(_ASKED, values, strict=True), map(ne, values, _UNSAID)):
+        if value == NO_VAL:
             continue
         if kind is bool:
             value = bool(value)

@@ -8,14 +8,27 @@ from flurm.core.policy import tally
 from flurm.core.policy.limits import Measure
 from flurm.core.policy.terms import DENY_LIMIT, ENFORCE_USAGE_THRES, groups_in, terms_of
 from flurm.core.policy.tres import WALL
+from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.reservations import access
+
+_COMPLETED = Memo[JobSpec, JobSpec]("settings partitions registry accounting machine_version")
 
 
 def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
     """The job with all that its user has left open; without a time limit or a default it has its MaxWall."""
+    known = _COMPLETED.of(cluster)
+    if (found := known.get(spec)) is None:
+        found = _completed(cluster, spec)
+        if bulk.size_of_spec(spec) <= bulk.SMALL:
+            known[spec] = found
+    return found
+
+
+def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
     spec = accounts.filled_in(cluster, with_defaults(cluster, spec))
     if not cluster.accounting.has_limits or spec.time_limit_min is not None:
         return spec
@@ -30,6 +43,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     """Why so many tasks of a `completed` job are kept out."""
     if cluster.machine_version < 2:
         return None
+    if not (cluster.accounting.enforced or spec.reservation or _has_conditions(cluster, spec)):
+        return None
     if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
         return Rejected(code)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
@@ -41,6 +56,12 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
         if bound is not None:
             return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
     return None
+
+
+def _has_conditions(cluster: Cluster, spec: JobSpec) -> bool:
+    first = cluster.partitions[spec.partitions[0]]
+    is_strict = cluster.settings.enforce_part_limits != "NO"
+    return is_strict or first.requires_reservation or bool(terms_of(cluster, spec, first.name).qos.flags)
 
 
 def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:

@@ -38,7 +38,7 @@ class X11(Record, frozen=True):
     port: int = 0
 
 
-class JobSpec(Record, frozen=True):
+class JobSpec(Record, frozen=True, cache_hash=True):
     """What a user asked for, after defaults: nothing here changes but by an update.
 
     Jobs that ask for the same share one (`flurm.core.records.sharing`): what is each job's own is its `Script`.

@@ -1,0 +1,25 @@
+"""What was worked out from some tables of the state, kept for as long as these are the very same."""
+
+from operator import attrgetter, is_
+from typing import Generic, TypeVar
+
+from flurm.core.records.cluster import Cluster
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+class Memo(Generic[K, V]):
+    """For any thread: whoever has another state than the last one begins anew, and disturbs nobody."""
+
+    def __init__(self, tables: str, most: int = 1024) -> None:
+        self._tables, self._most = attrgetter(*tables.split()), most
+        self._kept: tuple[tuple[object, ...], dict[K, V]] = (None,), {}
+
+    def of(self, cluster: Cluster) -> dict[K, V]:
+        """What is known of this state, to be added to."""
+        now, (then, known) = self._tables(cluster), self._kept
+        if len(known) >= self._most or not all(map(is_, now, then)):
+            known = {}
+            self._kept = now, known
+        return known
