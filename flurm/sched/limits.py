@@ -7,7 +7,7 @@ from typing import NamedTuple
 from flurm.core.jobs import accounts
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.tally import Need, Tally
+from flurm.core.policy.tally import Excess, Need
 from flurm.core.policy.terms import NO_RESERVE, Terms, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -64,7 +64,6 @@ def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocatio
     return Need(amounts, shape.duration_s // 60, allocation, densest)
 
 
-def verdict(tally: Tally, terms: Terms, need: Need) -> Verdict | None:
-    """Which limit keeps a job back, if one does."""
-    excess = tally.excess(terms, need)
-    return None if excess is None else Verdict(Reason.LIMIT, excess.bound.reason, excess=excess)
+def verdict_of(excess: Excess) -> Verdict:
+    """For a job that a limit keeps back."""
+    return Verdict(Reason.LIMIT, excess.bound.reason, excess=excess)

@@ -8,7 +8,7 @@ The one whose going made it fit may have been enough alone, so it is tried first
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import cached_property
 from typing import NamedTuple
 
@@ -18,6 +18,7 @@ from flurm.core.places.placement import Free
 from flurm.core.places.quotas import held_by
 from flurm.core.policy import precedence
 from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.sched.shapes import Shape
@@ -25,9 +26,28 @@ from flurm.sched.timeline import Timeline
 
 PATIENCE_S = 60
 """A job that is not gone so long after its SIGKILL is no longer counted on."""
+MOST_VICTIMS = 200
+"""With so many a pass picks no more, which bounds its time and its signals; the next one goes on."""
 Kind = tuple[str, str | None, str | None]
 """Of a job that waits: its partition, QOS and reservation."""
-Placing = Callable[[Free], Allocation | None]
+
+
+class Placing(NamedTuple):
+    """Where a job would fit if so much were free."""
+
+    shape: Shape
+    nodes: int
+    now_s: int
+
+    def __call__(self, free: Free) -> Allocation | None:
+        """Its place."""
+        shape = self.shape
+        return shape.fence.place(shape.demand, free, self.nodes, self.now_s, self.now_s + shape.duration_s)
+
+    def lack(self, free: Free) -> int:
+        """So many more cores have to be free at least."""
+        demand = self.shape.demand
+        return 0 if demand.shared_in else demand.cpus // free.layout.most_threads - free.cores_in(self.nodes)
 
 
 class Victim(NamedTuple):
@@ -99,11 +119,12 @@ class Preemptor:
             self._is_mighty[kind] = bool(self._outranked(job, shape)) or any(leaving)
         return self._is_mighty[kind] and (shape, kind[1]) not in self._in_vain
 
-    def room_for(self, job: Job, shape: Shape, placing: Placing) -> Room | None:
-        """Where a job could be that does not fit as things are; nothing is decided yet."""
+    def room_for(self, job: Job, shape: Shape, nodes: int) -> Room | None:
+        """Where a job could be that does not fit as things are, off promised nodes; nothing is decided yet."""
         if not self.may_help(job, shape):
             return None
-        room = self._search(job, shape, placing)
+        nodes &= ~self._timeline.promised_before(self._now_s + shape.duration_s)
+        room = self._search(job, shape, Placing(shape, nodes, self._now_s))
         if room is None:
             self._in_vain.add((shape, job.spec.qos))
         return room
@@ -112,11 +133,14 @@ class Preemptor:
         cluster, below = self._cluster, self._outranked(job, shape)
         if allocation := placing(self._soon):
             return self._room(allocation, [])
+        if len(self.decided) >= MOST_VICTIMS:
+            self.wakes_s.add(self._now_s + 1)
+            return None
         if id(below) in self._at_best and not placing(self._at_best[id(below)]):
             return None
         candidates = (
             each for each in below
-            if each.nodes & shape.eligible and each.job.id not in self.decided
+            if each.job.id not in self.decided and each.nodes & shape.eligible
             and (job.priority > each.job.priority or each.has_borrowed
                  or not precedence.takes_more_priority(cluster, job, each.job))
         )  # fmt: skip
@@ -167,16 +191,18 @@ class Preemptor:
 
     def _until_it_fits(self, candidates: Iterable[Victim], placing: Placing) -> Room | None:
         free, gone, victims = self._soon.copy(), set(self._gone), []
+        lack = placing.lack(free)
         for each in candidates:
             victims.append(each)
-            self._without(free, (each,), gone)
-            if allocation := placing(free):
+            lack -= self._without(free, (each,), gone)
+            if lack <= 0 and (allocation := placing(free)):
                 return Room(allocation, victims)
         return None
 
-    def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> None:
-        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps the rest."""
-        jobs = self._cluster.jobs
+    def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> int:
+        """Give back what they hold, but for cores that somebody else has too; who is suspended keeps the rest. Tells
+        how many cores that are at most."""
+        jobs, cores = self._cluster.jobs, 0
         for job, nodes, mode, _ in victims:
             held = held_by(self._cluster, job)
             if held is None or job.allocation is None or job.id in gone:
@@ -185,6 +211,7 @@ class Preemptor:
             free.give(held)
             for share in (each for each in job.allocation.shares if nodes >> each.node & 1):
                 index = share.node
+                cores += free.layout.most_cores if held.whole_nodes else share.cores.bit_count()
                 others = self._timeline.taken.get(index, 0)
                 if index in self._timeline.contested or held.shared_in or job.allocation.is_idle:
                     for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in gone):
@@ -193,15 +220,20 @@ class Preemptor:
                 free.put(index, (free.cores[index] | share.cores) & ~others, free.memory[index] - kept_mib)
                 if share.gres and mode == SUSPEND:
                     free.grant(index, share.gres)
+        return cores
 
     def _room(self, allocation: Allocation, victims: list[Victim]) -> Room:
         """With those alone that are on its cores or devices, or whose memory it needs."""
         needed: dict[int, Victim] = {}
         nodes = allocation.node_mask
         there = [each for each in (*self._leaving, *victims) if each.nodes & nodes]
+        by_node = defaultdict(list)
+        for each in there:
+            for node in bits_of(each.nodes & nodes):
+                by_node[node].append(each)
         for share in allocation.shares:
             lack_mib = share.held.memory_mib - self._timeline.free.memory[share.node]
-            here = [(not self._is_in_the_way(e, share), e) for e in there if e.nodes >> share.node & 1]
+            here = [(not self._is_in_the_way(e, share), e) for e in by_node[share.node]]
             for is_aside, each in sorted(here, key=lambda pair: pair[0]):
                 if not is_aside or (lack_mib > 0 and each.mode != SUSPEND):
                     needed[each.job.id] = each
@@ -232,4 +264,7 @@ class Preemptor:
 
 def _share(job: Job, node: int) -> NodeShare:
     assert job.allocation is not None
-    return next((share for share in job.allocation.shares if share.node == node), NodeShare(node, 0))
+    for share in job.allocation.shares:
+        if share.node == node:
+            return share
+    return NodeShare(node, 0)

@@ -12,6 +12,7 @@ from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of,
 from flurm.core.policy.tally import Need
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
+from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.sched.reserved import OPEN, Fence
@@ -41,6 +42,10 @@ class Shape:
     unavailable: Verdict | None = None
     settled: Verdict | None = None
     """What all further ones are told, since no more of them is promised anything."""
+
+    def owned(self, allocation: Allocation) -> Allocation:
+        """With its user, if he has the nodes for himself."""
+        return allocation.with_(owner=self.user_id) if self.alone else allocation
 
 
 def shape_of(cluster: Cluster, layout: Layout, wanted: Wanted, partition: Partition, fence: Fence = OPEN) -> Shape:

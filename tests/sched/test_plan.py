@@ -2,6 +2,7 @@
 
 import pytest
 
+from bench import sched_pass
 from flurm.core.places.placement import NODES_UNAVAILABLE
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import PartitionState, Reason
@@ -11,6 +12,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.sched.plan import Plan, plan
 from flurm.sched.policies import BUILT_IN, Backfill, Fairshare, Fifo
 from flurm.sched.queue import queue_order
+from flurm.sched.screening import Screen
 from tests.sched.builders import TestCluster, cluster_of, node_of, nodes_of
 
 EASY, CONSERVATIVE = 1, 50
@@ -287,3 +289,12 @@ def test_a_job_that_is_first_is_told_resources_once_its_partition_is_back():
     job = cluster.submit()
     cluster.change(job, reason=Reason.PARTITION_DOWN)
     assert reasons(passed(cluster)) == {job: "Resources"}
+
+
+@pytest.mark.parametrize("busy", [True, False])
+def test_jobs_that_are_told_the_same_as_their_like_would_have_found_that_themselves(busy, monkeypatch):
+    state = sched_pass.with_everything(sched_pass.cluster(busy))
+    order = queue_order(state, 0)
+    quickly = plan(state, order, 0)
+    monkeypatch.setattr(Screen, "as_others", lambda *_: None)
+    assert plan(state, order, 0) == quickly

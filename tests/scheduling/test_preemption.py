@@ -4,6 +4,7 @@ import signal
 
 import pytest
 
+from bench.sched_pass import cluster, with_everything
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import PauseJob, SignalJob
@@ -11,6 +12,7 @@ from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.registry import CPU
 from flurm.core.recovery import outstanding
 from flurm.sched.plan import plan
+from flurm.sched.queue import queue_order
 from tests.scheduling.site import BOB, Site
 
 
@@ -170,3 +172,14 @@ def test_three_jobs_on_the_same_cores_take_turns():
         seen += [job for job in jobs if site.states(job) == "RUNNING"]
         site.wait(20)
     assert seen == [1, 2, 3, 1, 2]
+
+
+def test_a_pass_picks_200_victims_and_the_next_one_the_rest():
+    state = with_everything(cluster(busy=True))
+    first = plan(state, queue_order(state, 0), 0)
+    state = apply(state, first.command(state, 0)).cluster
+    second = plan(state, queue_order(state, 0), 0)
+    assert 200 <= len(first.preemptions) < 300
+    assert first.wake_s == 1
+    assert second.preemptions
+    assert not {each.job_id for each in first.preemptions} & {each.job_id for each in second.preemptions}

@@ -3,19 +3,16 @@
 from collections import defaultdict
 from collections.abc import Container
 from functools import cached_property
-from operator import attrgetter
 from typing import NamedTuple
 
 from flurm.core.policy import tres, usage
 from flurm.core.policy.limits import Bound, Group, Measure
+from flurm.core.policy.running import Run, Running, running
 from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.registry import CPU, MEMORY, NODE
-
-_PAYER = attrgetter("spec.user_id", "spec.account", "spec.qos", "spec.licenses", "partition")
-_HELD = attrgetter("held", "gres")
 
 
 class Need(NamedTuple):
@@ -36,8 +33,6 @@ class Excess(NamedTuple):
     asked: float
 
 
-_Run = tuple[Amounts, int, int, float, float]
-"""Jobs of one size: how many, their nodes, their minutes to come, and those not billed yet."""
 _Gate = tuple[Bound, int, float, float, float | None]
 """A limit, its TRES, how much is taken and left of it, and what a minute of a job counts: 0 where its time does not,
 None where it is not as simple as that."""
@@ -50,30 +45,15 @@ class Tally:
         self._cluster, self._now_s = cluster, now_s
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
+        self._held: dict[tuple[Group, int], tuple[int, int]] = {}
         self._gates: dict[Terms, list[_Gate]] = {}
 
     @cached_property
-    def _runs(self) -> dict[Group, list[_Run]]:
-        cluster, now_s, found = self._cluster, self._now_s, defaultdict(list)
-        alike = defaultdict(list)
-        for job in map(cluster.jobs.__getitem__, cluster.active):
-            if job.allocation is not None and not job.is_completing:
-                alike[_PAYER(job), *map(_HELD, job.allocation.shares)].append(job)
-        for jobs in alike.values():
-            job, nodes, left_s, unbilled_s = jobs[0], 0, 0, 0
-            for each in jobs:
-                nodes |= each.allocation.node_mask if each.allocation else 0
-                left_s += max(0, each.expected_end_s(now_s) - now_s)
-                unbilled_s += usage.unbilled_s(cluster, each, now_s)
-            assert job.allocation is not None
-            terms, amounts = (
-                terms_of(cluster, job.spec, job.partition),
-                tres.given(cluster, job.spec, job.partition, job.allocation),
-            )
-            factor = terms.of_qos("usage_factor", 1) / 60
-            run = amounts, len(jobs), nodes, left_s * factor, unbilled_s * factor
-            for group in terms.groups:
-                found[group].append(run)
+    def _runs(self) -> dict[Group, list[Running | Run]]:
+        found: dict[Group, list[Running | Run]] = defaultdict(list)
+        for each in running(self._cluster, self._now_s):
+            for group in each.terms.groups:
+                found[group].append(each)
         return found
 
     @cached_property
@@ -83,7 +63,7 @@ class Tally:
     def add(self, terms: Terms, need: Need) -> None:
         """One more job runs."""
         assert need.allocation is not None
-        run = need.amounts, 1, need.allocation.node_mask, need.minutes * terms.of_qos("usage_factor", 1), 0
+        run = Run(need.amounts, 1, need.allocation.node_mask, need.minutes * terms.of_qos("usage_factor", 1), 0)
         self._gates.clear()
         for group in terms.groups:
             self._runs[group].append(run)
@@ -98,12 +78,20 @@ class Tally:
             trial.add(terms, need)
         return None
 
+    def held(self, group: Group, key: int) -> int:
+        """Of a TRES in a group."""
+        (seen, held), runs = self._held.get((group, key), (0, 0)), self._runs[group]
+        if seen < len(runs):
+            held += sum([each.held(key) for each in runs[seen:]])
+            self._held[group, key] = len(runs), held
+        return held
+
     def sums(self, group: Group, key: int) -> tuple[int, int, float, float]:
         """Of a TRES in a group: how much is held, on which nodes, its minutes to come, and those not billed yet."""
         seen, held, nodes, left, unbilled = self._sums.get((group, key), (0, 0, 0, 0.0, 0.0))
         runs = self._runs[group]
         if seen < len(runs):
-            for amounts, count, mask, to_come, so_far in runs[seen:]:
+            for amounts, count, mask, to_come, so_far in (run for each in runs[seen:] for run in each.runs):
                 amount = amounts.get(key, 0)
                 held, nodes = held + amount * count, nodes | mask
                 left, unbilled = left + amount * to_come, unbilled + amount * so_far
@@ -130,11 +118,12 @@ class Tally:
         return None
 
     def _gate(self, bound: Bound, terms: Terms) -> _Gate | None:
+        if bound.limit.measure is Measure.HELD and bound.tres != NODE:
+            held = self.held(bound.group, bound.tres)
+            return bound, bound.tres, held, bound.most - held, 0
         factor = terms.of_qos("usage_factor", 1)
         taken, pace = 0.0, factor if terms.qos.flags & USAGE_FACTOR_SAFE else min(factor, 1)
         match bound.limit.measure:
-            case Measure.HELD if bound.tres != NODE:
-                taken, pace = self.sums(bound.group, bound.tres)[0], 0
             case Measure.MINUTES:
                 pace = 1
             case Measure.SIZE:

@@ -1,0 +1,157 @@
+"""May a job run at all? What it asks for and on which terms, or what keeps it back though there be room."""
+
+from __future__ import annotations
+
+from copy import copy
+from operator import attrgetter
+
+from flurm.core.places import licenses
+from flurm.core.places.placement import Wanted, wanted_of
+from flurm.core.places.tenancy import Tenants, wants_to_be_alone
+from flurm.core.policy.tally import Tally
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import Reason
+from flurm.core.records.jobs import Allocation, Job, JobSpec
+from flurm.core.records.nodes import Partition
+from flurm.sched import limits, shapes
+from flurm.sched.limits import Standing
+from flurm.sched.reserved import Calendar
+from flurm.sched.shapes import Shape
+from flurm.sched.timeline import ClosedAt, Timeline
+from flurm.sched.verdict import Verdict
+from flurm.sched.waiting import Waiting
+
+_ASKING = (*Wanted._fields, "licenses", "prefer", "time_min_min")
+_WANTED = attrgetter(*_ASKING)
+_ALIKE = attrgetter(*_ASKING, "partitions", "qos", "reservation", "req_switch")
+
+
+class Screen:
+    """Limits, licenses, reservations and whose nodes are whose, as they stand in one pass."""
+
+    def __init__(self, cluster: Cluster, timeline: Timeline, waiting: Waiting) -> None:
+        self._cluster, self._timeline, self._waiting = cluster, timeline, waiting
+        self._layout, self._now_s = timeline.free.layout, timeline.now_s
+        self.calendar = Calendar(cluster, self._now_s)
+        self.tally = Tally(cluster, self._now_s)
+        self.wakes_s: set[int] = set()
+        self._limits_block = cluster.scheduling.backfilling.limits_block
+        self._standings: dict[tuple[object, ...], Standing] = {}
+        self._shapes: dict[tuple[object, ...], Shape] = {}
+        self._settled: dict[tuple[object, ...], tuple[Shape, int]] = {}
+        self._stays: list[tuple[int, int, Allocation]] = []
+        self._tenants: Tenants | None = None
+        """Only where somebody has nodes for his own jobs alone, or wants to."""
+        if any(node.owner is not None for node in self._layout.nodes):
+            self._tenants = self._who_is_where()
+
+    def prepare(self, job: Job, partition: Partition, reservation: str | None) -> tuple[Shape, Standing] | Verdict:
+        """For a try in one partition and reservation."""
+        spec, name = job.spec, partition.name
+        if reservation is not None and (opens_s := self.calendar.opens_s(reservation, spec, name)) != self._now_s:
+            return Verdict(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
+        standing = self._standings.get(payer := (spec.user_id, spec.account, spec.qos, name))
+        if standing is None:
+            standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
+        shape = self.shape_of(
+            spec, partition, standing, reservation, self._most_switches(job) if spec.req_switch else 0
+        )
+        return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
+
+    def settle(self, spec: JobSpec, shape: Shape, standing: Standing) -> None:
+        """Nothing more can be done for such a job: if it had this one chance, `as_others` answers for its like."""
+        is_special = spec.reservation or spec.req_switch or spec.licenses or len(spec.partitions) != 1
+        if not (is_special or self._tenants or self._limits_block or self.calendar.magnetic or self.calendar.lending):
+            shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
+            self._settled[_ALIKE(spec)] = shape, standing.most_nodes
+
+    def as_others(self, spec: JobSpec) -> Verdict | None:
+        """The short way, which most of a long queue takes: its payer's limit, or else what its like were told."""
+        if (found := self._settled.get(_ALIKE(spec))) is None:
+            return None
+        shape, most_nodes = found
+        standing = self._standings.get((spec.user_id, spec.account, spec.qos, shape.partition.name))
+        if standing is None or standing.refused or standing.most_nodes != most_nodes or shape.need is None:
+            return None
+        excess = self.tally.excess(standing.terms, shape.need) if standing.terms.bounds else None
+        return shape.settled if excess is None else limits.verdict_of(excess)
+
+    def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
+        """By a limit or by licenses: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""
+        spec = job.spec
+        if standing.terms.bounds:
+            shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
+            if excess := self.tally.excess(standing.terms, shape.need):
+                if self._limits_block and excess.taken:
+                    self._waiting.verdict(job, copy(shape), 0, None)
+                return limits.verdict_of(excess)
+        if spec.licenses and not licenses.wanted(spec.licenses).fits(
+            self.calendar.licenses_for(shape.fence, shape.duration_s)
+        ):
+            return Verdict(Reason.LICENSES)
+        return None
+
+    def over_a_limit(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> Verdict | None:
+        """With the place that was found, which may be more than it asked for."""
+        if not standing.terms.bounds:
+            return None
+        excess = self.tally.excess(standing.terms, limits.need_of(self._cluster, job.spec, shape, allocation))
+        return limits.verdict_of(excess) if excess else None
+
+    def take(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> None:
+        """All that the job needs is no longer there for others."""
+        self._timeline.start(allocation, shape.duration_s)
+        self._stays.append((self._now_s + shape.duration_s, job.spec.user_id, shape.owned(allocation)))
+        if self._tenants is not None:
+            self._tenants.start(*self._stays[-1])
+        if self._cluster.accounting.has_limits:
+            self.tally.add(standing.terms, limits.need_of(self._cluster, job.spec, shape, allocation))
+        if job.spec.licenses:
+            self.calendar.take_licenses(job.spec, shape.reservation)
+
+    def _who_is_where(self) -> Tenants:
+        """The users on all nodes, those included whose jobs this pass has started."""
+        tenants = Tenants(self._cluster, self._timeline.soon_s)
+        for stay in self._stays:
+            tenants.start(*stay)
+        return tenants
+
+    def closed_to(self, shape: Shape) -> ClosedAt | None:
+        """The nodes that other users' jobs keep from it."""
+        if self._tenants is None or shape.user_id is None:
+            return None
+        return self._tenants.closed_to(shape.user_id, alone=shape.alone)
+
+    def _most_switches(self, job: Job) -> int:
+        """How many leaf switches the job may be spread over now (--switches=count@max-time); 0: as many as need be."""
+        spec = job.spec
+        if not self._layout.switches:
+            return 0
+        until_s = max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s
+        if until_s <= self._now_s:
+            return 0
+        self.wakes_s.add(until_s)
+        return spec.req_switch
+
+    def shape_of(
+        self, spec: JobSpec, partition: Partition, standing: Standing, reservation: str | None, most_switches: int
+    ) -> Shape:
+        """What the job asks for there, shared by all that ask for the same."""
+        borrowed = self.calendar.borrowed_by(spec) if spec.warn_flags else ()
+        key = (
+            _WANTED(spec), partition.name, standing.terms.qos.flags, standing.most_nodes, reservation, borrowed,
+            most_switches, None if self._tenants is None else spec.user_id,
+        )  # fmt: skip
+        if (shape := self._shapes.get(key)) is not None:
+            return shape
+        wanted, fence = wanted_of(spec), self.calendar.fence(reservation, borrowed)
+        shape = self._shapes[key] = shapes.shape_of(
+            self._cluster, self._layout, wanted, standing.terms.relaxed(partition), fence
+        )
+        shape.duration_s = shapes.duration_s(wanted, partition)
+        shape.demand = shapes.narrowed(shape.demand, self._layout, standing.most_nodes, most_switches)
+        shape.alone = wants_to_be_alone(wanted, partition) and self._cluster.machine_version >= 2
+        if shape.alone and self._tenants is None:
+            self._tenants = self._who_is_where()
+        shape.user_id = None if self._tenants is None else spec.user_id
+        return shape
