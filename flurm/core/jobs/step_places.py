@@ -220,7 +220,7 @@ def _has_no_memory(rooms: list[Room], required: set[str], spec: StepSpec) -> boo
 
 
 def _chosen(rooms: list[Room], required: set[str], spec: StepSpec) -> list[Room]:
-    """The fewest nodes that have room for all tasks, in the job's order; none where there are none."""
+    """As many idle nodes as it may have, and as few others as make room for all tasks, in the job's order."""
     able = [room for room in rooms if room.tasks(spec)]
     if not required <= {room.node for room in able}:
         return []
@@ -228,7 +228,9 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec) -> list[Room]
     by_size = sorted(able, key=lambda room: (room.node not in required, -room.tasks(spec)))
     by_devices = sorted(able, key=lambda room: (room.node not in required, -sum(map(room.most, room.asks))))
     fewest = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
-    for count in range(fewest, min(max(fewest, spec.max_nodes), spec.num_tasks, len(able)) + 1):
+    most = min(max(fewest, spec.max_nodes), spec.num_tasks, len(able))
+    useful = min([most, sum(not room.steps for room in able), *(e.in_all for e in rooms[0].asks if e.is_dealt)])
+    for count in range(max(fewest, useful), most + 1):
         for order in (able, by_size, by_devices):
             if _suffice(order[:count], spec):
                 chosen = {room.node for room in order[:count]}
