@@ -21,7 +21,9 @@ from bench.differences import Differences
 from bench.load import BenchError, build
 from bench.members import Members
 from bench.sides import Flurm
+from flurm.accounting.outbox import LOT
 
+WARMING = 4 * LOT
 _PASSES = "from bench import measures; print(*measures.scheduling_passes(3))"
 
 
@@ -74,10 +76,17 @@ def one_controller(given: Given) -> Iterator[Figure]:
         yield Figure("submit, held jobs, 1 client", "/s", side.load("submit", sizes.alone, 1).per_second)
         queued = measures.fill([side], sizes.jobs, 1)[side.name]
         yield Figure(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", *queued.per_second)
-        yield Figure("memory per pending job", "KiB", queued.kib_per_job)
         listed = [measures.listing(side, sizes.jobs) for _ in range(1 + sizes.listings)]
         yield Figure(f"all job records, {sizes.jobs:,} jobs, first time", "ms", listed[0])
         yield Figure(f"all job records, {sizes.jobs:,} jobs, again", "ms", statistics.median(listed[1:]))
+
+
+def memory(given: Given) -> Iterator[Figure]:
+    """What each further job costs a controller that has opened its database and filled its buffers."""
+    with Flurm(given.directory, given.load, given.code) as side:
+        side.load("submit", WARMING, measures.SUBMIT_THREADS)
+        queued = measures.fill([side], 2 * LOT, 1)[side.name]
+        yield Figure(f"memory per pending job, beyond {WARMING:,}", "KiB", queued.kib_per_job)
 
 
 def scheduling_pass(given: Given) -> Iterator[Figure]:
@@ -99,7 +108,7 @@ def many_jobs(given: Given) -> Iterator[Figure]:
         yield Figure(f"start to first answer, {given.sizes.many_jobs:,} jobs", "s", side.up_s)
 
 
-KINDS = (one_controller, scheduling_pass, three_controllers, many_jobs)
+KINDS = (one_controller, memory, scheduling_pass, three_controllers, many_jobs)
 
 
 def measure(other: Path, sizes: Sizes, directory: Path, progress: Callable[[str], None]) -> Differences:

@@ -66,6 +66,8 @@ LOOKED_AT_S = 0.5
 CONFIRMS = "flurm_job_manager"
 KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
+_NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
+_NO_OBJECTION = Verdict()
 
 log = structlog.get_logger(__name__)
 
@@ -253,7 +255,7 @@ class Service:
         call = request.function(exchange.record, context)
         if isinstance(call, Rejected | Done):
             return self._reply(frame, *replies.to_wire(request.form, call, context))
-        if not isinstance(call, Call | Order):
+        if isinstance(call, tuple) and not isinstance(call, Call):
             if isinstance(call[1], WillRunResponse):
                 call[1].job_submit_user_msg = verdict.message or call[1].job_submit_user_msg
             return self._reply(frame, *call)
@@ -315,7 +317,7 @@ class Service:
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
         """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
         if exchange.verdict is None:
-            verdict = Verdict()
+            verdict = _NO_OBJECTION
             for record, job in to_look_at(exchange.frame.msg_type, exchange.record, context):
                 with self.pool.waiting(system):
                     verdict = self._hooks.look(record, job, context)
@@ -375,9 +377,9 @@ class Service:
     def _reply(self, request: Frame, msg_type: int, body: Record | bytes | None) -> Reply:
         """A reply frame in the request's version: signed until 22.05, without a credential from 23.02 on."""
         data = body if isinstance(body, bytes) else encode_body(msg_type, body, request.version)
-        reply = Frame(msg_type, request.version, request.flags & ~HeaderFlag.NO_AUTH_CRED, data)
+        reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL, data)
         if request.version >= Version.V23_02:
-            reply.flags |= HeaderFlag.NO_AUTH_CRED
+            reply.flags |= _NO_CREDENTIAL
         else:
             signer = self._authority.signer_for(request)
             reply.auth = signer.auth_section(

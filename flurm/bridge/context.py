@@ -42,7 +42,7 @@ def _no_store(contents: list[bytes]) -> tuple[list[str], dict[str, bytes]]:
     raise KeyError("nowhere to store")
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Context:
     """Everything that answering a request may look at."""
 

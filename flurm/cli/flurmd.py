@@ -14,6 +14,7 @@ from actors.node_daemon.application import NodeDaemon
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals
 from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_argument
+from flurm.collector import spare_the_collector
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.dynamic_node import dynamic_node
 from flurm.node.daemon import LOG, SpoolHeldError
@@ -54,6 +55,7 @@ def main(
     SIGHUP has it read its configuration again, SIGUSR2 open a log anew that was moved away.
     """
     keep_files_from_others()
+    spare_the_collector()
     dynamic = dynamic or token is not None
     if conf and not dynamic:
         raise click.UsageError("--conf says what a dynamic node is: it needs -Z or --token")

@@ -16,6 +16,7 @@ from typing import Any
 import click
 
 from flurm import __version__
+from flurm.collector import spare_the_collector
 from flurm.os_errors import told
 
 BROKEN_PIPE = 128 + 13
@@ -115,6 +116,7 @@ config_option = click.option(
 
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
+    spare_the_collector()
     arguments = sys.argv[1:] if argv is None else argv
     if arguments and arguments[0] in CLIENT_COMMANDS:
         from flurm.client.main import run

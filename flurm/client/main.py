@@ -15,6 +15,7 @@ from flurm.client.errors import CommandError, NotSetUp
 from flurm.client.help import help_text
 from flurm.client.options import UsageError
 from flurm.client.version import VERSION_TEXT
+from flurm.collector import spare_the_collector
 from flurm.os_errors import told
 from protocol.hostlist import HostlistError
 
@@ -94,6 +95,7 @@ class _Once:
 
 def main() -> int:
     """`python -m flurm.client.main squeue ...`, for a shell without the `flurm` command."""
+    spare_the_collector()
     return run(sys.argv[1], sys.argv[2:])
 
 

@@ -6,6 +6,8 @@ credential cannot be moved to another message with the same body.
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from Crypto.Hash import KangarooTwelve
 
 __all__ = ["DIGEST_SIZE", "body_digest"]
@@ -15,6 +17,8 @@ DIGEST_SIZE = 32
 
 def body_digest(msg_type: int, body: bytes) -> bytes:
     """Digest of a body for the credential of message `msg_type`."""
+    if len(body) <= _TINY:
+        return _remembered(msg_type, bytes(body))
     if len(body) < _LARGE:
         return _digest(msg_type, body)
     known = _large.get(msg_type)
@@ -23,6 +27,7 @@ def body_digest(msg_type: int, body: bytes) -> bytes:
     return known[1]
 
 
+_TINY = 4
 _LARGE = 1 << 18
 _large: dict[int, tuple[bytes, bytes]] = {}
 """The last large body of a message with its digest: a listing that nothing changed is sent as the very same object."""
@@ -35,5 +40,7 @@ def _digest(msg_type: int, body: bytes) -> bytes:
     return KangarooTwelve.new(body, custom=custom).read(DIGEST_SIZE)
 
 
+_remembered = lru_cache(256)(_digest)
+"""For pings and return codes, which are ever the same."""
 _in_one_go = getattr(KangarooTwelve, "digest", None)
 """Faster for short bodies; older releases of the library do not have it."""
