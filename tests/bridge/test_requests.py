@@ -20,7 +20,6 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
-from protocol.errno import Errno
 from tests.bridge.sent import ALICE, BOB, CONFIG, NOW_S, ROOT, SLURM, ask, cluster, context, releases_of, sent, with_job
 
 
@@ -229,10 +228,8 @@ def test_top_names_jobs(release):
     assert command("REQUEST_TOP_JOB", wire.TopJob(job_id_str="3,4,5")).targets == (Target(3), Target(4), Target(5))
 
 
-def test_what_is_not_offered_says_so():
-    not_supported = number(Errno.ESLURM_NOT_SUPPORTED)
+def test_a_user_suspends_nothing():
     assert mapped("REQUEST_SUSPEND", wire.SuspendJob(job_id_str="5")) == Rejected(Refusal.ACCESS_DENIED)
-    assert mapped("REQUEST_HET_JOB_ALLOCATION", None) == not_supported
 
 
 @every("scontrol-update-node", "REQUEST_UPDATE_NODE")

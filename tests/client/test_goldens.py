@@ -34,10 +34,8 @@ IN_THE_DEFAULT_RUN = {
     "alloc-salloc",
     "refusal-bad_partition",
     "sbatch-wrap_runs_and_writes_its_output",
-    "scancel-by_id",
     "scontrol-ping",
     "scontrol-show_node",
-    "sinfo-an_idle_cluster",
     "squeue-default_and_long",
 }
 CASES = [

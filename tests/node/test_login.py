@@ -60,7 +60,7 @@ def test_a_profile_runs_in_the_jobs_control_group(node):
     up = node.fifo("up")
     launch(node, f"echo $PPID > {up}; sleep 1000")
     task = up.read_text().strip()
-    assert (groups / "flurm-job00001.0.batch/cgroup.procs").read_text() == task
+    assert (groups / "flurm-job1/job00001.0.batch/cgroup.procs").read_text() == task
 
 
 def test_a_job_can_be_cancelled_while_its_profile_hangs(node):

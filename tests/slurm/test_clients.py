@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import shutil
+import zlib
 from collections.abc import Iterator
 
 import pytest
@@ -82,13 +83,12 @@ def played_with(release: str) -> pytest.MarkDecorator:
 
 def _is_daily(story: Story, release: str) -> bool:
     """Stories of steps take long, and tests/steps plays them in all ways: here one release does for each daemon.
-    So it does, unless tests are thorough, for a story that has a cluster started for it."""
+    So it does, unless tests are thorough, for all others."""
     if len(story.nodes) == 1:
-        return (
-            THOROUGH
-            or release == "22.05"
-            or not (story.belongs_to("22.05") and (story.conf or "fresh" in story.options))
-        )
+        if THOROUGH or not (story.belongs_to("22.05") and story.belongs_to("24.11")):
+            return True
+        is_newer = zlib.crc32(story.name.encode()) % 2 and not (story.conf or "fresh" in story.options)
+        return release == ("24.11" if is_newer else "22.05")
     return "thorough" not in story.options and release == ("24.11" if story.slurmd else "22.05")
 
 

@@ -4,6 +4,7 @@ nodes flurmd slurmd
 ## srun_from_nothing
 alice: srun hostname
 alice: srun -w n[1-2] -l sh -c 'echo $SLURMD_NODENAME $SLURM_JOB_NUM_NODES' | sort
+until idle in alice: squeue -h | grep . || echo idle
 alice: srun -n 1 sh -c 'exit 3'
 alice: srun -p no-such-partition true
 @22.05 alice: timeout -s INT 2 srun -N 9 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
