@@ -8,7 +8,7 @@ from flurm.config.errors import ConfigError
 from flurm.config.records import Config
 from flurm.config.slurmconf import read
 from flurm.config.slurmconf.companions import JOB_CONTAINER_CONF
-from protocol.hostlist import expand
+from flurm.node.cards.conf import listed
 
 __all__ = ["private_dirs"]
 
@@ -23,12 +23,15 @@ def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[st
     path, said = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
     if path.exists():
         parsed = read(str(path), JOB_CONTAINER_CONF).checked()
-        own = (each.settings for each in parsed.records.get("NodeName", ()) if node in expand(each.name.value))
+        own = (each.settings for each in parsed.records.get("NodeName", ()) if node in listed(each.name))
         said = {key: each.value for settings in (parsed.last(), *own) for key, each in settings.items()}
     base = said.get("BasePath", "").replace("%n", node).replace("%h", host)
     folders = [] if base.lower() == "none" else said.get("Dirs", _USUAL).split(",")
     if folders and base and said.get("AutoBasePath", "").lower() in ("yes", "true", "1"):
-        Path(base).mkdir(0o755, parents=True, exist_ok=True)
+        try:
+            Path(base).mkdir(0o755, parents=True, exist_ok=True)
+        except OSError as error:
+            raise ConfigError(str(error.strerror), file=str(path), key="BasePath", value=base) from error
     for each in folders:
         if Path(config.spool_dir_of(node, host)).is_relative_to(each):
             raise ConfigError("jobs would not find the spool, which lies there", file=str(path), key="Dirs", value=each)

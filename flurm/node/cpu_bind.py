@@ -102,6 +102,7 @@ def _shares(cpu_ids: Sequence[int], tasks: int, each: int, wish: int, layout: La
     way = layout.distribution & _OVER_SOCKETS
     rows = [pieces] if way == TaskDistribution.SOCKBLOCK else [[e for e in pieces if e[0] in s] for s in sockets]
     dealt = _dealt(rows, tasks, count, spreads=way == TaskDistribution.SOCKCFULL)
+    units = list(_within(layout.cores, cpu_ids).values()) if asked and units is cores else units
     return [tuple(sorted(cpu for unit in units if not own.isdisjoint(unit) for cpu in unit)) for own in dealt]
 
 

@@ -93,9 +93,7 @@ def _be_the_task(
         let_go(manager.fileno(), *kept)
         if "pmi" in own:
             os.set_inheritable(own["pmi"], True)
-        if plan.get("denied") and cgroup is None:
-            raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
-        enter_job(plan, cgroup)
+        _enter(plan, cgroup)
         bind_cpus(own.get("cpu_ids", []))
         stage = "identity"
         become_user(plan)
@@ -140,6 +138,12 @@ def _be_the_task(
         _fail(manager, stage, repr(error))
     finally:
         os._exit(status)
+
+
+def _enter(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
+    if plan.get("denied") and cgroup is None:
+        raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
+    enter_job(plan, cgroup)
 
 
 def _grant_wishes(plan: dict[str, Any], own: dict[str, Any]) -> dict[str, str]:
@@ -250,7 +254,7 @@ def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], N
     if pid == 0:
         try:
             let_go(*kept)
-            enter_job(plan, cgroup)
+            _enter(plan, cgroup)
             become_user(plan)
             os.chdir("/tmp")  # noqa: S108 the user's, as in Slurm
             work()

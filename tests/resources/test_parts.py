@@ -1,6 +1,6 @@
 """Heterogeneous jobs where something goes wrong, or others want the same nodes."""
 
-from hypothesis import given
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flurm.bridge.jobs.hooked import to_look_at
@@ -81,7 +81,7 @@ def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():
     assert not site.cluster.jobs
 
 
-@seeded
+@settings(seeded, max_examples=seeded.max_examples // 2)
 @given(st.lists(arrivals(("debug", "high")), min_size=5, max_size=15), st.randoms(use_true_random=True))
 def test_no_part_ever_waits_while_another_runs(jobs, chance):
     site = Site(

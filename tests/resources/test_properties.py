@@ -52,7 +52,7 @@ def check_cards(site):
     for job in holding(site):
         for ask in asks_of(job.spec):
             has = [sum(each.count for each in share.gres if ask.matches(each)) for share in job.allocation.shares]
-            wanted = ask.total(len(has), job.spec.num_tasks or 1)
+            wanted = ask.total(len(has), max(job.spec.num_tasks or 1, len(has)))
             assert min(has) >= ask.on_a_node(1) and (
                 sum(has) == wanted or (job.spec.exclusive == 0 and sum(has) > wanted)
             )

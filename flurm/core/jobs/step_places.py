@@ -7,13 +7,13 @@ there is no room for now may wait; what the job has not at all is refused. Nodes
 from typing import NamedTuple
 
 from flurm.core.jobs.acceptance import known_features
-from flurm.core.jobs.step_tasks import ARBITRARY, counts, turn_of, way_of
+from flurm.core.jobs.step_tasks import ARBITRARY, cores_for, counts, turn_of, way_of
 from flurm.core.places import devices
 from flurm.core.places.asks import Ask, BadGres, asks_of, valid_asks_of
 from flurm.core.places.demand import features_of
 from flurm.core.places.features import check, matches
 from flurm.core.places.names import BadNodeList, expand
-from flurm.core.records.bits import lowest
+from flurm.core.places.quotas import sockets_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Devices, Grants
@@ -44,6 +44,7 @@ class Room(NamedTuple):
     stock: Devices = ()
     all_stock: Devices = ()
     asks: tuple[Ask, ...] = ()
+    sockets: tuple[int, ...] = (-1,)
 
     def most(self, ask: Ask) -> int:
         """How many devices it has for an ask, each with its CPUs and its memory."""
@@ -203,6 +204,7 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
             Room(
                 node.name, threads, node.cpus_per_core, cores, held.cores, all_mib - used, all_mib, others,
                 own if spec.overlap or not own else devices.left(own, granted.get(node.name, ())), own,
+                sockets=tuple(sockets_of(node)),
             )
         )  # fmt: skip
     return rooms
@@ -269,7 +271,7 @@ def _share(room: Room, tasks: int, picked: Devices, spec: StepSpec) -> StepShare
     amounts = [(each.count, ask) for ask in room.asks for each in picked if ask.matches(each)]
     if not spec.whole_nodes:
         used = min(max(tasks * cpus_per_task(spec), sum(count * ask.cpus_each for count, ask in amounts)), used)
-        cores = lowest(cores, -(-used // room.threads))
+        cores = cores_for(-(-used // room.threads), tasks, [cores & e for e in room.sockets], spec.distribution)
     counts_cores = spec.whole_nodes or room.threads < room.all_threads
     cpus = cores.bit_count() * room.all_threads if counts_cores else used
     memory_mib = spec.memory_per_node_mib or (spec.memory_per_cpu_mib or 0) * used or room.all_memory_mib

@@ -7,6 +7,8 @@ An arbitrary distribution is a list of nodes, one for each task.
 
 from collections.abc import Sequence
 
+from flurm.core.places.demand import IN_BLOCKS, OVER_SOCKETS
+from flurm.core.records.bits import lowest
 from flurm.core.records.steps import StepSpec
 
 CYCLIC, BLOCK, ARBITRARY, PLANE = 1, 2, 3, 4
@@ -66,3 +68,11 @@ def ids_listed(nodes: Sequence[str], listed: Sequence[str]) -> list[list[int]]:
 def _turn(how: int, tasks: int, plane_size: int) -> int:
     """How many tasks a node gets before it is the next one's turn."""
     return {BLOCK: max(1, tasks), PLANE: max(1, plane_size)}.get(how, 1)
+
+
+def cores_for(count: int, tasks: int, sockets: list[int], distribution: int) -> int:
+    """So many of the cores in these masks, each task's from the next socket unless they are wanted in a block."""
+    taken, each = 0, count if distribution & OVER_SOCKETS == IN_BLOCKS else -(-count // max(1, tasks))
+    for socket in sockets * count:
+        taken |= lowest(socket & ~taken, min(each, count - taken.bit_count()))
+    return taken

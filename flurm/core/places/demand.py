@@ -22,7 +22,7 @@ SELECTION = (
     "enforce_binding_gres",
 )  # fmt: skip
 """The words that `Settings.selection` may have."""
-_OVER_SOCKETS, _IN_BLOCKS = 0xF0, 0x20
+OVER_SOCKETS, IN_BLOCKS = 0xF0, 0x20
 _OF_THREADS = 0x8000
 
 
@@ -173,8 +173,8 @@ def _spared_cores(cluster: Cluster, wanted: Wanted) -> int:
 def _fills_sockets(words: tuple[str, ...], wanted: Wanted) -> bool:
     if "cr_cpu" in words or "cr_socket" in words:
         return True
-    asked = (wanted.task_distribution or 0) & _OVER_SOCKETS
-    return asked == _IN_BLOCKS if asked else "cr_core_default_dist_block" in words
+    asked = (wanted.task_distribution or 0) & OVER_SOCKETS
+    return asked == IN_BLOCKS if asked else "cr_core_default_dist_block" in words
 
 
 def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Memory) -> Demand:

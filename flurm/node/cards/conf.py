@@ -23,7 +23,7 @@ from flurm.node.cards.card import VARIABLES, Card
 from flurm.node.cards.detect import WAYS, Machine, detected
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["cards_of", "gres_text", "lines_for"]
+__all__ = ["cards_of", "gres_text", "lines_for", "listed"]
 
 Line = dict[str, Setting]
 _FLAGS = {*VARIABLES, "no_gpu_env", "countonly", "explicit"}
@@ -79,10 +79,11 @@ def _lines(path: Path, node: str) -> list[Line]:
         return []
     parsed = read(str(path), GRES_CONF).checked()
     lines = [{kind: each.name, **each.settings} for kind, records in parsed.records.items() for each in records]
-    return [parsed.last(), *(each for each in lines if "NodeName" not in each or node in _listed(each["NodeName"]))]
+    return [parsed.last(), *(each for each in lines if "NodeName" not in each or node in listed(each["NodeName"]))]
 
 
-def _listed(setting: Setting) -> list[str]:
+def listed(setting: Setting) -> list[str]:
+    """The names in a value. Raises ConfigError."""
     try:
         return expand(setting.value)
     except HostlistError as error:
@@ -98,8 +99,8 @@ def _way(lines: list[Line]) -> str | None:
 
 def _cards(line: Line) -> list[Card]:
     card = _card(line)
-    files: list[tuple[str, ...]] = [(each,) for each in _listed(line["File"])] if "File" in line else []
-    files += [tuple(_listed(line["MultipleFiles"]))] if "MultipleFiles" in line else []
+    files: list[tuple[str, ...]] = [(each,) for each in listed(line["File"])] if "File" in line else []
+    files += [tuple(listed(line["MultipleFiles"]))] if "MultipleFiles" in line else []
     if files and "Count" in line and card.name not in PARTS and card.count != len(files):
         raise line["Count"].wrong(f"expected {len(files)}, as many as the files")
     return [replace(card, files=each, count=max(1, card.count // len(files))) for each in files] or [card]
