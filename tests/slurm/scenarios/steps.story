@@ -51,7 +51,7 @@ hide SrunHost:Pid=ctl:(\d+)
 hide AT (\S+) 
 A = alice: sbatch -N2 -n4 --wrap 'sleep 60'
 wait $A RUNNING
-alice: srun --jobid=$A -J mine sh -c 'touch ready; sleep 60' >/dev/null 2>err & until [ -e ready ]; do sleep 0.05; done; squeue -h -s -j $A -o '%i %j %P %u %N'; scontrol show step $A.0; scontrol show step $A.9; scancel $A.0; wait; grep -v ERR err | grep -o 'task.*\|Job step aborted' | sort -u
+alice: srun --jobid=$A -J mine sh -c 'touch ready; exec sleep 60' >/dev/null 2>err & until [ -e ready ]; do sleep 0.05; done; squeue -h -s -j $A -o '%i %j %P %u %N'; scontrol show step $A.0; scontrol show step $A.9; scancel $A.0; wait; grep -v ERR err | grep -o 'task.*\|Job step aborted' | sort -u
 alice: scancel $A.0
 alice: scancel $A.9
 alice: srun --jobid=$A -w n1 -n1 sh -c 'trap "exit 5" USR1; touch trapped; while :; do sleep 0.05; done' 2>/dev/null & until [ -e trapped ]; do sleep 0.05; done; scancel -s USR1 $A.1 2>/dev/null; wait $!; echo $?
