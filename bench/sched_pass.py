@@ -12,6 +12,8 @@ import random
 import statistics
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
+from itertools import pairwise
 
 from immutables import Map
 
@@ -124,7 +126,19 @@ def measure(state: Cluster, depth: int) -> str:
         begun_s = time.process_time()
         decided = plan(state, queue_order(state, 0), 0, depth=depth)
         took_ms.append((time.process_time() - begun_s) * 1e3)
-    return f"{statistics.median(took_ms):7.0f} ms  {len(decided.starts)} starts, {len(decided.preemptions)} preempted"
+    told = f"{statistics.median(took_ms):7.0f} ms  {len(decided.starts)} starts, {len(decided.preemptions)} preempted"
+    return f"{told}; others wait {longest_stall_ms(state, depth):.0f} ms at most"
+
+
+def longest_stall_ms(state: Cluster, depth: int) -> float:
+    """By how much a pass makes another thread late, such as the one with the heartbeats."""
+    ticks_s = [time.perf_counter()]
+    with ThreadPoolExecutor() as pool:
+        planned = pool.submit(lambda: plan(state, queue_order(state, 0), 0, depth=depth))
+        while not planned.done():
+            time.sleep(0.001)
+            ticks_s.append(time.perf_counter())
+    return max((later - earlier for earlier, later in pairwise(ticks_s)), default=0) * 1e3
 
 
 def main(scale: int = 1) -> None:

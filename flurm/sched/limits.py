@@ -18,6 +18,8 @@ from flurm.core.records.registry import NODE, Site
 from flurm.sched.shapes import Shape
 from flurm.sched.verdict import Verdict
 
+_LIMIT, _SIZES = Reason.LIMIT, (Measure.SIZE, Measure.HELD)
+
 
 class Standing(NamedTuple):
     """What holds for all jobs of one payer."""
@@ -34,9 +36,7 @@ def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standi
     terms = terms_of(cluster, spec, partition.name)
     least = terms.of_any_qos("min_prio_thresh", 0) or terms.of_association("min_prio_thresh")
     least = UNLIMITED if terms.qos.flags & NO_RESERVE else least or cluster.scheduling.backfilling.least_priority
-    return Standing(
-        terms, _refused(cluster, spec, partition, terms), terms.most(NODE, Measure.SIZE, Measure.HELD), least
-    )
+    return Standing(terms, _refused(cluster, spec, partition, terms), terms.most(NODE, *_SIZES), least)
 
 
 def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
@@ -66,4 +66,4 @@ def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocatio
 
 def verdict_of(excess: Excess) -> Verdict:
     """For a job that a limit keeps back."""
-    return Verdict(Reason.LIMIT, excess.bound.reason, excess=excess)
+    return Verdict(_LIMIT, excess.bound.reason, excess=excess)

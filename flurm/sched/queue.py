@@ -10,6 +10,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 
+_Rank = list[tuple[int, int, int]]
 _RESERVED = 1 << 29
 _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 
@@ -17,15 +18,16 @@ _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 def queue_order(cluster: Cluster, now_s: int) -> tuple[int, ...]:
     """Ids of all pending jobs that may be considered now, the first to start first. Array records are one entry."""
     tiers = {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
-    keys, might = [], _might(cluster)
+    might, ranks, ranked = _might(cluster), dict[tuple[object, ...], _Rank](), dict[int, _Rank]()
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):  # mostly that is their order already
         if is_ready(job, now_s):
-            named = job.spec.partitions or (job.partition,)
-            tier = tiers.get(named[0], 0) if len(named) == 1 else max([tiers.get(name, 0) for name in named])
-            tier += might.get(job.spec.qos, 0) + (_RESERVED if job.spec.reservation else 0)
-            keys.append((-tier, -job.priority, job.submit_s, job.id))
-    keys.sort()
-    return tuple([key[3] for key in keys])
+            spec = job.spec
+            named = spec.partitions or (job.partition,)
+            if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
+                tier = max(tiers.get(name, 0) for name in named) + might.get(spec.qos, 0)
+                rank = ranks[kind] = ranked.setdefault(-tier - (_RESERVED if spec.reservation else 0), [])
+            rank.append((-job.priority, job.submit_s, job.id))
+    return tuple([key[2] for tier in sorted(ranked) for key in sorted(ranked[tier])])
 
 
 def _might(cluster: Cluster) -> dict[str | None, int]:

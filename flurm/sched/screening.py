@@ -8,7 +8,7 @@ from operator import attrgetter
 from flurm.core.places import licenses
 from flurm.core.places.placement import Wanted, wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
-from flurm.core.policy.tally import Tally
+from flurm.core.policy.tally import Need, Tally
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
@@ -39,6 +39,7 @@ class Screen:
         self._standings: dict[tuple[object, ...], Standing] = {}
         self._shapes: dict[tuple[object, ...], Shape] = {}
         self._settled: dict[tuple[object, ...], tuple[Shape, int]] = {}
+        self._last_need = Need({}, 0)
         self._stays: list[tuple[int, int, Allocation]] = []
         self._tenants: Tenants | None = None
         """Only where somebody has nodes for his own jobs alone, or wants to."""
@@ -50,13 +51,17 @@ class Screen:
         spec, name = job.spec, partition.name
         if reservation is not None and (opens_s := self.calendar.opens_s(reservation, spec, name)) != self._now_s:
             return Verdict(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
-        standing = self._standings.get(payer := (spec.user_id, spec.account, spec.qos, name))
-        if standing is None:
-            standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
+        standing = self._standing_of(spec, partition)
         shape = self.shape_of(
             spec, partition, standing, reservation, self._most_switches(job) if spec.req_switch else 0
         )
         return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
+
+    def _standing_of(self, spec: JobSpec, partition: Partition) -> Standing:
+        standing = self._standings.get(payer := (spec.user_id, spec.account, spec.qos, partition.name))
+        if standing is None:
+            standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
+        return standing
 
     def settle(self, spec: JobSpec, shape: Shape, standing: Standing) -> None:
         """Nothing more can be done for such a job: if it had this one chance, `as_others` answers for its like."""
@@ -70,10 +75,10 @@ class Screen:
         if (found := self._settled.get(_ALIKE(spec))) is None:
             return None
         shape, most_nodes = found
-        standing = self._standings.get((spec.user_id, spec.account, spec.qos, shape.partition.name))
-        if standing is None or standing.refused or standing.most_nodes != most_nodes or shape.need is None:
+        terms, refused, its_most_nodes, _ = self._standing_of(spec, shape.partition)
+        if refused or its_most_nodes != most_nodes or shape.need is None:
             return None
-        excess = self.tally.excess(standing.terms, shape.need) if standing.terms.bounds else None
+        excess = self.tally.excess(terms, shape.need) if terms.bounds else None
         return shape.settled if excess is None else limits.verdict_of(excess)
 
     def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
@@ -95,8 +100,13 @@ class Screen:
         """With the place that was found, which may be more than it asked for."""
         if not standing.terms.bounds:
             return None
-        excess = self.tally.excess(standing.terms, limits.need_of(self._cluster, job.spec, shape, allocation))
+        excess = self.tally.excess(standing.terms, self._need(job, shape, allocation))
         return limits.verdict_of(excess) if excess else None
+
+    def _need(self, job: Job, shape: Shape, allocation: Allocation) -> Need:
+        if self._last_need.allocation is not allocation:
+            self._last_need = limits.need_of(self._cluster, job.spec, shape, allocation)
+        return self._last_need
 
     def take(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> None:
         """All that the job needs is no longer there for others."""
@@ -105,7 +115,7 @@ class Screen:
         if self._tenants is not None:
             self._tenants.start(*self._stays[-1])
         if self._cluster.accounting.has_limits:
-            self.tally.add(standing.terms, limits.need_of(self._cluster, job.spec, shape, allocation))
+            self.tally.add(standing.terms, self._need(job, shape, allocation))
         if job.spec.licenses:
             self.calendar.take_licenses(job.spec, shape.reservation)
 

@@ -205,10 +205,8 @@ class Free:
         if count != before:
             self.core_counts[index] = count
             masks = self._with_cores
-            for least in range(count + 1, before + 1):
-                masks[least] &= ~bit
-            for least in range(before + 1, count + 1):
-                masks[least] |= bit
+            for least in range(count + 1, before + 1) if count < before else range(before + 1, count + 1):
+                masks[least] ^= bit
         had = self.memory[index]
         if memory != had:
             self.memory[index] = memory

@@ -80,7 +80,7 @@ def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | No
         mask &= free.with_gres(ask, ask.on_a_node(1, demand.sockets))
     if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
         return None
-    if free.cores_in(mask) * min(demand.threads, most_threads) < demand.cpus:
+    if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, most_threads) < demand.cpus:
         return None
     capacities = Capacities(demand, free)
     if demand.gres:

@@ -33,9 +33,9 @@ class Excess(NamedTuple):
     asked: float
 
 
-_Gate = tuple[Bound, int, float, float, float | None]
-"""A limit, its TRES, how much is taken and left of it, and what a minute of a job counts: 0 where its time does not,
-None where it is not as simple as that."""
+_Gate = tuple[Bound, int, int, dict[int, float], float | None]
+"""A limit, its TRES, the most of it, where to look up how much is taken, and what a minute of a job counts: 0 where its
+time does not, None where it is not as simple as that."""
 
 
 class Tally:
@@ -45,7 +45,8 @@ class Tally:
         self._cluster, self._now_s = cluster, now_s
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
-        self._held: dict[tuple[Group, int], tuple[int, int]] = {}
+        self._held: dict[Group, dict[int, float]] = defaultdict(dict)
+        self._counts_minutes = False
         self._gates: dict[Terms, list[_Gate]] = {}
 
     @cached_property
@@ -64,9 +65,12 @@ class Tally:
         """One more job runs."""
         assert need.allocation is not None
         run = Run(need.amounts, 1, need.allocation.node_mask, need.minutes * terms.of_qos("usage_factor", 1), 0)
-        self._gates.clear()
+        if self._counts_minutes:
+            self._gates.clear()
         for group in terms.groups:
             self._runs[group].append(run)
+            for key in (held := self._held[group]):
+                held[key] += need.amounts.get(key, 0)
 
     def excess_of_all(self, needs: list[tuple[Terms, Need]]) -> Excess | None:
         """The first limit that keeps several jobs from starting together."""
@@ -78,12 +82,10 @@ class Tally:
             trial.add(terms, need)
         return None
 
-    def held(self, group: Group, key: int) -> int:
-        """Of a TRES in a group."""
-        (seen, held), runs = self._held.get((group, key), (0, 0)), self._runs[group]
-        if seen < len(runs):
-            held += sum([each.held(key) for each in runs[seen:]])
-            self._held[group, key] = len(runs), held
+    def _held_in(self, group: Group, key: int) -> dict[int, float]:
+        """By TRES, this one among them; `add` keeps it current."""
+        if key not in (held := self._held[group]):
+            held[key] = sum([each.held(key) for each in self._runs[group]])
         return held
 
     def sums(self, group: Group, key: int) -> tuple[int, int, float, float]:
@@ -109,23 +111,23 @@ class Tally:
         gates, (amounts, minutes, _, _) = self._gates.get(terms), need
         if gates is None:
             gates = self._gates[terms] = [gate for bound in terms.bounds if (gate := self._gate(bound, terms))]
-        for bound, key, taken, left, pace in gates:
+        for bound, key, most, taken, pace in gates:
             if pace is None:
                 if found := self._by_nodes(bound, need) if bound.limit.measure is Measure.HELD else alone(bound, need):
                     return found
-            elif (asked := amounts.get(key, 0) * (pace * minutes or 1)) > left and asked:
-                return Excess(bound, taken, asked)
+            elif (asked := amounts.get(key, 0) * (pace * minutes or 1)) > most - taken[key] and asked:
+                return Excess(bound, taken[key], asked)
         return None
 
     def _gate(self, bound: Bound, terms: Terms) -> _Gate | None:
         if bound.limit.measure is Measure.HELD and bound.tres != NODE:
-            held = self.held(bound.group, bound.tres)
-            return bound, bound.tres, held, bound.most - held, 0
+            return bound, bound.tres, bound.most, self._held_in(bound.group, bound.tres), 0
+        if bound.limit.measure is Measure.MINUTES:
+            return bound, bound.tres, bound.most, {bound.tres: 0.0}, 1
+        self._counts_minutes |= bound.limit.measure in (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
         factor = terms.of_qos("usage_factor", 1)
         taken, pace = 0.0, factor if terms.qos.flags & USAGE_FACTOR_SAFE else min(factor, 1)
         match bound.limit.measure:
-            case Measure.MINUTES:
-                pace = 1
             case Measure.SIZE:
                 pace = 0
             case Measure.HELD | Measure.SIZE_ON_A_NODE | Measure.LEAST_SIZE:
@@ -138,7 +140,7 @@ class Tally:
                 taken = self.minutes_spent(bound)
             case _:
                 return None
-        return bound, bound.tres, taken, bound.most - taken, pace
+        return bound, bound.tres, bound.most, {bound.tres: taken}, pace
 
     def _by_nodes(self, bound: Bound, need: Need) -> Excess | None:
         """A node that the group is on already is no further one."""
