@@ -19,7 +19,7 @@ from tests.slurm.slurm_conf import NODES
 
 HERE = Path(__file__).parent
 REAL = Cast("slurmdbd", "mariadb", "slurmctld", "slurmd")
-OWN = ("scontrol", "sinfo", "sprio", "scrontab", "sshare")
+OWN = ("scancel", "scontrol", "sinfo", "sprio", "scrontab", "sshare")
 CALM_S, PATIENCE_S = 4, 20
 SHELL = """\
 job() { sbatch -Q -o /dev/null --wrap 'sleep 600' -J "$@"; }

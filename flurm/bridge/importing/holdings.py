@@ -73,7 +73,8 @@ def _grants(text: str | None) -> Grants:
             cards = bits_of(parse_tasks(detail[4:], 1 << 16) or 0)
             found += [Grant(name, index, kind, max(1, count // len(cards))) for index in cards]
         else:
-            found += [Grant(name, at, kind, int(part)) for at, part in enumerate(re.findall(r"([0-9]+)/", detail))]
+            parts = re.findall(r"([0-9]*)/", detail)  # 26.05 has a dash for a card that is given whole
+            found += [Grant(name, at, kind, int(part or 0)) for at, part in enumerate(parts)]
     return merged(found)
 
 
