@@ -68,12 +68,12 @@ PARTS = {
     ),
     "scheduling": Part(
         "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
-        10,
+        14,
         "scheduling",
     ),
     "resources": Part(
         "GPUs, cores and heterogeneous jobs beside Slurm; control groups and binding in a virtual machine",
-        8,
+        10,
         "resources",
     ),
     "controller": Part(

@@ -4,6 +4,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.core.places import devices
 from flurm.core.places.wanted import ENFORCE_BINDING
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
@@ -151,3 +152,10 @@ def test_jobs_that_are_taken_over_from_slurmctld_keep_their_cards():
     assert taken([job]).cluster.nodes["n1"].used_gres == (
         Grant("gpu", 0, "a"), Grant("gpu", 3, "a"), Grant("scratch", count=5), Grant("shard", 1, count=3),
     )  # fmt: skip
+
+
+@pytest.mark.parametrize(("used", "promised"), [(("gpu", 0), ("shard", 0)), (("mps", 0), ("mps", 1))])
+def test_a_promise_opens_no_card_that_is_closed_now(used, promised):
+    part = Device(*promised, count=4)
+    assert devices.left((part,), (Grant(*promised, count=1),)) == (part.with_(count=3),)
+    assert devices.left((part,), (Grant(*used, count=1), Grant(*promised, count=1))) == ()

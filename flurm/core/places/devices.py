@@ -8,20 +8,24 @@ from collections.abc import Sequence
 from functools import lru_cache
 
 from flurm.core.places.asks import Ask
-from flurm.core.records.gres import COUNTED, GPU, MPS, PARTS, Device, Devices, Grants
+from flurm.core.records.gres import COUNTED, GPU, MPS, PARTS, Device, Devices, Grant, Grants
 
 
 @lru_cache(4096)
 def left(devices: Devices, taken: Grants) -> Devices:
-    """What is still to be had of them. A node's MPS server serves one GPU at a time."""
-    uses = {each.index: each.name for each in taken if each.name in (GPU, *PARTS) and each.index != COUNTED}
+    """What is still to be had of them. What is taken may be at odds with itself, where some of it is only promised."""
+    uses = [each for each in taken if each.name in (GPU, *PARTS) and each.index != COUNTED]
     found = []
     for device in devices:
-        use = uses.get(device.index) if device.name in (GPU, *PARTS) else None
-        if use in (None, device.name) and not (device.name == MPS and use is None and MPS in uses.values()):
+        if device.name not in (GPU, *PARTS) or not any(_rules_out(each, device) for each in uses):
             count = device.count - sum(each.count for each in taken if _is_of(device, each.name, each.index, each.type))
             found += [device.with_(count=count)] if count > 0 else []
     return tuple(found)
+
+
+def _rules_out(use: Grant, device: Device) -> bool:
+    """A GPU is used in one way at a time, and a node's MPS server serves one GPU."""
+    return use.name != device.name if use.index == device.index else use.name == device.name == MPS
 
 
 def _is_of(device: Device, name: str, index: int, kind: str) -> bool:
