@@ -465,7 +465,7 @@ def test_event_timeout_is_cancelled_by_any_event(world):
     def start(event, data):
         match event:
             case Cast("arm"):
-                return KeepState(actions=[event_timeout(0.02, "quiet"), Timer("other", 0.01)])
+                return KeepState(actions=[Timer("other", 0.01), event_timeout(0.02, "quiet")])
             case Cast("alone"):
                 return KeepState(actions=event_timeout(0.01, "quiet"))
         return KeepState()
