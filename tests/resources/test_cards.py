@@ -4,12 +4,13 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
-from flurm.core.places import devices
+from flurm.core.places import demand, devices, wanted
 from flurm.core.places.wanted import ENFORCE_BINDING
 from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
+from flurm.node import cpu_bind
 from flurm.sched.plan import plan
-from protocol.constants import NO_VAL, MessageType
+from protocol.constants import NO_VAL, JobFlag, MessageType, TaskDistribution
 from protocol.messages import ReservationUpdate
 from tests.bridge.importing import running, taken
 from tests.resources.gpu_site import CARDS, FOUND, GpuSite
@@ -159,3 +160,8 @@ def test_a_promise_opens_no_card_that_is_closed_now(used, promised):
     part = Device(*promised, count=4)
     assert devices.left((part,), (Grant(*promised, count=1),)) == (part.with_(count=3),)
     assert devices.left((part,), (Grant(*used, count=1), Grant(*promised, count=1))) == ()
+
+
+def test_the_cores_flags_are_the_wires():
+    assert (wanted.ENFORCE_BINDING, wanted.DISABLE_BINDING) == (JobFlag.GRES_ENFORCE_BIND, JobFlag.GRES_DISABLE_BIND)
+    assert (demand.OVER_SOCKETS, demand.IN_BLOCKS) == (cpu_bind._OVER_SOCKETS, TaskDistribution.SOCKBLOCK)

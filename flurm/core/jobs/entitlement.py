@@ -43,8 +43,6 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     """Why so many tasks of a `completed` job are kept out."""
     if cluster.machine_version < 2:
         return None
-    if not (cluster.accounting.enforced or spec.reservation or _has_conditions(cluster, spec)):
-        return None
     if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
         return Rejected(code)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
@@ -56,12 +54,6 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
         if bound is not None:
             return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
     return None
-
-
-def _has_conditions(cluster: Cluster, spec: JobSpec) -> bool:
-    first = cluster.partitions[spec.partitions[0]]
-    is_strict = cluster.settings.enforce_part_limits != "NO"
-    return is_strict or first.requires_reservation or bool(terms_of(cluster, spec, first.name).qos.flags)
 
 
 def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:

@@ -8,6 +8,7 @@ from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
 from flurm.core.policy.tres import WALL, of_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Association, Qos
@@ -61,16 +62,12 @@ _LIFTED = (
     (PART_MAX_NODE, "max_nodes", UNLIMITED),
     (PART_TIME_LIMIT, "max_time_min", UNLIMITED),
 )
-_kept: list[tuple[object, object, object, dict[tuple[Any, ...], Terms]]] = [(None, None, None, {})]
+_KNOWN = Memo[tuple[Any, ...], Terms]("registry partitions accounting", MOST_KEPT)
 
 
 def terms_of(cluster: Cluster, whose: JobSpec | Payer, partition: str) -> Terms:
     """Of a job in a partition."""
-    registry, partitions, accounting, known = _kept[0]
-    is_current = registry is cluster.registry and partitions is cluster.partitions and accounting is cluster.accounting
-    if not is_current or len(known) > MOST_KEPT:
-        known = {}
-        _kept[0] = cluster.registry, cluster.partitions, cluster.accounting, known
+    known = _KNOWN.of(cluster)
     key = whose.user_id, whose.user_name, whose.account, whose.qos, partition
     terms = known.get(key)
     if terms is None:
