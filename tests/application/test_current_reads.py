@@ -22,7 +22,10 @@ def test_a_leader_that_has_lost_the_others_tells_nothing_that_must_be_current(tm
         cluster.controllers["c2"].peering.peers.close()
         assert c2.ask(MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest()) is not None, "may be a moment old"
         with pytest.raises(Refused) as refused:
-            c2.ask(MessageType.REQUEST_NODE_INFO, NodeInfoRequest())
+            while True:  # it answers for as long as it has a lease
+                replaced = {cluster.leader("c1"), cluster.leader("c3")} & {"c1", "c3"}
+                c2.ask(MessageType.REQUEST_NODE_INFO, NodeInfoRequest())
+                assert not replaced
         assert refused.value.code == Errno.ESLURM_IN_STANDBY_USE_BACKUP
         until(lambda: cluster.leader("c1") == cluster.leader("c3") in ("c1", "c3"))
         assert c1.ask(MessageType.REQUEST_NODE_INFO, NodeInfoRequest()) is not None

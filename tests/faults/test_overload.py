@@ -382,7 +382,9 @@ def test_a_mailbox_that_is_too_long_shows_in_health_and_metrics(cluster):
         assert health["overloaded"]["flurm_tracer"] >= 13_000
         assert cluster.metric("flurm_process_overloaded", process="flurm_tracer") == 1
         assert cluster.metric("flurm_process_mailbox", process="flurm_tracer") >= 13_000
-    cluster.await_that("it has caught up", lambda: "overloaded" not in cluster.ask_http("/health"))
+    cluster.await_that(
+        "it has caught up", lambda: cluster.metric("flurm_process_messages_total", process="flurm_tracer") >= 13_000
+    )
+    cluster.await_that("health says so", lambda: "overloaded" not in cluster.ask_http("/health"))
     assert cluster.metric("flurm_process_overloads_total", process="flurm_tracer") >= 1
-    assert cluster.metric("flurm_process_messages_total", process="flurm_tracer") >= 13_000
     assert cluster.metric("flurm_process_overloaded", process="flurm_tracer") == 0
