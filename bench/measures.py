@@ -7,7 +7,7 @@ short       from the first submission to the end of the last of many `true` jobs
 pings       slurm_ping by 16 threads of one process.
 submissions slurm_submit_batch_job of held jobs by 8 threads of one process. FLURM has each on disk before it answers;
             slurmctld writes its state some seconds later.
-pass        one cold scheduling pass in this process, by bench/sched_pass.py's cluster.
+pass        one whole scheduling pass in this process, by bench/sched_pass.py's cluster.
 memory      what the controller's resident memory grew by, per submitted job.
 listing     slurm_load_jobs of every record with details: the first after the submissions, and the median of later ones.
 """
@@ -143,7 +143,7 @@ def alternating(sides: list[Side], repeats: int, measure: Callable[[Side], float
 
 
 def scheduling_passes(repeats: int) -> list[float]:
-    """Milliseconds of cold passes over a full queue of a busy cluster, with ordering the queue."""
+    """Milliseconds of whole passes over a full queue of a busy cluster, with ordering the queue."""
     state = sched_pass.cluster(busy=True)
     took_ms = []
     for _ in range(repeats):

@@ -99,7 +99,7 @@ def with_everything(state: Cluster) -> Cluster:
         own = Association(here, f"a{n % 20}", f"u{n}", id=100 + n, limits={"max_jobs": len(names) // 30})
         rows += [User(f"u{n}", n), own]
     jobs = {}
-    for job in state.jobs.values():
+    for _, job in sorted(state.jobs.items()):
         n, qos = rng.randrange(200), "normal" if rng.random() > 0.1 else "low" if job.allocation else "high"
         spec = job.spec.with_(user_id=n, user_name=f"u{n}", account=f"a{n % 20}", qos=qos)
         jobs[job.id] = job.with_(spec=spec, partition=spec.partitions[0])

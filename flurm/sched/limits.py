@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import msgspec
 
 from flurm.core.jobs import accounts
 from flurm.core.policy import tres
@@ -21,7 +21,7 @@ from flurm.sched.verdict import Verdict
 _LIMIT, _SIZES = Reason.LIMIT, (Measure.SIZE, Measure.HELD)
 
 
-class Standing(NamedTuple):
+class Standing(msgspec.Struct, frozen=True, gc=False):
     """What holds for all jobs of one payer."""
 
     terms: Terms

@@ -3,27 +3,31 @@
 from __future__ import annotations
 
 from copy import copy
-from operator import attrgetter
+from dataclasses import replace
 
 from flurm.core.places import licenses
-from flurm.core.places.placement import Wanted, wanted_of
+from flurm.core.places.placement import wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
 from flurm.core.policy.tally import Need, Tally
+from flurm.core.policy.terms import MOST_KEPT
+from flurm.core.records.bulk import SMALL
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, Job, JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.records.nodes import Partition
 from flurm.sched import limits, shapes
+from flurm.sched.likeness import likenesses
 from flurm.sched.limits import Standing
-from flurm.sched.reserved import Calendar
+from flurm.sched.reserved import OPEN, Calendar, Fence
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import ClosedAt, Timeline
 from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
-_ASKING = (*Wanted._fields, "licenses", "prefer", "time_min_min")
-_WANTED = attrgetter(*_ASKING)
-_ALIKE = attrgetter(*_ASKING, "partitions", "qos", "reservation", "req_switch")
+_STANDINGS = Memo[tuple[bytes, str], Standing]("registry partitions accounting scheduling settings ranking", MOST_KEPT)
+_BLANKS = Memo[tuple[object, ...], Shape]("node_order shape_version partitions settings machine_version")
+"""Shapes outside of reservations, as they are before a pass has found anything out."""
 
 
 class Screen:
@@ -33,12 +37,13 @@ class Screen:
         self._cluster, self._timeline, self._waiting = cluster, timeline, waiting
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = Calendar(cluster, self._now_s)
-        self.tally = Tally(cluster, self._now_s)
+        self.tally = Tally(cluster, self._now_s, timeline.active)
         self.wakes_s: set[int] = set()
         self._limits_block = cluster.scheduling.backfilling.limits_block
-        self._standings: dict[tuple[object, ...], Standing] = {}
+        self._likenesses = likenesses(len(cluster.pending))
+        self._standings, self._blanks = _STANDINGS.of(cluster), _BLANKS.of(cluster)
         self._shapes: dict[tuple[object, ...], Shape] = {}
-        self._settled: dict[tuple[object, ...], tuple[Shape, int]] = {}
+        self._settled: dict[bytes, tuple[Shape, int]] = {}
         self._last_need = Need({}, 0)
         self._stays: list[tuple[int, int, Allocation]] = []
         self._tenants: Tenants | None = None
@@ -58,7 +63,7 @@ class Screen:
         return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
 
     def _standing_of(self, spec: JobSpec, partition: Partition) -> Standing:
-        standing = self._standings.get(payer := (spec.user_id, spec.account, spec.qos, partition.name))
+        standing = self._standings.get(payer := (self._likenesses[spec].payer, partition.name))
         if standing is None:
             standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
         return standing
@@ -68,17 +73,18 @@ class Screen:
         is_special = spec.reservation or spec.req_switch or spec.licenses or len(spec.partitions) != 1
         if not (is_special or self._tenants or self._limits_block or self.calendar.magnetic or self.calendar.lending):
             shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
-            self._settled[_ALIKE(spec)] = shape, standing.most_nodes
+            self._settled[self._likenesses[spec].queue] = shape, standing.most_nodes
 
     def as_others(self, spec: JobSpec) -> Verdict | None:
         """The short way, which most of a long queue takes: its payer's limit, or else what its like were told."""
-        if (found := self._settled.get(_ALIKE(spec))) is None:
+        like = self._likenesses[spec]
+        if (found := self._settled.get(like.queue)) is None:
             return None
         shape, most_nodes = found
-        terms, refused, its_most_nodes, _ = self._standing_of(spec, shape.partition)
-        if refused or its_most_nodes != most_nodes or shape.need is None:
+        standing = self._standings.get((like.payer, shape.partition.name)) or self._standing_of(spec, shape.partition)
+        if standing.refused is not None or standing.most_nodes != most_nodes or shape.need is None:
             return None
-        excess = self.tally.excess(terms, shape.need) if terms.bounds else None
+        excess = self.tally.excess(standing.terms, shape.need) if standing.terms.bounds else None
         return shape.settled if excess is None else limits.verdict_of(excess)
 
     def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
@@ -148,20 +154,30 @@ class Screen:
     ) -> Shape:
         """What the job asks for there, shared by all that ask for the same."""
         borrowed = self.calendar.borrowed_by(spec) if spec.warn_flags else ()
-        key = (
-            _WANTED(spec), partition.name, standing.terms.qos.flags, standing.most_nodes, reservation, borrowed,
-            most_switches, None if self._tenants is None else spec.user_id,
-        )  # fmt: skip
+        asking = self._likenesses[spec].asking
+        lasting = asking, partition.name, standing.terms.qos.flags, standing.most_nodes, most_switches
+        key = lasting, reservation, borrowed, None if self._tenants is None else spec.user_id
         if (shape := self._shapes.get(key)) is not None:
             return shape
-        wanted, fence = wanted_of(spec), self.calendar.fence(reservation, borrowed)
-        shape = self._shapes[key] = shapes.shape_of(
-            self._cluster, self._layout, wanted, standing.terms.relaxed(partition), fence
-        )
-        shape.duration_s = shapes.duration_s(wanted, partition)
-        shape.demand = shapes.narrowed(shape.demand, self._layout, standing.most_nodes, most_switches)
-        shape.alone = wants_to_be_alone(wanted, partition) and self._cluster.machine_version >= 2
+        fence = self.calendar.fence(reservation, borrowed)
+        if reservation is not None or len(asking) > SMALL:
+            shape = self._new_shape(spec, partition, standing, fence, most_switches)
+        else:
+            if lasting not in self._blanks:
+                self._blanks[lasting] = self._new_shape(spec, partition, standing, OPEN, most_switches)
+            shape = replace(self._blanks[lasting], fence=fence)
+        self._shapes[key] = shape
         if shape.alone and self._tenants is None:
             self._tenants = self._who_is_where()
         shape.user_id = None if self._tenants is None else spec.user_id
+        return shape
+
+    def _new_shape(
+        self, spec: JobSpec, partition: Partition, standing: Standing, fence: Fence, most_switches: int
+    ) -> Shape:
+        wanted = wanted_of(spec)
+        shape = shapes.shape_of(self._cluster, self._layout, wanted, standing.terms.relaxed(partition), fence)
+        shape.duration_s = shapes.duration_s(wanted, partition)
+        shape.demand = shapes.narrowed(shape.demand, self._layout, standing.most_nodes, most_switches)
+        shape.alone = wants_to_be_alone(wanted, partition) and self._cluster.machine_version >= 2
         return shape

@@ -67,7 +67,7 @@ class Timeline:
         """By node: the cores that this pass has given out."""
         self.contested: set[int] = set()
         """Nodes where suspended jobs wait for their cores, which are kept for them."""
-        self.active = list(map(cluster.jobs.__getitem__, sorted(cluster.active)))
+        self.active = cluster.active_jobs()
         for job in [job for job in self.active if job.pause.since_s and _goes_on(job)]:
             for share in job.allocation.shares if job.allocation and job.allocation.is_idle else ():
                 free.close(share.node, share.cores)

@@ -117,3 +117,15 @@ def test_a_job_counts_for_the_submit_limits_of_all_its_partitions_and_once_for_i
     site.limit("physics", max_submit_jobs=2)
     assert [site.submit(partitions=("debug", "few")) for _ in range(2)] == [1, Refusal.ACCOUNTING_POLICY]
     assert site.submit() == 2
+
+
+def test_a_job_that_waits_falls_below_a_usage_threshold_as_its_owner_uses_more():
+    site = Site("PriorityWeightFairShare=1")
+    site.qos("soft", usage_thres=0.6)
+    site.run(4, user=BOB)
+    site.wait(600)
+    site.run(4, minutes=60)
+    job = site.run(qos="soft")
+    assert site.reason(job) == "Resources"
+    site.wait(1800)
+    assert site.reason(job) == "QOSUsageThreshold"

@@ -1,6 +1,7 @@
 """What runs, by who pays for it. Counting is cheap; sizes in all TRES and minutes are worked out when asked for."""
 
 from collections import defaultdict
+from collections.abc import Iterable
 from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
@@ -47,8 +48,11 @@ class Running:
             return len(self._jobs)
         if key not in (CPU, MEMORY):
             return sum(each.held(key) for each in self.runs)
-        held = [share.held for job in self._jobs if job.allocation for share in job.allocation.shares]
-        return sum([each.cpus if key == CPU else each.memory_mib for each in held])
+        held = 0
+        for job in self._jobs:
+            for share in job.allocation.shares if job.allocation is not None else ():
+                held += share.held.cpus if key == CPU else share.held.memory_mib
+        return held
 
     @cached_property
     def runs(self) -> list[Run]:
@@ -71,10 +75,10 @@ class Running:
         return Run(amounts, len(jobs), nodes, left_s * factor, unbilled_s * factor)
 
 
-def running(cluster: Cluster, now_s: int) -> list[Running]:
-    """All that count for limits."""
+def running(cluster: Cluster, now_s: int, active: Iterable[Job]) -> list[Running]:
+    """Those of the active jobs that count for limits."""
     by_payer = defaultdict(list)
-    for job in map(cluster.jobs.__getitem__, sorted(cluster.active)):
+    for job in active:
         if job.allocation is not None and not job.is_completing:
             spec = job.spec
             by_payer[spec.user_id, spec.account, spec.qos, job.partition].append(job)

@@ -3,7 +3,8 @@
 from collections import defaultdict
 from collections.abc import Container
 from functools import cached_property
-from typing import NamedTuple
+
+import msgspec
 
 from flurm.core.policy import tres, usage
 from flurm.core.policy.limits import Bound, Group, Measure
@@ -11,11 +12,11 @@ from flurm.core.policy.running import Run, Running, running
 from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.core.records.registry import CPU, MEMORY, NODE
 
 
-class Need(NamedTuple):
+class Need(msgspec.Struct, frozen=True, gc=False):
     """A job that is to start, before it has a place or with it."""
 
     amounts: Amounts
@@ -25,7 +26,7 @@ class Need(NamedTuple):
     """The most of each generic resource on one node."""
 
 
-class Excess(NamedTuple):
+class Excess(msgspec.Struct, frozen=True, gc=False):
     """A limit in the way: how much is taken already, and what the job would add."""
 
     bound: Bound
@@ -41,8 +42,8 @@ time does not, None where it is not as simple as that."""
 class Tally:
     """What runs in a cluster, and what a pass adds to it. Sums are made when they are asked for, and kept."""
 
-    def __init__(self, cluster: Cluster, now_s: int) -> None:
-        self._cluster, self._now_s = cluster, now_s
+    def __init__(self, cluster: Cluster, now_s: int, active: list[Job] | None = None) -> None:
+        self._cluster, self._now_s, self._active = cluster, now_s, active
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
         self._held: dict[Group, dict[int, float]] = defaultdict(dict)
@@ -52,7 +53,7 @@ class Tally:
     @cached_property
     def _runs(self) -> dict[Group, list[Running | Run]]:
         found: dict[Group, list[Running | Run]] = defaultdict(list)
-        for each in running(self._cluster, self._now_s):
+        for each in running(self._cluster, self._now_s, self._active or self._cluster.active_jobs()):
             for group in each.terms.groups:
                 found[group].append(each)
         return found
@@ -108,7 +109,7 @@ class Tally:
 
     def excess(self, terms: Terms, need: Need) -> Excess | None:
         """The first limit that keeps the job from starting."""
-        gates, (amounts, minutes, _, _) = self._gates.get(terms), need
+        gates, amounts, minutes = self._gates.get(terms), need.amounts, need.minutes
         if gates is None:
             gates = self._gates[terms] = [gate for bound in terms.bounds if (gate := self._gate(bound, terms))]
         for bound, key, most, taken, pace in gates:

@@ -220,6 +220,10 @@ class Cluster(Record, frozen=True):
         """`touched`, once this job or node has been."""
         return None if self.touched is None else (key, self.touched)
 
+    def active_jobs(self) -> list[Job]:
+        """Those that hold anything, by id."""
+        return list(map(self.jobs.__getitem__, sorted(self.active)))
+
     def parts_of(self, job: Job) -> list[Job]:
         """All that is still known of its heterogeneous job; any other is its own only part."""
         return [each for each in map(self.jobs.get, job.parts) if each and each.parts == job.parts] or [job]
