@@ -107,7 +107,7 @@ alice: xauth -q add localhost:7 . 00112233445566778899aabbccddeeff 2>/dev/null; 
 file alice inner
     #!/bin/sh
     stty size > sizes; until stty size | grep 50 >> sizes; do sleep 0.05; done; exec sleep 60
-alice: w() { until grep -qs $1 sizes; do sleep 0.05; done; }; (w 33; sleep 1; stty -F $(cat tty) rows 50; w 50; sleep 0.5; printf '\3'; w is) | script -qec 'tty > tty; stty cols 90 rows 33; srun --pty ./inner; echo is $? >> sizes' /dev/null >/dev/null; cat sizes
+alice: w() { until grep -qs $1 sizes; do sleep 0.05; done; }; (w 33; until grep -qs 50 sizes; do for rows in 49 50; do stty -F $(cat tty) rows $rows; sleep 0.3; done; done; sleep 0.5; printf '\3'; w is) | script -qec 'tty > tty; stty cols 90 rows 33; srun --pty ./inner; echo is $? >> sizes' /dev/null >/dev/null; cat sizes
 
 ## in_a_container [thorough fresh]
 root: printf '%s\n' 'RunTimeRun="echo %u %j.%s.%t %r"' RunTimeQuery=true RunTimeKill=true RunTimeDelete=true > /etc/slurm/oci.conf; scontrol reconfigure; sleep 3
