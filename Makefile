@@ -16,7 +16,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo run compiled test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -34,8 +34,10 @@ run: $(READY) ## the same, and stay in the foreground until interrupted
 slurm: ## install the Debian packages that tests with real Slurm need (as root; otherwise those tests are skipped)
 	@.ci/setup-debian
 
-test: $(READY) slurm ## all tests, WORKERS=4 files of them at a time
-	@$(PY) -m compileall -q $(SOURCES)  # for the thousands of processes that may not write bytecode
+compiled: $(READY)  # for the thousands of processes that may not write bytecode
+	@$(PY) -m compileall -q $(SOURCES)
+
+test: compiled slurm ## all tests, WORKERS=4 files of them at a time
 	$(PY) -m pytest $(TOGETHER)
 
 $(PROGRAMS): tests/steps/programs.txt | $(READY)
@@ -43,7 +45,7 @@ $(PROGRAMS): tests/steps/programs.txt | $(READY)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
-thorough: $(READY) slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
+thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 lint: $(READY) ## style, types, layers, known faults of dependencies
@@ -67,14 +69,14 @@ otp: $(READY) ## the process runtime beside bare pykka, and 10,000 random trees 
 	$(PY) -m bench.otp
 	FLURM_MODEL_RUNS=10000 $(PY) -m pytest tests/otp/test_model.py
 
-bench: $(READY) slurm ## FLURM and Debian's slurmctld side by side, as ratios; what messages cost; one controller and three; accounting
+bench: compiled slurm ## FLURM and Debian's slurmctld side by side, as ratios; what messages cost; one controller and three; accounting
 	$(PY) -m bench
 	$(PY) -m bench --wire
 	$(PY) -m bench --members
 	$(PY) -m bench.accounting
 	$(PY) -m bench.sched_pass
 
-failover: $(READY) slurm ## kill -9 of the leading controller twenty times under load, gaps measured; cut lines; members that come and go
+failover: compiled slurm ## kill -9 of the leading controller twenty times under load, gaps measured; cut lines; members that come and go
 	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/faults/test_failover.py tests/faults/test_partitions.py tests/faults/test_members.py
 
 roots: $(READY) slurm ## Debian roots with Slurm 24.11 and 26.05, for tests against them (as root)
