@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import resource
 import signal
 import subprocess
 import threading
@@ -18,6 +17,7 @@ import structlog
 
 from flurm.config import Config
 from flurm.node import daemon
+from flurm.portable.kernel import limit_files_of
 from flurm.storage import trusted_paths
 from flurm.threads import helper
 
@@ -49,7 +49,7 @@ class EmbeddedNode:
                 stderr=log_file,
                 start_new_session=True,
             )
-        resource.prlimit(process.pid, resource.RLIMIT_NOFILE, self._files)
+        limit_files_of(process.pid, self._files)
         helper("starts the embedded node again", lambda: self._watch(process)).start()
         return process
 

@@ -23,6 +23,7 @@ from flurm.otp import Behaviour
 from flurm.otp.code import Loader
 from flurm.otp.release import PACKAGES
 from flurm.peering import Peering, files_of
+from flurm.portable import IS_LINUX
 from flurm.tls.files import CertificateError
 
 
@@ -109,6 +110,8 @@ def listen(config: Config) -> Listener:
 
 def peering_of(config: Config, listener: Listener) -> Peering | None:
     """The other controllers; None where there are none. Raises StartFailed, ConfigError."""
+    if len(config.controllers) > 1 and not IS_LINUX:
+        raise StartFailed("several controllers need Linux; on this system name one alone in `controllers`")
     files = files_of(config)
     try:
         return Peering(config, files, listener) if files is not None else None

@@ -81,6 +81,11 @@ PARTS = {
         4,
         "application console bench test_thorough.py test_contributing.py",
     ),
+    "first": Part(
+        "the first minute: installing on bare roots, doctor, a Mac's ways, messages, manual and completion",
+        3,
+        "first_minute",
+    ),
     "wire": Part(
         "messages, credentials, certificates, what peers and strangers send",
         15,

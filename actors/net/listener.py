@@ -13,7 +13,7 @@ sockets stay open and clients wait in their backlog.
 
 from __future__ import annotations
 
-import os
+import contextlib
 import select
 import socket
 import threading
@@ -27,6 +27,7 @@ import structlog
 
 from actors.net.forwarding import Forwarded, ForwardedConnection
 from actors.net.request_memory import Account, RequestMemory, largest
+from flurm.portable.waiting import FOR_ONE, ONCE, Bell, Poller, poller
 from flurm.threads import helper
 from protocol.errors import DecodeError
 from protocol.frame import FrameReader
@@ -119,7 +120,7 @@ class Listener:
             self._listen()
         self.address: tuple[str, int] = next(iter(self._sockets.values())).getsockname()[:2]
         self._complete: deque[Arrival] = deque()
-        self._completed = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_SEMAPHORE)
+        self._completed = Bell()
         self._local = threading.local()
         self._park = _Park(self, max_connections, idle_s)
 
@@ -201,7 +202,7 @@ class Listener:
             finally:
                 self._idle -= 1
             for fd in self._in_turn([fd for fd, _ in events]):
-                arrival = self._take_completed() if fd == self._completed else self._accept(self._sockets[fd])
+                arrival = self._take_completed() if fd == self._completed.fileno() else self._accept(self._sockets[fd])
                 if arrival is not None:
                     self._local.last = fd
                     return arrival
@@ -221,7 +222,7 @@ class Listener:
         self.counters.frames += 1
         partial.socket.settimeout(None)
         self._complete.append(Arrival(partial.socket, partial.peer, frame, partial))
-        os.eventfd_write(self._completed, 1)
+        self._completed.ring()
 
     def pass_on(self, connection: ForwardedConnection) -> None:
         """Another controller passes a client's request on: wake one handler for it."""
@@ -229,21 +230,21 @@ class Listener:
         self.counters.frames += 1
         self.memory.add(account, len(request.data))
         self._complete.append(Arrival(connection, request.peer, request.data, account, request))
-        os.eventfd_write(self._completed, 1)
+        self._completed.ring()
 
     def give_back(self, arrival: Arrival) -> None:
         """Leave a request to another handler: nothing of it has been done yet."""
         self._complete.append(arrival)
-        os.eventfd_write(self._completed, 1)
+        self._completed.ring()
 
-    def _waiter(self) -> select.epoll:
-        """This thread's own epoll; EPOLLEXCLUSIVE has the kernel wake one thread for each event."""
-        waiter: select.epoll | None = getattr(self._local, "epoll", None)
+    def _waiter(self) -> Poller:
+        """This thread's own epoll: the kernel wakes one thread for each event."""
+        waiter: Poller | None = getattr(self._local, "epoll", None)
         if waiter is None:
-            waiter = self._local.epoll = select.epoll()
-            for fd in (*(each.fileno() for each in self._sockets.values()), self._completed):
-                if fd >= 0:  # the sockets are closed while the last clients are served
-                    waiter.register(fd, select.EPOLLIN | select.EPOLLEXCLUSIVE)
+            waiter = self._local.epoll = poller()
+            for each in (*self._sockets.values(), self._completed):
+                with contextlib.suppress(ValueError):  # the sockets are closed while the last clients are served
+                    waiter.register(each, FOR_ONE)
         return waiter
 
     def _in_turn(self, ready: list[int]) -> list[int]:
@@ -253,11 +254,7 @@ class Listener:
         return sorted(ready, key=lambda fd: fd == last)
 
     def _take_completed(self) -> Arrival | None:
-        try:
-            os.eventfd_read(self._completed)
-        except BlockingIOError:
-            return None
-        return self._complete.popleft()
+        return self._complete.popleft() if self._completed.answer() else None
 
     def _accept(self, listening: socket.socket) -> Arrival | None:
         """Accept one connection and wait a moment for its request, unless nobody else could take the next one."""
@@ -386,7 +383,7 @@ class _Park:
         self._listener = listener
         self._most = most
         self._idle_s = idle_s
-        self._epoll = select.epoll()
+        self._epoll = poller()
         self._closed = False
         self._guard = threading.Lock()
         self._thread = helper("waits for whole requests", self._watch)
@@ -402,9 +399,9 @@ class _Park:
             if fd not in self.partials:
                 self._listener.counters.parked += 1
                 self.partials[fd] = partial
-                self._epoll.register(fd, select.EPOLLIN | select.EPOLLONESHOT)
+                self._epoll.register(fd, ONCE)
             else:
-                self._epoll.modify(fd, select.EPOLLIN | select.EPOLLONESHOT)
+                self._epoll.modify(fd, ONCE)
         if len(self.partials) > self._most:
             self.drop_oldest()
 

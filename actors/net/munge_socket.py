@@ -31,6 +31,8 @@ import msgspec
 import structlog
 
 from actors.net.peer_credentials import peer_credentials
+from flurm.portable.files import chmod_socket
+from flurm.portable.sockets import LONGEST_PATH, NO_SIGNAL
 from flurm.threads import helper
 from protocol.auth.munge import MungeKey
 from protocol.auth.munged import (
@@ -49,7 +51,6 @@ __all__ = ["MungeSocket", "NotASocket", "NotSafe", "PathTooLong", "SocketInUse"]
 MAX_CONNECTIONS = 256
 PATIENCE_S = 3.0
 BACKLOG = 256
-LONGEST_PATH = 107
 """What fits into a unix socket's address, without its NUL."""
 
 _READ = 65_536
@@ -224,7 +225,7 @@ class MungeSocket:
 
     def _send(self, conversation: _Conversation) -> None:
         assert conversation.outgoing is not None
-        sent = conversation.socket.send(conversation.outgoing, socket.MSG_NOSIGNAL)
+        sent = conversation.socket.send(conversation.outgoing, NO_SIGNAL)
         conversation.outgoing = conversation.outgoing[sent:]
         if not conversation.outgoing:
             self._end(conversation)
@@ -272,10 +273,11 @@ def _bind(path: str) -> socket.socket:
     _check_writers(directory)
     with _locked(Path(f"{path}.flurm-lock")):
         _make_way(path)
-        bound = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+        bound = socket.socket(socket.AF_UNIX)
         try:
+            bound.setblocking(False)
             bound.bind(path)
-            _open_to_everybody(path)
+            chmod_socket(path, 0o666)
             bound.listen(BACKLOG)
         except OSError:
             bound.close()
@@ -310,16 +312,6 @@ def _check_writers(directory: Path) -> None:
         mode = each.stat().st_mode
         if mode & stat.S_IWOTH and not mode & stat.S_ISVTX:
             raise NotSafe(f"everybody may write to {each}")
-
-
-def _open_to_everybody(path: str) -> None:
-    """Let everybody connect; not to what somebody may have put there meanwhile."""
-    handle = os.open(path, os.O_PATH | os.O_NOFOLLOW)
-    try:
-        if stat.S_ISSOCK(os.fstat(handle).st_mode):
-            Path(f"/proc/self/fd/{handle}").chmod(0o666)
-    finally:
-        os.close(handle)
 
 
 @contextlib.contextmanager

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import socket
-import struct
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
-_CREDENTIALS = struct.Struct("3i")
+from flurm.portable.sockets import UnixSocket, peer_of
 
 
 class Credentials(NamedTuple):
@@ -17,13 +15,6 @@ class Credentials(NamedTuple):
     gid: int
 
 
-class UnixSocket(Protocol):
-    """What can be asked for its options: a socket, or what asyncio shows of one."""
-
-    def getsockopt(self, level: int, option: int, size: int, /) -> bytes: ...
-
-
 def peer_credentials(connection: UnixSocket) -> Credentials:
     """The credentials of the peer of a unix socket. Raises OSError for another kind of socket."""
-    pid, uid, gid = _CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
-    return Credentials(pid, uid & 0xFFFFFFFF, gid & 0xFFFFFFFF)
+    return Credentials(*peer_of(connection))

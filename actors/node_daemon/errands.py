@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import errno
 import json
-import os
 import socket
 
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S
 from flurm.node.errands import PATIENCE_S
+from flurm.portable.files import nameless
 
 __all__ = ["have_done"]
 
@@ -18,7 +18,7 @@ __all__ = ["have_done"]
 def have_done(order: dict[str, object], system: NodeSystem, block: bytes = b"") -> tuple[int, bytes]:
     """Give an order to the zygote and wait for the child that carries it out: its errno, and what it has read."""
     ours, theirs = socket.socketpair()
-    with open(os.memfd_create("block"), "r+b", buffering=0) as file, ours, theirs:
+    with nameless() as file, ours, theirs:
         file.write(block)
         handed = system.call(m.STEPS, m.HandOver(json.dumps(order), (file.fileno(), theirs.fileno())), CALL_TIMEOUT_S)
         theirs.close()
@@ -30,4 +30,4 @@ def have_done(order: dict[str, object], system: NodeSystem, block: bytes = b"") 
         except TimeoutError:
             return errno.ETIMEDOUT, b""
         file.seek(len(block))
-        return number, file.readall()
+        return number, file.read()

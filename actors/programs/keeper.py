@@ -43,10 +43,9 @@ _libc = ctypes.CDLL(None)
 class Running:
     """A program that has begun."""
 
-    def __init__(self, number: int, process: subprocess.Popen[bytes], pidfd: int, until_s: float) -> None:
+    def __init__(self, number: int, process: subprocess.Popen[bytes], until_s: float) -> None:
         self.number = number
         self.process = process
-        self.pidfd = pidfd
         self.until_s = until_s
         self.output = b""
         self.error: str | None = None
@@ -58,8 +57,8 @@ class Running:
         """
         try:
             os.killpg(self.process.pid, signal.SIGKILL)
-        except ProcessLookupError:  # it has left the group
-            signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
+        except (ProcessLookupError, PermissionError):  # it has left the group; a Mac's word for a group of zombies
+            os.kill(self.process.pid, signal.SIGKILL)
 
 
 class Keeper:
@@ -70,29 +69,34 @@ class Keeper:
         self._running: dict[int, Running] = {}
         self._input = b""
         self._selector.register(0, selectors.EVENT_READ, None)
+        self._signals, signalled = os.pipe()
+        os.set_blocking(signalled, False)
+        signal.set_wakeup_fd(signalled, warn_on_full_buffer=False)
+        signal.signal(signal.SIGCHLD, lambda *_: None)
+        self._selector.register(self._signals, selectors.EVENT_READ, None)
 
     def serve(self) -> None:
         """Run what is asked for until the input ends; then nothing is left."""
         try:
             while True:
                 for key, _ in self._selector.select(self._patience_s()):
-                    if key.data is None:
+                    if key.fd == self._signals:
+                        self._look_for_ends()
+                    elif key.data is None:
                         if not self._read_orders():
                             return
-                    else:
-                        self._look_at(key.data, key.fd)
+                    elif key.data in self._running.values():  # not dropped for another event of the same moment
+                        self._read_output(key.data, key.fd)
                 self._kill_late_ones()
         finally:
             for running in list(self._running.values()):
                 running.kill()
 
-    def _look_at(self, running: Running, fd: int) -> None:
-        if self._running.get(running.number) is not running:
-            return  # it was dropped for another event of the same moment
-        if fd == running.pidfd:
-            self._over(running)
-        else:
-            self._read_output(running, fd)
+    def _look_for_ends(self) -> None:
+        os.read(self._signals, 1 << 16)
+        for running in list(self._running.values()):
+            if running.process.poll() is not None:
+                self._over(running)
 
     def _patience_s(self) -> float | None:
         soonest_s = min((each.until_s for each in self._running.values()), default=float("inf"))
@@ -124,11 +128,10 @@ class Keeper:
             _say(number, 0, f"cannot run {order['argv'][0]}: {error}", b"")
             return
         until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
-        running = Running(number, process, os.pidfd_open(process.pid), until_s)
+        running = Running(number, process, until_s)
         self._running[number] = running
         assert process.stdout is not None
         os.set_blocking(process.stdout.fileno(), False)
-        self._selector.register(running.pidfd, selectors.EVENT_READ, running)
         self._selector.register(process.stdout.fileno(), selectors.EVENT_READ, running)
 
     def _end(self, number: int) -> None:
@@ -162,10 +165,8 @@ class Keeper:
     def _drop(self, running: Running) -> None:
         del self._running[running.number]
         assert running.process.stdout is not None
-        for fd in (running.pidfd, running.process.stdout.fileno()):
-            if fd in self._selector.get_map():
-                self._selector.unregister(fd)
-        os.close(running.pidfd)
+        if running.process.stdout.fileno() in self._selector.get_map():
+            self._selector.unregister(running.process.stdout.fileno())
         running.process.stdout.close()
 
 
@@ -192,8 +193,9 @@ def _started(order: dict[str, Any]) -> subprocess.Popen[bytes]:
 
 
 def _die_with_me() -> None:
-    """Where even the keeper is killed, the kernel kills its programs; one thread here, so this may run after fork."""
-    _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    """Where even the keeper is killed, Linux kills its programs; one thread here, so this may run after fork."""
+    if sys.platform == "linux":
+        _libc.prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def _name(kind: str, number: int) -> str:

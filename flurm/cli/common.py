@@ -16,12 +16,11 @@ import click
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.load import MACHINE_STATE
 from flurm.config.nearby import CONTROL_SOCKET, is_started
+from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
 
 CONTROLLER_LOG = "flurm.log"
 """Where `flurm start` has the controller print, in log_dir."""
-LONGEST_SOCKET = 107
-"""Bytes that the path of a unix socket may have."""
 STREAM_TIMEOUT_S = 30.0
 
 
@@ -106,8 +105,8 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
     """What to say where a request over the control socket had no answer."""
     if isinstance(error, TimeoutError):
         return NoAnswer(f"the controller on {config.state_dir} runs, and has not answered in time: try again")
-    if len(os.fsencode(f"{config.state_dir}/{CONTROL_SOCKET}")) > LONGEST_SOCKET:
-        most = LONGEST_SOCKET - len(CONTROL_SOCKET) - 1
+    if len(os.fsencode(f"{config.state_dir}/{CONTROL_SOCKET}")) > LONGEST_PATH:
+        most = LONGEST_PATH - len(CONTROL_SOCKET) - 1
         return NoAnswer(
             f"state_dir = {config.state_dir}: too long for the socket in it; name one of {most} bytes at most"
         )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import select
 from pathlib import Path
 
@@ -10,6 +9,7 @@ import click
 
 from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
+from flurm.portable.waiting import end_of
 
 TIMEOUT_S = 60.0
 
@@ -30,7 +30,7 @@ def command(config_path: Path | None) -> None:
 def _open(pid: int) -> int | None:
     """A handle on the controller, before it is asked to end: its number may be another's the moment after it has."""
     try:
-        return os.pidfd_open(pid)
+        return end_of(pid)
     except ProcessLookupError:
         return None  # it runs where this process cannot see it
 

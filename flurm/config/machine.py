@@ -13,6 +13,8 @@ from pathlib import Path
 import msgspec
 import psutil
 
+from flurm.portable.machine import usable_cpus
+
 _TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/{}"
 
 
@@ -58,7 +60,7 @@ def _user_name(uid: int) -> str:
 
 def _processors() -> tuple[int, int, int, int]:
     """Return (cpus, sockets, cores per socket, threads per core) of the processors that we may use."""
-    usable = sorted(os.sched_getaffinity(0))
+    usable = sorted(usable_cpus())
     places = [(_topology(cpu, "physical_package_id"), _topology(cpu, "core_id")) for cpu in usable]
     sockets = len({socket for socket, _ in places})
     cores = len(set(places))

@@ -11,6 +11,7 @@ import socket
 from typing import Any
 
 from flurm.node import task
+from flurm.portable.sockets import receive_message, send_message
 
 __all__ = ["Child"]
 
@@ -49,7 +50,7 @@ class Child:
         """Has a task begin that waits for the others."""
         if self.channel is not None:
             with contextlib.suppress(OSError):
-                self.channel.send(b"go", socket.MSG_NOSIGNAL)
+                send_message(self.channel, b"go")
 
     def follow(self, pid: int, channel: socket.socket) -> None:
         """This is its process, and where it tells."""
@@ -61,7 +62,7 @@ class Child:
         texts = []
         while self.channel is not None:
             try:
-                data, handles, _, _ = socket.recv_fds(self.channel, task.MESSAGE_BYTES, 1, socket.MSG_CMSG_CLOEXEC)
+                data, handles = receive_message(self.channel, task.MESSAGE_BYTES, 1)
             except BlockingIOError:
                 break
             except OSError:

@@ -16,6 +16,7 @@ from typing import Any
 
 from flurm.node import spool
 from flurm.node.loop import Loop
+from flurm.portable.sockets import NO_SIGNAL
 
 __all__ = ["Control"]
 
@@ -89,7 +90,7 @@ class _Follower:
     def _send(self) -> None:
         with contextlib.suppress(OSError):  # who is gone is noticed by reading
             while self._unsent:
-                del self._unsent[: self._connection.send(self._unsent, socket.MSG_NOSIGNAL)]
+                del self._unsent[: self._connection.send(self._unsent, NO_SIGNAL)]
         self._watch()
 
     def _receive(self) -> None:

@@ -14,7 +14,8 @@ from pathlib import Path
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import is_loopback
 from flurm.config.records import bracketed
-from flurm.node import processes, spool
+from flurm.node import spool
+from flurm.portable import processes
 from flurm.storage import owner_lock, trusted_paths
 
 LOCK = "flurmd.pid"

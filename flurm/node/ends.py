@@ -12,6 +12,7 @@ import structlog
 from flurm.node import processes, spool
 from flurm.node.meter import Reading
 from flurm.node.spec import ESLURMD_FORK_FAILED, StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
+from flurm.portable.machine import boot_id
 
 __all__ = ["give_up", "story", "tasks_told", "told", "write_down"]
 
@@ -71,7 +72,7 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
 
 def _kill_orphans(started: dict[str, Any], job_id: int) -> None:
     """Kills what a dead manager left behind: its session and what is below its script, if they are of this boot."""
-    if started.get("boot") != spool.boot_id() or not started.get("session"):
+    if started.get("boot") != boot_id() or not started.get("session"):
         return
     reached = processes.signal_all(processes.left_behind(started, job_id), signal.SIGKILL)
     log.warning("killed what a lost step left behind", processes=reached)

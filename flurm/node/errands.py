@@ -15,6 +15,7 @@ from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.identity import become_user, let_go, reset_signals
 from flurm.node.outputs import read_piece
+from flurm.portable.sockets import NO_SIGNAL
 
 __all__ = ["PATIENCE_S", "run_errand"]
 
@@ -40,4 +41,4 @@ def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None
     except ValueError:
         number = errno.EINVAL
     finally:
-        answer.send(str(number).encode(), socket.MSG_NOSIGNAL)
+        answer.send(str(number).encode(), NO_SIGNAL)

@@ -8,7 +8,6 @@ keeps it waiting keeps this one job alone. Standard library only.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import os
 import resource
 import signal
@@ -16,29 +15,9 @@ from typing import Any
 
 from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
+from flurm.portable import files, kernel
 
-__all__ = [
-    "become_subreaper",
-    "become_user",
-    "bind_cpus",
-    "enter_job",
-    "fork",
-    "let_go",
-    "reset_signals",
-    "set_oom_score",
-]
-
-_PR_SET_DUMPABLE = 4
-_PR_SET_CHILD_SUBREAPER = 36
-_KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
-_KEYCTL_ELSEWHERE = 219
-_KEYCTL_JOIN_SESSION_KEYRING = 1
-_libc = ctypes.CDLL(None, use_errno=True)
-
-
-def become_subreaper() -> None:
-    """Makes orphans of this process's descendants its own children."""
-    _libc.prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
+__all__ = ["become_user", "enter_job", "fork", "let_go", "reset_signals", "set_oom_score"]
 
 
 def set_oom_score(score: int) -> None:
@@ -63,7 +42,7 @@ def let_go(*kept: int) -> None:
     null = os.open(os.devnull, os.O_RDWR | os.O_CLOEXEC)
     for standard in {0, 1, 2} - {*kept}:
         os.dup2(null, standard)
-    highest = max(map(int, os.listdir("/proc/self/fd")))  # noqa: PTH208 (a plain list of names is what is wanted)
+    highest = max(files.open_ones())
     first = 3
     for handle in sorted(handle for handle in (*kept, highest + 1) if handle > 2):
         os.closerange(first, handle)
@@ -74,12 +53,12 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     """Takes this process, while it is root's, into the job's control group, folders, CPUs and limits."""
     reset_signals()
     set_oom_score(0)
-    _leave_keyring()
+    kernel.leave_keyring()
     if cgroup:
         cgroup.enter()
     if plan.get("private"):
         private_dirs.enter(plan["private"])
-    bind_cpus(plan["cpu_ids"])
+    kernel.bind_cpus(plan["cpu_ids"])
     _limit(plan["limits"], plan["memory_mib"])
 
 
@@ -92,15 +71,8 @@ def become_user(plan: dict[str, Any]) -> None:
         os.setgroups(plan["gids"])
         os.setgid(plan["gid"])
         os.setuid(plan["uid"])
-    _libc.prctl(_PR_SET_DUMPABLE, 0, 0, 0, 0)
+    kernel.forbid_tracing()
     os.umask(plan["umask"])
-
-
-def _leave_keyring() -> None:
-    """Takes a session keyring of its own: whoever shares one can read its keys, such as another user's tickets."""
-    if os.getuid() == 0:
-        keyctl = _KEYCTL.get(os.uname().machine, _KEYCTL_ELSEWHERE)
-        _libc.syscall(ctypes.c_long(keyctl), ctypes.c_long(_KEYCTL_JOIN_SESSION_KEYRING), None)
 
 
 def reset_signals() -> None:
@@ -111,18 +83,11 @@ def reset_signals() -> None:
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 
-def bind_cpus(cpu_ids: list[int]) -> None:
-    """Has this process run on these CPUs alone, as far as it may; on all that it may where it is none of them."""
-    usable = set(cpu_ids) & os.sched_getaffinity(0)
-    if usable:
-        os.sched_setaffinity(0, usable)
-
-
 def _limit(limits: dict[str, int], memory_mib: int) -> None:
     """Sets the submitter's soft limits, as far as this process's hard limits allow, and what Slurm says about memory.
 
-    RLIMIT_RSS binds nothing in Linux, but programs read it. The limits that do bind (AS, DATA) count reserved address
-    space and break programs that reserve much and use little; the memory itself is held by cgroup or by the manager.
+    The limits that bind (AS, DATA) count reserved address space and break programs that reserve much and use little;
+    the memory itself is held by cgroup or by the manager.
     """
     for name, value in limits.items():
         kind = getattr(resource, f"RLIMIT_{name}", None)
@@ -136,4 +101,4 @@ def _limit(limits: dict[str, int], memory_mib: int) -> None:
             resource.setrlimit(kind, (soft, hard))
     if memory_mib:
         with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_RSS, (memory_mib << 20, memory_mib << 20))
+            kernel.tell_memory(memory_mib << 20)

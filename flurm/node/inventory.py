@@ -12,6 +12,8 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.portable import machine
+
 _CPU_ROOT = Path("/sys/devices/system/cpu")
 
 
@@ -63,19 +65,19 @@ def hardware(tmp_dir: str = "/tmp") -> Hardware:  # noqa: S108 TmpFS as Slurm ha
 
 def vitals() -> Vitals:
     """How the machine is now."""
-    up_time_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+    up_time_s = machine.up_time_s()
     return Vitals(
         up_time_s=int(up_time_s),
         boot_time_s=int(time.time() - up_time_s),
         cpu_load=int(os.getloadavg()[1] * 100),
-        free_memory_mib=os.sysconf("SC_AVPHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20,
+        free_memory_mib=machine.free_memory() >> 20,
     )
 
 
 def core_cpus() -> tuple[tuple[int, ...], ...]:
     """The logical CPUs of every usable core, socket by socket: the order of the bits in Slurm's core bitmaps."""
     cores: dict[tuple[int, int], list[int]] = {}
-    for cpu in sorted(os.sched_getaffinity(0)):
+    for cpu in sorted(machine.usable_cpus()):
         cores.setdefault((_socket(cpu), _topology(cpu, "core_id", cpu)), []).append(cpu)
     order = sorted(cores, key=lambda place: (place[0], cores[place][0]))
     return tuple(tuple(cores[place]) for place in order)

@@ -12,6 +12,7 @@ import select
 import signal
 
 from flurm.node.identity import let_go
+from flurm.portable.waiting import own_end
 
 __all__ = ["label_files"]
 
@@ -27,7 +28,7 @@ def label_files(label: str, handles: list[int]) -> int:
         files[reader] = os.dup(handle)
         os.dup2(writer, handle)
         os.close(writer)
-    task, (told, tell) = os.pidfd_open(os.getpid()), os.pipe()
+    task, (told, tell) = own_end(), os.pipe()
     if (between := os.fork()) == 0:
         try:
             signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())

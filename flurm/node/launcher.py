@@ -15,7 +15,6 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
-import os
 import queue
 import selectors
 import socket
@@ -45,6 +44,7 @@ from flurm.node.spec import (
 from flurm.node.srun_plan import make_srun_plan
 from flurm.node.srun_spec import SrunSpec
 from flurm.node.zygote_process import ZygoteProcess
+from flurm.portable.sockets import NO_SIGNAL, connect_in
 from flurm.threads import helper
 
 log = structlog.get_logger(__name__)
@@ -310,7 +310,7 @@ class Launcher:
         with self._lock:
             try:
                 while step.unsent:
-                    del step.unsent[: step.channel.send(step.unsent, socket.MSG_NOSIGNAL | socket.MSG_DONTWAIT)]
+                    del step.unsent[: step.channel.send(step.unsent, NO_SIGNAL | socket.MSG_DONTWAIT)]
             except BlockingIOError:
                 self._joining.put(step)
                 self._wake()
@@ -412,13 +412,10 @@ class Launcher:
 
 def _connect(directory: Path) -> socket.socket | None:
     """Connects to a manager's socket, however long the spool's path is."""
-    handle = os.open(directory, os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC)
     channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        channel.connect(f"/proc/self/fd/{handle}/{spool.CONTROL}")
+        connect_in(channel, directory, spool.CONTROL)
     except OSError:
         channel.close()
         return None
-    finally:
-        os.close(handle)
     return channel

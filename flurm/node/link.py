@@ -6,19 +6,18 @@ Standard library only.
 from __future__ import annotations
 
 import errno
-import fcntl
 import select
 import socket
 from collections.abc import Callable
 
 from flurm.node.loop import Loop
+from flurm.portable.sockets import HANGS_UP, has_unsent
 from protocol.io_packets import ALL_TASKS, HEADER, MAX_PAYLOAD, PacketType
 
 __all__ = ["INPUT_HELD", "Link"]
 
 INPUT_HELD = 1 << 14
 """Bytes of input that are read at once, and held for each task that reads."""
-_SIOCOUTQNSD = 0x894B
 
 
 class Link:
@@ -37,7 +36,7 @@ class Link:
         """Whether anything is still here. The kernel drops what it holds when input comes after the close."""
         if self.is_lost or self.unsent or not self.is_connected:
             return bool(self.unsent)
-        return any(fcntl.ioctl(self._connection, _SIOCOUTQNSD, bytes(4)))
+        return has_unsent(self._connection)
 
     def connect(self, address: tuple[str, int], opening: bytes) -> None:
         """Begins to open it: `is_connected` or `is_lost` tells what came of that."""
@@ -60,7 +59,7 @@ class Link:
 
     def watch(self, *, reads: bool) -> None:
         """Has it watched for what may go on now."""
-        events = (select.POLLIN if reads else 0) | (select.POLLOUT if self.unsent else 0) | select.POLLRDHUP
+        events = (select.POLLIN if reads else 0) | (select.POLLOUT if self.unsent else 0) | HANGS_UP
         if self.is_connected and not self.is_lost and events != self._events:
             self._events = events
             self._loop.watch(self._connection.fileno(), events, self._serve)
@@ -87,7 +86,7 @@ class Link:
                 del self.unsent[: self._connection.send(self.unsent)]
             if events & select.POLLIN:
                 self._receive()
-            elif events & (select.POLLRDHUP | select.POLLHUP | select.POLLERR):
+            elif events & (HANGS_UP | select.POLLHUP | select.POLLERR):
                 self.lose()
         except BlockingIOError:
             pass

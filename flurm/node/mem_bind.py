@@ -10,6 +10,8 @@ import os
 from pathlib import Path
 from typing import Any
 
+from flurm.portable.machine import usable_cpus
+
 __all__ = ["bind_memory", "numa_mask"]
 
 _SET_MEMPOLICY = {"x86_64": 238, "ppc64le": 261, "s390x": 270}
@@ -34,7 +36,7 @@ def bind_memory(wish: dict[str, Any], node: str, task_id: int, local: int) -> st
     """Binds this process; what the task says of it. Raises ValueError where the node has no such memory."""
     links = Path("/sys/devices/system/node").glob("node[0-9]*/cpu[0-9]*")
     of_cpus = {int(link.name[3:]): int(link.parent.name[4:]) for link in links}
-    own = os.sched_getaffinity(0)
+    own = usable_cpus()
     mask = numa_mask(wish["kind"], wish["listed"], local, of_cpus or dict.fromkeys(own, 0), own)
     binds = wish["kind"] != "NONE"
     if binds and not (_set_policy(mask, wish["prefers"]) if of_cpus else mask == 1):  # a kernel without NUMA has one

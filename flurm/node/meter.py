@@ -6,22 +6,19 @@ that any one of them has had; none of that is missed. What several of them hold 
 
 from __future__ import annotations
 
-import contextlib
-import os
 import resource
 import time
 from collections.abc import Iterable
-from pathlib import Path
 from typing import NamedTuple
 
 from flurm.node import processes
 from flurm.node.cgroups import StepGroup
 from flurm.node.energy import Energy
+from flurm.portable import processes as table
 
 __all__ = ["Meter", "Reading", "reading_of"]
 
 FIRST_LOOK_S, MOST_APART_S = 1.0, 30.0
-_TICKS = os.sysconf("SC_CLK_TCK")
 
 
 class Reading(NamedTuple):
@@ -40,26 +37,11 @@ def reading_of(pid: int) -> Reading:
     """Of a task that runs, with all below it."""
     found, peak = [Reading()], 0
     for each in (pid, *processes.descendants(pid)):
-        with contextlib.suppress(OSError, LookupError):
-            stat, kib = Path(f"/proc/{each}/stat").read_bytes().rpartition(b")")[2].split(), _numbers(each, "status")
-            cpu_ms, faults = sum(map(int, stat[11:15])) * 1000 // _TICKS, int(stat[9]) + int(stat[10])
-            found.append(Reading(cpu_ms, kib[b"VmRSS"] << 10, kib[b"VmSize"] << 10, faults, *_moved(each)))
-            peak = max(peak, kib[b"VmHWM"] << 10)
+        if use := table.use_of(each):
+            found.append(Reading(use.cpu_ms, use.memory, use.virtual_memory, use.faults, *table.moved_by(each)))
+            peak = max(peak, use.peak_memory)
     total = Reading(*map(sum, zip(*found, strict=True)))
     return total._replace(memory=max(total.memory, peak))
-
-
-def _numbers(pid: int, name: str) -> dict[bytes, int]:
-    lines = (line.split() for line in Path(f"/proc/{pid}/{name}").read_bytes().splitlines())
-    return {words[0].rstrip(b":"): int(words[1]) for words in lines if words[1:] and words[1].isdigit()}
-
-
-def _moved(pid: int) -> tuple[int, int]:
-    try:
-        counts = _numbers(pid, "io")
-    except OSError:
-        return 0, 0
-    return counts[b"rchar"], counts[b"wchar"]
 
 
 class Meter:
@@ -99,11 +81,13 @@ class Meter:
 
         A task begins as a copy of this process, so a peak that is not higher says nothing of its program.
         """
-        if os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT) is None:
+        if (ended := table.reap()) is None:
             return None
-        before = _moved(os.getpid())
-        pid, status, used = os.wait4(-1, 0)
-        moved = (after - was for after, was in zip(_moved(os.getpid()), before, strict=True))
+        pid, status, used, moved = ended
         is_its_own = used.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         cpu_ms = int((used.ru_utime + used.ru_stime) * 1000)
-        return pid, status, Reading(cpu_ms, is_its_own * used.ru_maxrss << 10, 0, used.ru_majflt, *moved)
+        return (
+            pid,
+            status,
+            Reading(cpu_ms, is_its_own * used.ru_maxrss * table.MAX_RSS_BYTES, 0, used.ru_majflt, *moved),
+        )

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Callable
 
 from flurm.node.loop import Loop
+from flurm.portable.sockets import NO_SIGNAL
 
 __all__ = ["send_away"]
 
@@ -22,7 +23,7 @@ def send_away(loop: Loop, address: tuple[str, int], message: bytes, lost: Callab
         try:
             if error := connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR):
                 raise OSError(error, "not sent")
-            del rest[: connection.send(rest, socket.MSG_NOSIGNAL)]
+            del rest[: connection.send(rest, NO_SIGNAL)]
         except BlockingIOError:
             return
         except OSError:

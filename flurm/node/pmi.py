@@ -22,6 +22,7 @@ from typing import Any
 
 from flurm.node.loop import Loop
 from flurm.node.outbox import send_away
+from flurm.portable.sockets import NO_SIGNAL
 
 __all__ = ["PmiServer"]
 
@@ -224,7 +225,7 @@ class _Client:
             data = body.encode(errors="surrogateescape")
             data = b"%-6d" % len(data) + data
         with contextlib.suppress(OSError):
-            if self.socket.send(data, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL) == len(data):
+            if self.socket.send(data, socket.MSG_DONTWAIT | NO_SIGNAL) == len(data):
                 return
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)

@@ -1,8 +1,8 @@
-"""Processes of a step, found through /proc. Standard library only.
+"""Processes of a step. Standard library only.
 
 A step's manager is a child subreaper: whatever its script starts stays below it, daemons included, so the processes of
-a step are the descendants of its manager. Numbers of processes come back: a process is named by its number and its
-start time, and signalled through a handle (pidfd), which never means another: whose it is is asked once it is open.
+a step are the descendants of its manager; on a Mac, which has no such thing, with the orphans of its session. Numbers
+of processes come back: a process is named by its number and its start time, and that is checked when it is signalled.
 """
 
 from __future__ import annotations
@@ -10,10 +10,11 @@ from __future__ import annotations
 import contextlib
 import os
 import signal
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any
+
+from flurm.portable import processes as table
 
 
 class Process(int):
@@ -32,9 +33,9 @@ class Process(int):
 
 
 def start_time(pid: int) -> int | None:
-    """When a process started, in clock ticks since the boot; None where there is no such process (a zombie is none)."""
-    fields = _stat(pid)
-    return None if fields is None or fields[0] in "ZX" else int(fields[19])
+    """When a process started, as the system counts; None where there is no such process (a zombie is none)."""
+    facts = table.facts_of(pid)
+    return None if facts is None or facts.has_ended else facts.start
 
 
 def descendants(pid: int) -> list[int]:
@@ -64,7 +65,7 @@ def left_behind(started: Mapping[str, Any], job_id: int) -> list[int]:
     session = started.get("session") or 0
     members = _session_members(session) if session else []
     if not lives or script not in members:  # the number of a session that has ended may be another's by now
-        members = [each for each in members if _is_of_job(each, job_id)]
+        members = [each for each in members if table.has_variable(each, "SLURM_JOB_ID", str(job_id))]
     return list(dict.fromkeys([*members, *([script, *descendants(script)] if lives else [])]))
 
 
@@ -73,69 +74,32 @@ def signal_all(pids: Iterable[int], signum: int) -> int:
     reached = 0
     for pid in pids:
         with contextlib.suppress(PermissionError):
-            reached += signal_one(pid, signum, partial(_is_still, pid))
+            reached += table.signal_one(pid, signum, partial(_is_still, pid))
     return reached
 
 
-def signal_one(pid: int, signum: int, is_meant: Callable[[], bool]) -> bool:
-    """Sends a signal to the process that has a number, where it is the one that is meant; whether it was sent.
-
-    `is_meant` is asked once there is a handle on the process: what holds then holds for whom the signal reaches.
-    Raises PermissionError.
-    """
-    try:
-        handle = os.pidfd_open(pid)
-    except (ProcessLookupError, ValueError):
-        return False
-    try:
-        if not is_meant():
-            return False
-        signal.pidfd_send_signal(handle, signum)
-    except ProcessLookupError:
-        return False
-    finally:
-        os.close(handle)
-    return True
-
-
-def has_open(pid: int, path: Path) -> bool:
-    """Whether a process has a file open, as far as this one may know."""
-    try:
-        wanted = path.stat()
-        handles = list(Path(f"/proc/{pid}/fd").iterdir())
-    except OSError:
-        return False
-    for handle in handles:
-        with contextlib.suppress(OSError):
-            if os.path.samestat(handle.stat(), wanted):
-                return True
-    return False
-
-
 def resident_mib(pids: Iterable[int]) -> int:
-    """Memory that the processes hold by themselves (anonymous and shared memory, without mapped files), in MiB."""
-    total_kib = 0
-    for pid in pids:
-        with contextlib.suppress(OSError):
-            for line in Path(f"/proc/{pid}/status").read_bytes().splitlines():
-                if line.startswith((b"RssAnon:", b"RssShmem:")):
-                    total_kib += int(line.split()[1])
-    return total_kib // 1024
+    """Memory that the processes hold by themselves, in MiB."""
+    return sum(map(table.own_memory_of, pids)) >> 20
 
 
 def _is_still(pid: int) -> bool:
     if not isinstance(pid, Process):
         return True
-    fields = _stat(pid)
-    return fields is not None and int(fields[19]) == pid.start
+    facts = table.facts_of(pid)
+    return facts is not None and facts.start == pid.start
 
 
 def _found_below(pid: int) -> Iterator[Process]:
     """The processes below `pid`, each at the moment at which it is found."""
     waiting = [pid]
+    for number in table.orphans_of(pid):
+        if facts := table.facts_of(number):
+            waiting.append(Process.of(number, facts.start, facts.group))
+            yield Process.of(number, facts.start, facts.group)
     while waiting:
         parent = waiting.pop()
-        for number in _children(parent):
+        for number in table.children_of(parent):
             child = _child(number, parent, pid)
             if child is not None:
                 yield child
@@ -144,46 +108,13 @@ def _found_below(pid: int) -> Iterator[Process]:
 
 def _child(pid: int, parent: int, root: int) -> Process | None:
     """A process that was seen below `parent`, if it still is the one; it is below `root` where the parent has ended."""
-    fields = _stat(pid)
-    if fields is None:
+    facts = table.facts_of(pid)
+    if facts is None:
         return None
-    above = int(fields[1])
-    process = Process.of(pid, int(fields[19]), int(fields[2]))
-    return process if above == root or (above == parent and _is_still(parent)) else None
+    process = Process.of(pid, facts.start, facts.group)
+    return process if facts.parent == root or (facts.parent == parent and _is_still(parent)) else None
 
 
 def _session_members(session: int) -> list[Process]:
-    found = []
-    for entry in Path("/proc").iterdir():
-        fields = _stat(int(entry.name)) if entry.name.isdigit() else None
-        if fields is not None and int(fields[3]) == session:
-            found.append(Process.of(int(entry.name), int(fields[19])))
-    return found
-
-
-def _is_of_job(pid: int, job_id: int) -> bool:
-    """Whether a process was started with a job's environment."""
-    try:
-        return b"SLURM_JOB_ID=%d" % job_id in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
-    except OSError:
-        return False
-
-
-def _stat(pid: int) -> list[str] | None:
-    try:
-        text = Path(f"/proc/{pid}/stat").read_bytes().decode("utf-8", "replace")
-    except OSError:
-        return None
-    return text[text.rindex(")") + 2 :].split()
-
-
-def _children(pid: int) -> list[int]:
-    found: list[int] = []
-    try:
-        threads = os.listdir(f"/proc/{pid}/task")  # noqa: PTH208 (a plain list of names is what is wanted)
-    except OSError:
-        return found
-    for thread in threads:
-        with contextlib.suppress(OSError):
-            found.extend(int(word) for word in Path(f"/proc/{pid}/task/{thread}/children").read_bytes().split())
-    return found
+    found = ((pid, table.facts_of(pid)) for pid in table.numbers())
+    return [Process.of(pid, facts.start) for pid, facts in found if facts is not None and facts.session == session]

@@ -16,6 +16,7 @@ from collections.abc import Mapping, Sequence
 from typing import IO
 
 from flurm.node.programs import NoSuchProgram, matching
+from flurm.portable.waiting import end_of
 
 __all__ = ["run_all", "run_one"]
 
@@ -72,11 +73,11 @@ def _as_c_reads(environment: Mapping[str, str]) -> dict[str, bytes]:
 
 def _end(process: subprocess.Popen[bytes]) -> None:
     """End a program with its group, whose number nobody else gets before the program has been waited for."""
-    handle, end = os.pidfd_open(process.pid), select.poll()
+    handle, end = end_of(process.pid), select.poll()
     end.register(handle, select.POLLIN)
     try:
         for signum in (signal.SIGTERM, signal.SIGKILL):
-            with contextlib.suppress(ProcessLookupError):
+            with contextlib.suppress(ProcessLookupError, PermissionError):  # a Mac's word for a group of zombies
                 os.killpg(process.pid, signum)
             end.poll(_TERM_GRACE_S * 1000)
     finally:

@@ -18,7 +18,6 @@ was restarted. Standard library only: the step manager is forked from a small pr
 
 from __future__ import annotations
 
-import contextlib
 import fcntl
 import json
 import os
@@ -28,6 +27,7 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 
+from flurm.portable import files
 from flurm.storage import trusted_paths
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
@@ -58,7 +58,7 @@ def take_over(spool: Path) -> None:
     directory = trusted_paths.make_directory(spool)
     try:
         if os.geteuid() == 0 != os.fstat(directory).st_uid:
-            os.chown(f"/proc/self/fd/{directory}", 0, 0)
+            files.chown(directory, 0, 0)
     finally:
         os.close(directory)
 
@@ -141,20 +141,13 @@ def has_manager(directory: Path) -> bool:
     return False
 
 
-def boot_id() -> str:
-    """Names this boot of the machine: process numbers of another boot mean nothing."""
-    with contextlib.suppress(OSError):
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    return ""
-
-
 def _let_execute(script: Path, uid: int, gid: int) -> None:
     """Lets a user read and execute a script that stays root's: who may write here can fill the disk, and no job of
     anybody would begin. Where the file system has no access control lists the script becomes the user's."""
     entries = ((_OWNER, 7, _NOBODY), (_USER, 5, uid), (_GROUP, 0, _NOBODY), (_MASK, 5, _NOBODY), (_OTHERS, 0, _NOBODY))
     try:
         os.setxattr(script, _ACL, struct.pack("<I", 2) + b"".join(struct.pack("<HHI", *entry) for entry in entries))
-    except OSError:
+    except (OSError, AttributeError):  # a Mac has no setxattr
         os.chown(script, uid, gid, follow_symlinks=False)
 
 

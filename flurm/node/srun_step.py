@@ -31,6 +31,7 @@ from flurm.node.pmi import PmiServer
 from flurm.node.stepd import OUT_OF_MEMORY, StepManager
 from flurm.node.streams import Streams
 from flurm.node.terminal import Window, open_terminal, resize
+from flurm.portable.processes import is_child
 from protocol.io_packets import PacketType
 
 __all__ = ["SrunStep"]
@@ -201,7 +202,7 @@ class SrunStep(StepManager):
             if child.plan["stderr"] is None and child.stderr >= 0:
                 os.close(child.stderr)  # or its stream would never end
                 child.stderr = -1
-        while any(_is_child(child.labeller) for child in self.tasks) and not self.ending.is_defied:
+        while any(is_child(child.labeller) for child in self.tasks) and not self.ending.is_defied:
             self._serve()
         super()._clean_up()
         give_up_s = None
@@ -280,12 +281,3 @@ class SrunStep(StepManager):
         if soft != resource.RLIM_INFINITY and soft < wanted:
             most = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
             resource.setrlimit(resource.RLIMIT_NOFILE, (most, hard))
-
-
-def _is_child(pid: int) -> bool:
-    """Whether this is a child that has not been reaped yet."""
-    try:
-        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except OSError:
-        return False
-    return True

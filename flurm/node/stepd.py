@@ -33,6 +33,8 @@ from flurm.node.control import Control
 from flurm.node.ending import Ending
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter
+from flurm.portable.machine import boot_id
+from flurm.portable.processes import MAX_RSS_BYTES, orphans_of
 
 WRITE_AGAIN_MS = 1000
 START_PATIENCE_S = 0.5
@@ -90,7 +92,7 @@ class StepManager:
     def _record_started(self) -> None:
         pid, first = os.getpid(), self.tasks[0].pid
         record = {
-            "boot": spool.boot_id(),
+            "boot": boot_id(),
             "manager_pid": pid,
             "manager_start": processes.start_time(pid),
             "session": os.getsid(0),
@@ -238,7 +240,7 @@ class StepManager:
 
     def _kill_the_rest(self) -> None:
         give_up_s = self.ending.give_up_s
-        while self._has_children() and time.monotonic() < give_up_s:
+        while (self._has_children() or orphans_of(os.getpid())) and time.monotonic() < give_up_s:
             self.ending.kill_all()
             self._serve(200)
 
@@ -259,7 +261,7 @@ class StepManager:
             "error": None,
             "user_s": usage.ru_utime,
             "system_s": usage.ru_stime,
-            "max_rss_kib": usage.ru_maxrss,
+            "max_rss_kib": usage.ru_maxrss * MAX_RSS_BYTES >> 10,
             "used": [(child.plan.get("id", 0), self.meter.most.get(child.pid, ())) for child in self.tasks],
             "started_s": self.started_s,
             "ended_s": time.time(),

@@ -69,7 +69,7 @@ class Streams:
 
     def output(self, kind: PacketType, gtaskid: int, ltaskid: int) -> int:
         """A new pipe for what a task writes: its end of it, which this process closes once the task is there."""
-        reader, writer = os.pipe2(os.O_CLOEXEC)
+        reader, writer = os.pipe()
         self.add_output(reader, kind, gtaskid, ltaskid)
         return writer
 
@@ -81,7 +81,7 @@ class Streams:
 
     def input(self, gtaskid: int) -> int:
         """A new pipe for what a task reads: its end of it."""
-        reader, writer = os.pipe2(os.O_CLOEXEC)
+        reader, writer = os.pipe()
         self.add_input(writer, gtaskid)
         return reader
 

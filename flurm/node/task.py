@@ -33,13 +33,15 @@ from typing import Any, NoReturn
 from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
 from flurm.node.cgroups import StepGroup
-from flurm.node.identity import become_user, bind_cpus, enter_job, fork, let_go
+from flurm.node.identity import become_user, enter_job, fork, let_go
 from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
 from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
 from flurm.node.terminal import take_as_own
+from flurm.portable.kernel import bind_cpus
+from flurm.portable.sockets import message_pair, receive_message, send_message
 
 ESLURMD_SETUP_ENVIRONMENT_ERROR = 4014
 ESLURMD_FORK_FAILED = 4019
@@ -65,7 +67,7 @@ def spawn(
 ) -> tuple[int, socket.socket]:
     """Starts a task in a child of its own process group: its process number, and the socket on which it tells. What is
     open in `streams`, and its `pmi` (see `pmi`), is the task's alone from then on."""
-    ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+    ours, theirs = message_pair()
     with theirs:
         try:
             pid = fork()
@@ -105,7 +107,7 @@ def _be_the_task(
         if "TMPDIR" in environment:
             environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
         _tell(manager, {"opened": environment.get("TMPDIR", "")}, 2)
-        if "tasks" in plan and not manager.recv(MESSAGE_BYTES):
+        if "tasks" in plan and not receive_message(manager, MESSAGE_BYTES)[0]:
             os._exit(status)
         if own.get("notice"):
             os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
@@ -217,7 +219,7 @@ def _login(plan: dict[str, Any], manager: socket.socket) -> dict[str, str]:
 
 
 def _tell(manager: socket.socket, message: dict[str, Any], *handles: int) -> None:
-    socket.send_fds(manager, [json.dumps(message).encode()], handles, socket.MSG_NOSIGNAL)
+    send_message(manager, json.dumps(message).encode(), handles)
 
 
 def _fail(manager: socket.socket, stage: str, error: str, **numbers: int | None) -> None:
@@ -282,7 +284,7 @@ def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) ->
 def say(plan: dict[str, Any], stderr: int, text: str) -> bool:
     """Has a child with the user's identity say something in the job's error output. A pipe that nobody reads keeps that
     child waiting, and its manager for a second at most: then it is False."""
-    reader, writer = os.pipe2(os.O_CLOEXEC)
+    reader, writer = os.pipe()
     try:
         pid = fork()
         if pid == 0:

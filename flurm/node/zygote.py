@@ -1,7 +1,7 @@
 """The zygote: a small single-threaded process that forks a step manager per step.
 
 A daemon with threads must not fork, and starting an interpreter takes tens of milliseconds; this process is started
-once, imports what a step manager needs and then only forks. A request is one datagram: the name of the step's
+once, imports what a step manager needs and then only forks. A request is one message: the name of the step's
 directory, and with it the manager's end of a socket pair to the daemon; or an order in JSON about a user's file
 (`errands`). There is no answer: the daemon sees on its own end what becomes of it. The zygote ends with its daemon; the
 managers that it forked live on.
@@ -24,6 +24,8 @@ from flurm.node import identity, spool
 from flurm.node.errands import run_errand
 from flurm.node.srun_step import SrunStep
 from flurm.node.stepd import StepManager
+from flurm.portable import kernel
+from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
 
@@ -37,11 +39,9 @@ def main() -> int:
     gc.disable()
     gc.freeze()
     while True:
-        request, handles, _, _ = socket.recv_fds(requests, REQUEST_BYTES, 2)
+        request, handles = receive_message(requests, REQUEST_BYTES, 2)
         if not request:
             return 0
-        for handle in handles:
-            os.set_inheritable(handle, False)
         _fork(request.decode(), handles, requests, spool)
 
 
@@ -89,7 +89,7 @@ def _become_manager() -> None:
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     os.setsid()
     os.umask(0o077)
-    identity.become_subreaper()
+    kernel.adopt_orphans()
     identity.set_oom_score(-1000)
 
 

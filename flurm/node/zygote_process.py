@@ -12,6 +12,8 @@ from pathlib import Path
 
 import structlog
 
+from flurm.portable.sockets import message_pair, send_message
+
 __all__ = ["ZygoteProcess"]
 
 _STOP_S = 5.0
@@ -35,7 +37,7 @@ class ZygoteProcess:
 
     def start(self) -> None:
         """Starts it."""
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        ours, theirs = message_pair()
         package_root = Path(__file__).resolve().parents[2]
         with theirs:
             self._process = subprocess.Popen(
@@ -70,4 +72,4 @@ class ZygoteProcess:
     def _send(self, request: str, handles: Sequence[int]) -> None:
         if self._requests is None:
             raise OSError("no zygote")
-        socket.send_fds(self._requests, [request.encode()], handles, socket.MSG_NOSIGNAL)
+        send_message(self._requests, request.encode(), handles, closes_them=True)

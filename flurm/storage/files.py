@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+from flurm.portable.files import allocate, sync, sync_data
 from flurm.storage.errors import from_os_error
 
 TEMPORARY = ".tmp"
@@ -35,7 +36,7 @@ def sync_directory(path: Path) -> None:
     """Make the names in directory ``path`` durable. Raises OSError."""
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync(fd)
     finally:
         os.close(fd)
 
@@ -65,7 +66,7 @@ def replacing(path: Path, mode: int = 0o600, sync_name: bool = True) -> Iterator
         with os.fdopen(fd, "wb") as file:
             yield file
             file.flush()
-            os.fsync(file.fileno())
+            sync(file.fileno())
         temporary.replace(path)
         if sync_name:
             sync_directory(path.parent)
@@ -100,13 +101,13 @@ class Device:
 
     def allocate(self, fd: int, size: int) -> None:
         """Extend the file to ``size`` bytes of zeros that have their place on the disk already. Raises OSError."""
-        os.posix_fallocate(fd, 0, size)
+        allocate(fd, size)
 
     def sync(self, fd: int) -> None:
         """Make what was written durable. Raises OSError; what the file holds is unknown then."""
-        os.fdatasync(fd)
+        sync_data(fd)
 
     def truncate(self, fd: int, size: int) -> None:
         """Cut the file to ``size`` bytes, durably. Raises OSError."""
         os.ftruncate(fd, size)
-        os.fsync(fd)
+        sync(fd)

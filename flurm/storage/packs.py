@@ -26,6 +26,7 @@ from typing import NamedTuple
 
 import google_crc32c
 
+from flurm.portable.files import uncache
 from flurm.storage.errors import BlobsLost, CorruptBlob, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, remove_leftovers, sync_directory, write_atomically
 
@@ -413,5 +414,5 @@ def _number(path: Path) -> int:
 def _read_from_disk(path: Path) -> bytes:
     with path.open("rb") as file:
         os.fsync(file.fileno())
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        uncache(file.fileno())
         return file.read()

@@ -28,6 +28,7 @@ from array import array
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
+from flurm.portable.files import uncache
 from flurm.raft.records import Entry
 from flurm.storage.errors import CorruptLog, LogPoisoned, StorageError, from_os_error
 from flurm.storage.files import Device, make_directory, sync_directory
@@ -352,5 +353,5 @@ def _read_from_disk(path: Path) -> bytes:
     """All bytes of ``path`` as the disk has them, past whatever the page cache believes."""
     with path.open("rb") as file:
         os.fsync(file.fileno())
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        uncache(file.fileno())
         return file.read()

@@ -15,6 +15,8 @@ import stat
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from flurm.portable import files
+
 __all__ = ["give", "give_all", "is_at", "make_directory", "open_file", "open_log"]
 
 _LOG_MODES = 0o640
@@ -124,21 +126,12 @@ def _parent(path: Path, made: Made | None = None) -> tuple[int, str]:
 
 def _link(directory: int, name: str, path: Path) -> Path | None:
     """Where a symbolic link leads; None for what is none. Raises PermissionError for one of somebody else."""
-    if not _no_link(directory):
+    if not _no_link(directory) or (link := files.link_in(directory, name)) is None:
         return None
-    try:
-        handle = os.open(name, os.O_PATH | os.O_NOFOLLOW | os.O_CLOEXEC, dir_fd=directory)
-    except FileNotFoundError:
-        return None
-    try:
-        found = os.fstat(handle)
-        if not stat.S_ISLNK(found.st_mode):
-            return None
-        if not _is_trusted(os.fstat(directory), found.st_uid):
-            raise PermissionError(errno.EPERM, f"user {found.st_uid} has put the link {name} there", str(path))
-        return Path(os.readlink("", dir_fd=handle))
-    finally:
-        os.close(handle)
+    uid, target = link
+    if not _is_trusted(os.fstat(directory), uid):
+        raise PermissionError(errno.EPERM, f"user {uid} has put the link {name} there", str(path))
+    return Path(target)
 
 
 def _is_trusted(directory: os.stat_result, uid: int) -> bool:
@@ -150,7 +143,7 @@ def _is_trusted(directory: os.stat_result, uid: int) -> bool:
 
 def _entered(directory: int, name: str, made: Made | None) -> int:
     """The directory of that name, open; it is made where it is missing and there is `made`."""
-    flags = os.O_PATH | os.O_DIRECTORY | os.O_CLOEXEC
+    flags = files.HOLD | os.O_DIRECTORY | os.O_CLOEXEC
     if directory < 0 or name == "/":
         return os.open("/", flags)
     flags |= _no_link(directory)

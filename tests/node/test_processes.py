@@ -10,8 +10,9 @@ import os, signal, subprocess
 from flurm.node import processes
 script = subprocess.Popen(["sh", "-c", "sleep 600 & echo; wait"], process_group=0, stdout=subprocess.PIPE)
 script.stdout.readline()
-found = processes._children
-processes._children = lambda pid: found(pid) if pid == os.getpid() else []  # what it has forked is born after the look
+found = processes.table.children_of
+# what it has forked is born after the look
+processes.table.children_of = lambda pid: found(pid) if pid == os.getpid() else []
 processes.kill_own()
 assert script.wait() == -signal.SIGKILL
 assert script.stdout.read() == b""  # ends with the last process that could print

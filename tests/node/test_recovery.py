@@ -15,6 +15,7 @@ import flurm
 from flurm.node import processes, spool
 from flurm.node.plan import make_plan
 from flurm.node.spec import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepKey, StepStarted, WaitingStep
+from flurm.portable.machine import boot_id
 from tests.node.node import PATIENCE_S, Node, batch, make_workplace
 
 ROOT = Path(flurm.__file__).parent.parent
@@ -218,7 +219,7 @@ def test_a_process_number_that_belongs_to_somebody_else_by_now_is_left_alone(nod
         spec = batch(1, "exit 0", node.work)
         spool.create(node.spool, spec.key.name, make_plan(spec, "n1", "h"), spec.script, spec.uid, spec.gid)
         record = {
-            "boot": spool.boot_id(),
+            "boot": boot_id(),
             "session": 2**22 - 1,
             "script_pid": bystander.pid,
             "script_start": processes.start_time(bystander.pid) - 1,
@@ -240,7 +241,7 @@ def test_of_a_session_whose_number_may_be_anothers_by_now_only_the_jobs_own_proc
     with subprocess.Popen(["/bin/sleep", "1000"], start_new_session=True, env=environment) as found:
         spec = batch(1, "exit 0", node.work)
         spool.create(node.spool, spec.key.name, make_plan(spec, "n1", "h"), spec.script, spec.uid, spec.gid)
-        record = {"boot": spool.boot_id(), "session": found.pid, "script_pid": 0, "script_start": None}
+        record = {"boot": boot_id(), "session": found.pid, "script_pid": 0, "script_start": None}
         spool.write_record(node.spool / spec.key.name, spool.STARTED, record)
         assert node.launcher.recover()[0].event.lost
         assert (found.wait(PATIENCE_S) if is_killed else found.poll()) == (-signal.SIGKILL if is_killed else None)

@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from flurm.node import identity, processes, spool
+from flurm.node import processes, spool
 from flurm.node.plan import StepPrograms
 from flurm.node.spec import StepEnded, StepFailedToStart, StepStarted
 from flurm.node.stepd import StepManager
+from flurm.portable import kernel
 from tests.node.node import USER, Node, batch, wait_until
 
 as_root = pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
@@ -80,7 +81,7 @@ def test_a_task_that_waits_for_its_files_is_closed_to_its_users_other_processes(
 
 @as_root
 def test_no_job_shares_its_keyring_with_another(node):
-    number = identity._KEYCTL.get(os.uname().machine, identity._KEYCTL_ELSEWHERE)
+    number = kernel._KEYCTL.get(os.uname().machine, kernel._KEYCTL_ELSEWHERE)
     script = f"python3 -c 'import ctypes; print(ctypes.CDLL(None).syscall({number}, 0, -3, 0))'"
     keyrings = [(node.run(job_id, script), int(node.output(job_id)))[1] for job_id in (1, 2)]
     assert keyrings[0] != keyrings[1]

@@ -21,7 +21,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any, TextIO
 
-from flurm.node.processes import signal_one
+from flurm.portable.files import chown
+from flurm.portable.processes import signal_one
 from flurm.storage import trusted_paths
 from flurm.threads import helper
 
@@ -108,7 +109,7 @@ class User:
 
     def _own_directory(self, directory: int) -> None:
         if self.is_other and os.geteuid() == 0:
-            os.chown(f"/proc/self/fd/{directory}", self.uid, self.gid)
+            chown(directory, self.uid, self.gid)
 
     @contextlib.contextmanager
     def at_work(self) -> Iterator[None]:

@@ -1,0 +1,61 @@
+"""What Linux does for a process that asks. Elsewhere each of these does nothing: jobs are not bound, and what
+they leave behind is found by its session (`processes`)."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import resource
+
+from flurm.portable import IS_LINUX
+
+__all__ = [
+    "adopt_orphans", "bind_cpus", "forbid_tracing", "leave_keyring", "limit_files_of", "tell_memory",
+]  # fmt: skip
+
+_PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 4, 36
+_KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
+_KEYCTL_ELSEWHERE = 219
+_KEYCTL_JOIN_SESSION_KEYRING = 1
+_libc = ctypes.CDLL(None, use_errno=True)
+
+
+def adopt_orphans() -> None:
+    """Makes orphans of this process's descendants its own children."""
+    _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def forbid_tracing() -> None:
+    """Lets nobody trace this process until it executes something."""
+    _prctl(_PR_SET_DUMPABLE, 0)
+
+
+def leave_keyring() -> None:
+    """Takes a session keyring of its own: whoever shares one can read its keys, such as another user's tickets."""
+    if IS_LINUX and os.getuid() == 0:
+        keyctl = _KEYCTL.get(os.uname().machine, _KEYCTL_ELSEWHERE)
+        _libc.syscall(ctypes.c_long(keyctl), ctypes.c_long(_KEYCTL_JOIN_SESSION_KEYRING), None)
+
+
+def bind_cpus(cpu_ids: list[int]) -> None:
+    """Has this process run on these CPUs alone, as far as it may; on all that it may where it is none of them."""
+    if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(0)):
+        os.sched_setaffinity(0, usable)
+
+
+def tell_memory(size: int) -> None:
+    """Sets RLIMIT_RSS, which binds nothing in Linux, for programs that read it. On a Mac it is another name for the
+    limit of address space. Raises OSError, ValueError."""
+    if IS_LINUX:
+        resource.setrlimit(resource.RLIMIT_RSS, (size, size))
+
+
+def limit_files_of(pid: int, limits: tuple[int, int]) -> None:
+    """Sets how many files another process may have open. Raises OSError."""
+    if IS_LINUX:
+        resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+
+
+def _prctl(option: int, value: int) -> None:
+    if IS_LINUX:
+        _libc.prctl(option, value, 0, 0, 0)
