@@ -23,6 +23,10 @@ from flurm.config.slurmconf.report import companions_of, findings
 @click.option("--json", "as_json", is_flag=True, help="Print one JSON object.")
 def command(file: str, as_json: bool) -> None:
     """Check the slurm.conf FILE."""
+    if not file:
+        raise click.UsageError("FILE is empty: name a slurm.conf")
+    if file.endswith(".toml"):
+        raise click.UsageError(f"this checks a slurm.conf; for a flurm.toml there is `flurm doctor --config {file}`")
     conf = read_slurm_conf(file)
     warnings: list[str] = []
     errors: list[ConfigError] = []

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import http.client
 import json
 import os
@@ -15,13 +16,15 @@ import click
 
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.load import MACHINE_STATE
-from flurm.config.nearby import CONTROL_SOCKET, is_started
+from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started
+from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
 
 CONTROLLER_LOG = "flurm.log"
 """Where `flurm start` has the controller print, in log_dir."""
 STREAM_TIMEOUT_S = 30.0
+LONGEST_S = 86400
 
 
 def read_config(path: Path | None) -> Config:
@@ -29,7 +32,28 @@ def read_config(path: Path | None) -> Config:
     try:
         return load(path or find_file())
     except ConfigError as error:
-        raise click.ClickException(str(error)) from error
+        raise click.ClickException(config_error_text(error, path)) from error
+
+
+def config_error_text(error: ConfigError, path: Path | None) -> str:
+    """What is wrong with the configuration at `path`, which may be that it is of the other kind."""
+    if path is not None and "not TOML" in error.expected and is_slurm_conf(path):
+        return f'{path} is a slurm.conf; this command takes a flurm.toml, with slurm_conf = "{path}" below [flurm]'
+    return str(error)
+
+
+class _Seconds(click.ParamType):
+    name = "seconds"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> float:
+        with contextlib.suppress(ValueError):
+            if 0 < (seconds := float(value)) <= LONGEST_S:
+                return seconds
+        raise click.BadParameter(f"expected seconds, above 0 and at most {LONGEST_S}, found {value!r}", ctx, param)
+
+
+SECONDS = _Seconds()
+"""The type of options that say how long."""
 
 
 class NotRunning(click.ClickException):
@@ -92,7 +116,8 @@ def stream(config: Config, path: str) -> Iterator[str]:
         connection.request("GET", path)
         answer = connection.getresponse()
         if answer.status != 200:
-            raise click.ClickException(json.loads(answer.read())["error"])
+            is_json = "json" in answer.getheader("content-type", "")
+            raise click.ClickException(json.loads(answer.read())["error"] if is_json else "there is no such thing")
         while line := answer.readline():
             yield line.decode().rstrip("\n")
     except (OSError, http.client.HTTPException) as error:
@@ -111,7 +136,8 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
             f"state_dir = {config.state_dir}: too long for the socket in it; name one of {most} bytes at most"
         )
     if not isinstance(error, FileNotFoundError | NotADirectoryError | ConnectionRefusedError):
-        return NoAnswer(f"the controller on {config.state_dir} gave no answer: {error}")
+        why = told(error) if isinstance(error, OSError) else error
+        return NoAnswer(f"the controller on {config.state_dir} gave no answer: {why}")
     if _is_roots(config):
         return NotRunning(
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"

@@ -6,14 +6,16 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import SECONDS, read_config, show_result
 from flurm.cli.main import config_option
 
 
 @click.command(name="eval")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--timeout", "timeout_s", default=10.0, show_default=True, help="Seconds after which it is stopped.")
+@click.option(
+    "--timeout", "timeout_s", type=SECONDS, default=10.0, show_default=True, help="Seconds after which it is stopped."
+)
 @click.argument("expression")
 def command(config_path: Path | None, as_json: bool, timeout_s: float, expression: str) -> None:
     """Evaluate EXPRESSION in the running controller and print its value.

@@ -17,6 +17,7 @@ from flurm.cli.daemons.daemon import keep_files_from_others, on_signals
 from flurm.cli.main import config_option
 from flurm.config import ConfigError, find_file
 from flurm.config.records import bracketed
+from flurm.console.log_levels import NAMES
 from flurm.storage.errors import StorageError
 
 if TYPE_CHECKING:
@@ -27,7 +28,9 @@ log = structlog.get_logger(__name__)
 
 @click.command(name="foreground")
 @config_option
-@click.option("--log-level", default=None, help="Overrides log_level of the configuration.")
+@click.option(
+    "--log-level", type=click.Choice(NAMES, case_sensitive=False), help="Overrides log_level of the configuration."
+)
 def command(config_path: Path | None, log_level: str | None) -> None:
     """Run the controller in this terminal.
 

@@ -32,6 +32,7 @@ COMMANDS = {
     "foreground": "Run the controller in this terminal.",
     "stop": "Stop the controller; running jobs go on.",
     "status": "Show how the controller and its cluster are.",
+    "doctor": "Check machine, ports, keys, clocks and names; say what to do.",
     "run": "Submit a command, show its output, and end with its exit status.",
     "submit": "Submit a command as a batch job.",
     "queue": "List the jobs that wait or run.",
@@ -68,6 +69,8 @@ COMMANDS = {
     "import": "Begin with the jobs, node states and changes of a running slurmctld.",
     "install-links": "Put programs named slurmctld and slurmd into a directory.",
     "client-config": "Print the slurm.conf that Slurm's own clients need.",
+    "completion": "Completion of commands, jobs, nodes and partitions for bash, zsh or fish.",
+    "man-pages": "Write the manual pages of all commands.",
 }
 
 
@@ -78,20 +81,31 @@ class Commands(click.Group):
         self, *args: Any, commands_by_module: dict[str, str] = COMMANDS, prefix: str = "", **kwargs: Any
     ) -> None:
         super().__init__(*args, **kwargs)
-        self._known, self._prefix = commands_by_module, prefix
+        self.summaries, self._prefix = commands_by_module, prefix
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Daemon commands only; the client commands are told of in the epilog."""
-        return list(self._known)
+        return list(self.summaries)
 
     def get_command(self, ctx: click.Context, name: str) -> click.Command | None:
         """The command of that name, None where there is none."""
-        if name not in self._known:
+        if name not in self.summaries:
             return None
         stem = f"{self._prefix}{name.replace('-', '_')}"
         module = importlib.import_module(f"flurm.cli.{stem}_" if iskeyword(stem) else f"flurm.cli.{stem}")
-        command: click.Command = module.command
-        return command
+        return _with_whole_lines(module.command)
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        """From the table: no line is cut short, and no command is imported."""
+        with formatter.section("Commands"):
+            formatter.write_dl(list(self.summaries.items()))
+
+
+def _with_whole_lines(command: click.Command) -> click.Command:
+    """Have a group list its commands with their first sentences; click would cut them where the line ends."""
+    for each in getattr(command, "commands", {}).values():
+        each.short_help = _with_whole_lines(each).get_short_help_str(sys.maxsize)
+    return command
 
 
 @click.group(
@@ -117,20 +131,51 @@ config_option = click.option(
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
     spare_the_collector()
-    arguments = sys.argv[1:] if argv is None else argv
-    if arguments and arguments[0] in CLIENT_COMMANDS:
-        from flurm.client.main import run
-
-        return run(arguments[0], arguments[1:])
+    arguments = _in_order(sys.argv[1:] if argv is None else argv)
     if arguments and arguments[0] in DAEMON_COMMANDS:
         daemon = importlib.import_module(DAEMON_COMMANDS[arguments[0]])
         status: int = daemon.main(arguments[1:])
         return status
     try:
+        if arguments and arguments[0] in CLIENT_COMMANDS:
+            from flurm.client.main import run
+
+            return run(arguments[0], arguments[1:])
+        return _run(arguments)
+    except Exception as error:
+        if arguments[:1] == ["foreground"]:  # a daemon's log is the place for all of it
+            raise
+        from flurm.cli.mistakes import tell_of_fault
+
+        tell_of_fault(error)
+        return 1
+
+
+def _in_order(words: list[str]) -> list[str]:
+    """`flurm help start` and `flurm --config FILE status` as they are meant."""
+    first = words[0] if words else ""
+    if first == "help":
+        return [*words[1:], "--help"]
+    count = 2 if first == "--config" else 1 if first.startswith("--config=") else 0
+    if not count or len(words) <= count:
+        return words[count:]
+    rest, command, depth = words[count:], group, 0
+    while isinstance(command, click.Group) and depth < len(rest):
+        command, depth = command.get_command(click.Context(command), rest[depth]), depth + 1  # type: ignore[assignment]
+    return [*rest[:depth], *words[:count], *rest[depth:]]
+
+
+def _run(arguments: list[str]) -> int:
+    try:
         ended_with = group.main(args=arguments, prog_name="flurm", standalone_mode=False)
+    except click.UsageError as error:
+        from flurm.cli.mistakes import with_suggestion
+
+        with_suggestion(error, (*CLIENT_COMMANDS, *DAEMON_COMMANDS)).show()
+        return 2
     except click.ClickException as error:
         error.show()
-        return 2 if isinstance(error, click.UsageError) else 1
+        return 1
     except click.Abort:
         return 1
     except BrokenPipeError:

@@ -40,9 +40,9 @@ def available_resources(config_path: Path | None, as_json: bool) -> None:
 @command.command("register-test")
 @config_option
 @json_option
-@click.argument("name")
+@click.argument("name", metavar="NODE")
 def register_test(config_path: Path | None, as_json: bool, name: str) -> None:
-    """Ask node NAME to register, and say where that fails and what to do."""
+    """Ask NODE to register, and say where that fails and what to do."""
     show_result(read_config(config_path), f"node_manager.register_test({name!r})", as_json, timeout_s=30)
 
 

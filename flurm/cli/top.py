@@ -11,7 +11,7 @@ import click
 from rich.console import Console
 from rich.table import Table
 
-from flurm.cli.common import evaluate, read_config
+from flurm.cli.common import SECONDS, evaluate, read_config
 from flurm.cli.main import config_option
 from flurm.config import Config
 
@@ -21,8 +21,8 @@ SORTED_BY = ("memory", "mailbox", "cpu", "messages")
 @click.command(name="top")
 @config_option
 @click.option("--sort", default="messages", type=click.Choice(SORTED_BY), show_default=True, help="What by.")
-@click.option("-n", "--number", default=20, show_default=True, help="How many processes.")
-@click.option("--interval", default=1.0, show_default=True, help="Seconds between two looks.")
+@click.option("-n", "--number", type=click.IntRange(1), default=20, show_default=True, help="How many processes.")
+@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Seconds between two looks.")
 @click.option("--once", is_flag=True, help="Look for one interval, print, and end.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON; implies --once.")
 def command(config_path: Path | None, sort: str, number: int, interval: float, once: bool, as_json: bool) -> None:

@@ -13,7 +13,7 @@ from flurm.cli.main import config_option
 
 @click.command(name="trace")
 @config_option
-@click.option("-n", "--count", "most", default=1_000_000, help="End after so many messages.")
+@click.option("-n", "--count", "most", type=click.IntRange(1), default=1_000_000, help="End after so many messages.")
 @click.argument("process")
 def command(config_path: Path | None, most: int, process: str) -> None:
     """Show the messages of PROCESS (a name or pid of `flurm tree`) until interrupted.

@@ -51,6 +51,8 @@ class Controller:
         self.timeout_s = timeout_s
         self.cluster = cluster
         self._made_with = made_with
+        self.is_silent = False
+        """Whether nobody has answered the last request."""
 
     def ask(
         self,
@@ -71,7 +73,9 @@ class Controller:
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (Unreachable, ProtocolError):
+                self.is_silent = True
                 continue
+            self.is_silent = False
             if isinstance(answer.body, ReturnCode | ReturnCodeText):
                 number = _signed(answer.body.return_code) if answer.msg_type in _PLAIN_ANSWERS else 0
                 if number in STANDBY and each != self.addresses[-1] and address is None:

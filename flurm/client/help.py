@@ -1,21 +1,58 @@
-"""What `--help` prints: the options a command has, from its own table."""
+"""What `--help` prints: what a command is for, and the options that it has, from its own table."""
 
 from __future__ import annotations
 
 from importlib import import_module
+from typing import NamedTuple
 
 from flurm.client.options import Argument, Option
 
-__all__ = ["help_text"]
+__all__ = ["ABOUT", "CONFIG_HELP", "help_text", "options_of", "spelled"]
+
+
+class About(NamedTuple):
+    """What a command does, what follows its options, and whether the first of that ends them."""
+
+    summary: str
+    operands: str = ""
+    runs_them: bool = False
+
+
+ABOUT = {
+    "sbatch": About("Submit a batch script.", "[SCRIPT [ARGUMENTS]]", runs_them=True),
+    "srun": About("Run tasks as a step of this job, or of a new one.", "COMMAND [ARGUMENTS]", runs_them=True),
+    "salloc": About("Have an allocation while a command or a shell runs here.", "[COMMAND]", runs_them=True),
+    "sattach": About("Join the input and output of a step that runs.", "JOB.STEP"),
+    "sbcast": About("Copy a file to the nodes of a job.", "SOURCE DESTINATION"),
+    "squeue": About("List the jobs and steps in the queue."),
+    "sinfo": About("List partitions and the state of their nodes."),
+    "scancel": About("Cancel or signal jobs and steps.", "[JOB...]"),
+    "scontrol": About("Show and change jobs, nodes, partitions and reservations.", "COMMAND [WORDS]"),
+    "sacct": About("List jobs and steps, also those that ended long ago."),
+    "sacctmgr": About("List and change accounts, users, QOS and clusters.", "COMMAND ENTITY [WORDS]"),
+    "sreport": About("Report who has used how much of a cluster.", "AREA REPORT [WORDS]"),
+    "sshare": About("List shares and usage along the tree of accounts."),
+    "sprio": About("Show what the priorities of waiting jobs are made of."),
+    "scrontab": About("List, edit or remove recurring jobs.", "[FILE]"),
+}
+CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
+
+
+def options_of(name: str) -> tuple[Option, ...]:
+    """Those of a command, which mean what they do in Slurm."""
+    options: tuple[Option, ...] = import_module(f"flurm.client.{name}.command").OPTIONS
+    return options
 
 
 def help_text(name: str) -> str:
     """The options of a command, one per line, shortest form first."""
-    options: tuple[Option, ...] = import_module(f"flurm.client.{name}.command").OPTIONS
-    return "\n".join([f"Usage: {name} [OPTIONS]", *(_line(each) for each in options)])
+    about = ABOUT[name]
+    lines = [f"Usage: {name} [OPTIONS] {about.operands}".rstrip(), f"{about.summary} Options as in Slurm:"]
+    lines += [f"  {'' if each.short else '    '}{spelled(each)}" for each in options_of(name)]
+    return "\n".join([*lines, "and FLURM's own:", "      --config=FILE", f"{' ' * 10}{CONFIG_HELP}"])
 
 
-def _line(option: Option) -> str:
-    short = f"-{option.short}, " if option.short else "    "
+def spelled(option: Option) -> str:
+    """`-p, --partition=VALUE`."""
     value = {Argument.NONE: "", Argument.REQUIRED: "=VALUE", Argument.OPTIONAL: "[=VALUE]"}[option.argument]
-    return f"  {short}--{option.longs[0]}{value}"
+    return f"{f'-{option.short}, ' if option.short else ''}--{option.longs[0]}{value}"

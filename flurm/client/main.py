@@ -12,8 +12,9 @@ from importlib import import_module
 from typing import TYPE_CHECKING
 
 from flurm.client.errors import CommandError, NotSetUp
-from flurm.client.help import help_text
-from flurm.client.options import UsageError
+from flurm.client.help import ABOUT, help_text, options_of
+from flurm.client.hints import for_people
+from flurm.client.options import UsageError, parse
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
 from flurm.os_errors import told
@@ -24,10 +25,8 @@ if TYPE_CHECKING:
 
 __all__ = ["COMMANDS", "run"]
 
-COMMANDS = (
-    "sacct", "sacctmgr", "salloc", "sattach", "sbatch", "sbcast", "scancel", "scontrol", "sinfo", "squeue", "sreport",
-    "srun", "sshare", "sprio", "scrontab",
-)  # fmt: skip
+COMMANDS = tuple(ABOUT)
+_NOBODY = "No controller answers at {}: `flurm start` starts one, `flurm doctor` looks for the reason."
 _TELLING_TIMES = ("scontrol", "sinfo", "squeue")
 _USAGE_STATUS = {"salloc": 255, "sbatch": 255, "srun": 255}
 
@@ -36,7 +35,17 @@ def run(name: str, argv: list[str]) -> int:
     """Run a command with its arguments (without its name) and return its exit status."""
     if name not in COMMANDS:
         raise ValueError(f"no command {name!r}; there are {', '.join(COMMANDS)}")
+    controller = _Once()
+    status = _run(name, argv, controller)
+    if status and (hint := for_people(_NOBODY)) and controller.found is not None and controller.found.is_silent:
+        where = ", ".join(f"{host}:{port}" for host, port in controller.found.addresses)
+        print(hint.lstrip().format(where), file=sys.stderr)
+    return status
+
+
+def _run(name: str, argv: list[str], controller: _Once) -> int:
     try:
+        argv = _without_config(name, list(argv))
         if argv[:1] in (["--version"], ["-V"]):
             print(VERSION_TEXT, flush=True)
             return 0
@@ -45,7 +54,7 @@ def run(name: str, argv: list[str]) -> int:
             return 0
         if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
             _check_time_format(name, wanted)
-        status: int = import_module(f"flurm.client.{name}.command").run(list(argv), _Once())
+        status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
         sys.stdout.flush()
         return status
     except UsageError as error:
@@ -70,6 +79,26 @@ def run(name: str, argv: list[str]) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
+
+
+def _without_config(name: str, argv: list[str]) -> list[str]:
+    """Take `--config FILE` as FLURM_CONF, where it is an option of the command and not a word of what that runs."""
+    for at, word in enumerate(argv):
+        if word.partition("=")[0] != "--config" or "--" in argv[:at]:
+            continue
+        try:
+            operands = parse(name, options_of(name), argv[:at], operands_end=ABOUT[name].runs_them)[1]
+        except UsageError:  # it is the value of the option before it, or that will be told again
+            continue
+        if operands and ABOUT[name].runs_them:
+            break
+        rest = argv[at + 1 :]
+        path = word.partition("=")[2] if "=" in word else rest.pop(0) if rest else ""
+        if not path:
+            raise UsageError(f"{name}: option '--config' requires an argument")
+        os.environ["FLURM_CONF"] = os.path.abspath(path)  # noqa: PTH100
+        return _without_config(name, [*argv[:at], *rest])
+    return argv
 
 
 def _check_time_format(name: str, wanted: str) -> None:

@@ -11,6 +11,8 @@ from collections.abc import Sequence
 from enum import Enum
 from typing import NamedTuple
 
+from flurm.client.hints import meant
+
 __all__ = ["Argument", "Option", "UsageError", "flag", "maybe", "parse", "takes"]
 
 
@@ -102,7 +104,8 @@ class _Parser:
     def _shortened(self, name: str, text: str) -> Option:
         found = [each for each in self.longs if each.startswith(name)]
         if not found:
-            raise self._error(f"unrecognized option '--{text}'")
+            hint = meant(f"--{name}", (f"--{each}" for each in self.longs))
+            raise self._error(f"unrecognized option '--{text}'{hint}")
         if len({self.longs[each].dest for each in found}) > 1:
             possible = "".join(f" '--{each}'" for each in found)
             raise self._error(f"option '--{text}' is ambiguous; possibilities:{possible}")

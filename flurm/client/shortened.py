@@ -6,7 +6,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from typing import NamedTuple, TypeVar
 
-__all__ = ["Word", "find", "words"]
+__all__ = ["Word", "find", "in_full", "words"]
 
 _T = TypeVar("_T")
 
@@ -26,6 +26,11 @@ def words(text: str) -> Iterator[Word]:
     """The words of a text with blanks between them."""
     for each in text.split():
         yield Word(re.sub(r"[\[\]]", "", each), len(each.partition("[")[0]))
+
+
+def in_full(*tables: Iterable[str]) -> list[str]:
+    """The first word of each row of these tables."""
+    return [next(words(text)).full for table in tables for text in table]
 
 
 def find(typed: str, table: Mapping[str, _T]) -> tuple[str, _T] | None:

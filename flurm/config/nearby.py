@@ -1,6 +1,6 @@
 """Which cluster a user's commands mean: the one that a file names, else the nearest one on this machine.
 
-    $FLURM_CONF, else /etc/flurm/flurm.toml, where there is one
+    $FLURM_CONF, else /etc/flurm/flurm.toml, where there is one; $FLURM_CONF may name a slurm.conf too
     the cluster in this user's own state directory, unless it was stopped
     the slurm.conf that $SLURM_CONF names
     the cluster of this machine, which root has started, unless it was stopped
@@ -12,6 +12,7 @@ whatever file that was started.
 """
 
 import os
+import re
 from pathlib import Path
 
 from flurm.config.drop_in import STANDARD_FILE, load_drop_in
@@ -19,20 +20,27 @@ from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.records import Config
 
-__all__ = ["CLIENT_CONF", "CONTROL_SOCKET", "SENT_FILE", "is_started", "load_nearest"]
+__all__ = ["CLIENT_CONF", "CONTROL_SOCKET", "SENT_FILE", "is_slurm_conf", "is_started", "load_nearest"]
 
 CLIENT_CONF = "slurm.conf"
 CONTROL_SOCKET = "flurm.sock"
 """In the state directory from the start of a controller until it is stopped."""
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
+_OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 _OWN = ("raft", "munge.key")
 """One of these is in the state directory of whoever has run a controller, or joined a cluster."""
 
 
 def load_nearest() -> Config:
     """Return the configuration of the cluster that is meant; the defaults where there is none. Raises ConfigError."""
-    own = load(find_file())
+    named = find_file()
+    try:
+        own = load(named)
+    except ConfigError:
+        if named is None or not is_slurm_conf(named):
+            raise
+        return load(None, overrides={"slurm_conf": named, "http_port": 0})
     if own.source is not None:
         return own
     slurm_conf = _slurm_conf(own.state_dir)
@@ -58,6 +66,15 @@ def _slurm_conf(state_dir: str) -> Path | None:
     else:
         found = [STANDARD_FILE, SENT_FILE, machines]
     return next((Path(each).absolute() for each in found if os.access(each, os.R_OK)), None)
+
+
+def is_slurm_conf(path: str | Path) -> bool:
+    """Whether a file that is no flurm.toml looks like a slurm.conf."""
+    try:
+        with Path(path).open("rb") as file:
+            return _OF_SLURM.search(file.read(1 << 20)) is not None
+    except OSError:
+        return False
 
 
 def is_started(state_dir: str) -> bool:

@@ -21,6 +21,8 @@ from typing import Any
 import msgspec
 
 from flurm.console.source import GUARDS, BadExpression, parse
+from flurm.os_errors import told
+from flurm.otp.release import PACKAGES
 from flurm.threads import helper
 
 __all__ = ["Evaluator", "Outcome"]
@@ -156,9 +158,15 @@ class _Output(io.StringIO):
 
 
 def _told(error: BaseException) -> str:
-    """The error in a line, with the console's own lines of its traceback before it where there are several."""
-    lines = traceback.format_exception_only(error)
-    return "".join(lines).strip()
+    """The error in a line: what FLURM refuses in its own words, a slip in the typed Python as Python tells it."""
+    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
+    is_ours = type(error).__module__.partition(".")[0] in PACKAGES
+    is_raised_by_us = frame.f_globals.get("__name__", "").partition(".")[0] in PACKAGES
+    if isinstance(error, OSError):
+        return told(error)
+    if str(error) and (is_ours or (is_raised_by_us and isinstance(error, ValueError))):
+        return str(error)
+    return "".join(traceback.format_exception_only(error)).strip()
 
 
 def _last_name(text: str) -> str:

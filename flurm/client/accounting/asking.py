@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pwd
+import re
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -70,7 +71,10 @@ def accounts(program: str, controller: Controller) -> Iterator[Accounts]:
     try:
         with _connected(program, controller) as connection:
             yield Accounts(connection, controller.config.cluster_name.lower())
-    except (TurnedDown, Unreachable, EncodeError, ValueError) as error:
+    except Unreachable as error:
+        controller.is_silent = keeper_of(controller.config) != "daemon"
+        raise CommandError(f"{program}: error: {re.sub(r'.Errno -?[0-9]+. ', '', str(error)).strip()}") from error
+    except (TurnedDown, EncodeError, ValueError) as error:
         raise CommandError(f"{program}: error: {str(error).strip()}") from error
 
 

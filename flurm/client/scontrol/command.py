@@ -8,12 +8,13 @@ from collections.abc import Callable
 from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.hints import meant
 from flurm.client.options import flag, parse, takes
 from flurm.client.scontrol import reservations
 from flurm.client.scontrol.jobs import JOB_COMMANDS, change_jobs
 from flurm.client.scontrol.show import Settings, ping, show
 from flurm.client.scontrol.update import pairs_of, understand
-from flurm.client.shortened import Word, find
+from flurm.client.shortened import Word, find, in_full
 from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import MessageType
 from protocol.messages import (
@@ -29,7 +30,7 @@ from protocol.messages import (
 )
 from protocol.schema import Record
 
-__all__ = ["OPTIONS", "run"]
+__all__ = ["KEYWORDS", "OPTIONS", "run"]
 
 OPTIONS = (
     flag("all", "a"),
@@ -87,7 +88,7 @@ def _dispatch(name: str, words: list[str], settings: Settings, controller: Calla
         return function(words, controller())
     if other := find(name, _COMMANDS):
         return other[1](words, controller)
-    raise CommandError(f"invalid keyword: {name}")
+    raise CommandError(f"invalid keyword: {name}{meant(name, KEYWORDS)}")
 
 
 def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -224,3 +225,4 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "shutdown": _shutdown,
     "u[pdate]": _update,
 }
+KEYWORDS = in_full(_SHOW, JOB_COMMANDS, _COMMANDS)

@@ -12,12 +12,13 @@ import msgspec
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.hints import meant
 from flurm.client.nodes import load_nodes
 from flurm.client.scontrol import reservations, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
-from flurm.client.shortened import find
+from flurm.client.shortened import find, in_full
 from flurm.client.squeue.arrays import expand_arrays
 from flurm.client.squeue.chosen import JobSelector, parse_job_selectors
 from flurm.client.squeue.fields import STEP_NAMES
@@ -64,7 +65,7 @@ def show(words: list[str], settings: Settings, controller: Ask) -> int:
         return here[1](which)
     if entity := find(name, _ENTITIES):
         return entity[1](which, settings, controller)
-    raise CommandError(f"invalid entity:{name} for keyword:show ")
+    raise CommandError(f"invalid entity:{name} for keyword:show {meant(name, ENTITIES)}")
 
 
 def _flags(settings: Settings) -> int:
@@ -305,3 +306,4 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "r[eservations] reservationname": _reservations,
     "t[opology]": _topology,
 }
+ENTITIES = in_full(_ENTITIES, _HERE)

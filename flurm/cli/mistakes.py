@@ -1,0 +1,53 @@
+"""What `flurm` says about a command that it does not have, and about a fault of its own."""
+
+from __future__ import annotations
+
+import difflib
+import re
+import sys
+from collections.abc import Iterable
+
+import click
+
+__all__ = ["tell_of_fault", "with_suggestion"]
+
+_UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
+_ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
+"""What other programs call it."""
+
+
+def with_suggestion(error: click.UsageError, further: Iterable[str]) -> click.UsageError:
+    """The error with the commands that may have been meant, where it is about one; `flurm` itself has `further`."""
+    context, unknown = error.ctx, _UNKNOWN.match(error.message)
+    if unknown is None or context is None or not isinstance(context.command, click.Group):
+        return error
+    typed = unknown[1].lower()
+    known = [*context.command.list_commands(context), *(() if context.parent else further)]
+    meant = [each for each in known if each == _ELSEWHERE.get(typed) or (len(typed) > 1 and each.startswith(typed))]
+    meant = list(dict.fromkeys([*meant, *difflib.get_close_matches(typed, known, 1 if meant else 2, 0.65)]))[:3]
+    if meant:
+        hint = f" Did you mean {' or '.join(f'{each!r}' for each in meant)}?"
+    else:
+        hint = f" There are {', '.join(known)}." if context.parent else ""
+    return click.UsageError(unknown[0] + hint, context)
+
+
+def tell_of_fault(error: Exception) -> None:
+    """Say in a line that FLURM has failed, and leave the traceback in a file that only this user reads."""
+    import tempfile
+    import traceback
+
+    from flurm import __version__
+
+    try:
+        with tempfile.NamedTemporaryFile(
+            "w", prefix="flurm-fault-", suffix=".txt", delete=False, errors="backslashreplace"
+        ) as file:
+            print(f"FLURM {__version__}, Python {sys.version} on {sys.platform}", file=file)
+            traceback.print_exception(error, file=file)
+        report = f"Please report it, with {file.name}"
+    except OSError:
+        where = traceback.extract_tb(error.__traceback__)[-1]
+        report = f"Please report it: it was in line {where.lineno} of {where.filename}"
+    what = " ".join(str(error).split())[:300]
+    click.echo(f"Error: a fault in FLURM itself{f' ({what})' if what else ''}. {report}", err=True)
