@@ -51,7 +51,6 @@ __all__ = ["MungeSocket", "NotASocket", "NotSafe", "PathTooLong", "SocketInUse"]
 MAX_CONNECTIONS = 256
 PATIENCE_S = 3.0
 BACKLOG = 256
-"""What fits into a unix socket's address, without its NUL."""
 
 _READ = 65_536
 _TICK_S = 0.5

@@ -13,7 +13,7 @@ from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
 from flurm.cli.waiting import what_for
 
-_INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
+INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
 
 
 @click.command(name="status")
@@ -33,7 +33,7 @@ def command(config_path: Path | None, as_json: bool) -> None:
         if nodes := status.get("nodes"):
             click.echo(f"nodes       {nodes['up']} up, {nodes['down']} down, {nodes['total']} in all")
         for what, count in status.get("unconfined", {}).items():
-            click.echo(f"no cgroups  for {what} on {count} node{'s' * (count > 1)}: {_INSTEAD[what]}")
+            click.echo(f"no cgroups  for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}")
         if jobs := status.get("jobs"):
             click.echo(f"jobs        {jobs['running']} running, {jobs['pending']} pending")
         click.echo(f"state       {status['state_dir']}")

@@ -25,8 +25,8 @@ _PREFIX = "flurm-"
 """How the groups of jobs begin."""
 
 
-def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup")) -> Path | None:
-    """The directory below which step groups may be made; None where there is none."""
+def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup"), *, prepares: bool = True) -> Path | None:
+    """The directory below which step groups may be made, which it `prepares` for them; None where there is none."""
     try:
         line = next(line for line in own.read_text().splitlines() if line.startswith("0::"))
     except (OSError, StopIteration):
@@ -39,7 +39,7 @@ def delegated_root(mount: Path = MOUNT, own: Path = Path("/proc/self/cgroup")) -
                 and _is_ours(candidate, group)
                 and os.access(candidate / "cgroup.procs", os.W_OK)
             ):
-                if candidate != group:
+                if prepares and candidate != group:
                     StepGroup(candidate).hand_down()
                 return candidate
     return None

@@ -43,7 +43,7 @@ def command(config: Config, config_path: str | Path | None = None, *, bind: str 
             argv += ["--controller", f"{bracketed(each.host)}:{each.port}"]
     argv += ["--node-name", own.node_name, "--port", str(own.slurmd_port), "--spool-dir", own.spool_dir]
     argv += ["--munge-key", munge_key_path(config), "--log-level", config.log_level]
-    bind = bind or _loopback_of(config)
+    bind = bind or loopback_of(config)
     if bind:
         argv += ["--bind", bind]
     given = (("--cpus", own.cpus), ("--memory", own.memory))
@@ -75,7 +75,7 @@ def check(config: Config) -> None:
     A daemon from before that still serves the spool makes room for the next, and so does not count.
     """
     own = config.slurmd
-    spool_dir = Path(config.spool_dir_of(own.node_name, socket.gethostname().partition(".")[0]))
+    spool_dir = _spool_of(config)
     try:
         os.close(trusted_paths.make_directory(spool_dir))
         if not os.access(spool_dir, os.W_OK):
@@ -85,14 +85,23 @@ def check(config: Config) -> None:
         raise ConfigError(
             expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir)
         ) from error
-    lock = SpoolLock(spool_dir)
-    if (holder := lock.holder()) and processes.has_open(holder, lock.path):
+    if is_serving(config):
         return
     port = port_of(config, own.node_name)
     try:
-        socket.create_server((_loopback_of(config), port)).close()
+        socket.create_server((loopback_of(config), port)).close()
     except OSError as error:
         raise port_refused(config, port, error) from error
+
+
+def is_serving(config: Config) -> bool:
+    """Whether a daemon serves this host's spool."""
+    lock = SpoolLock(_spool_of(config))
+    return bool((holder := lock.holder()) and processes.has_open(holder, lock.path))
+
+
+def _spool_of(config: Config) -> Path:
+    return Path(config.spool_dir_of(config.slurmd.node_name, socket.gethostname().partition(".")[0]))
 
 
 class SpoolLock:
@@ -146,7 +155,7 @@ class SpoolLock:
         return processes.signal_one(holder, signal.SIGTERM, lambda: processes.has_open(holder, self.path))
 
 
-def _loopback_of(config: Config) -> str:
+def loopback_of(config: Config) -> str:
     """The loopback address that this node has for its controller: then nobody else need reach it. Empty for others."""
     node = config.node(config.slurmd.node_name)
     address = node.address if node is not None else ""

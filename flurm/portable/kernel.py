@@ -1,5 +1,5 @@
-"""What Linux does for a process that asks. Elsewhere each of these does nothing: jobs are not bound, and what
-they leave behind is found by its session (`processes`)."""
+"""What Linux does for a process that asks. Elsewhere nothing is done: jobs are not bound, and what they
+leave behind is found by its session (`processes`)."""
 
 from __future__ import annotations
 
@@ -10,13 +10,15 @@ import resource
 from flurm.portable import IS_LINUX
 
 __all__ = [
-    "adopt_orphans", "bind_cpus", "forbid_tracing", "leave_keyring", "limit_files_of", "tell_memory",
+    "adopt_orphans", "bind_cpus", "forbid_tracing", "is_clock_kept", "leave_keyring", "limit_files_of",
+    "tell_memory",
 ]  # fmt: skip
 
 _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 4, 36
 _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
 _KEYCTL_ELSEWHERE = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
+_TIME_ERROR = 5
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -54,6 +56,12 @@ def limit_files_of(pid: int, limits: tuple[int, int]) -> None:
     """Sets how many files another process may have open. Raises OSError."""
     if IS_LINUX:
         resource.prlimit(pid, resource.RLIMIT_NOFILE, limits)
+
+
+def is_clock_kept() -> bool:
+    """Whether NTP keeps this host's clock, as the kernel knows; a Mac is asked the same way."""
+    asking = ctypes.create_string_buffer(512)  # a struct timex that sets nothing
+    return hasattr(_libc, "ntp_adjtime") and _libc.ntp_adjtime(asking) not in (-1, _TIME_ERROR)
 
 
 def _prctl(option: int, value: int) -> None:

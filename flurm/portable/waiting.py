@@ -120,6 +120,8 @@ def end_of(pid: int) -> int:
     """A file that is ready once a process has ended, which is not reaped by that. Raises ProcessLookupError."""
     if IS_LINUX:
         return os.pidfd_open(pid)
+    from flurm.threads import helper
+
     first = processes.facts_of(pid)
     reader, writer = os.pipe()
 
@@ -129,7 +131,7 @@ def end_of(pid: int) -> int:
         with contextlib.suppress(OSError):
             os.close(writer)
 
-    threading.Thread(target=watch, name="waits for the end of a process", daemon=True).start()
+    helper("waits for the end of a process", watch).start()
     return reader
 
 

@@ -1,0 +1,81 @@
+"""`flurm doctor`: whether FLURM can run here and reach its cluster, and what to do where it cannot.
+
+Each area has a file with one function, which is given the `Place` and yields findings. None of them changes anything.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import textwrap
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import click
+
+from flurm.cli.common import config_error_text
+from flurm.cli.doctor import cgroups, clocks, cluster, keys, machine, names, ports
+from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
+from flurm.cli.doctor.place import Place
+from flurm.cli.main import config_option
+from flurm.config import ConfigError
+from flurm.os_errors import told
+
+AREAS: dict[str, Callable[[Place], Iterator[Finding]]] = {
+    "machine": machine.check,
+    "cgroups": cgroups.check,
+    "names": names.check,
+    "ports": ports.check,
+    "keys": keys.check,
+    "clocks": clocks.check,
+    "cluster": cluster.check,
+}
+_COLOURS = {Level.OK: "green", Level.NOTE: "cyan", Level.WARNING: "yellow", Level.FAILURE: "red"}
+_MARGIN = " " * 17
+
+
+@click.command(name="doctor")
+@config_option
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+def command(config_path: Path | None, as_json: bool) -> int:
+    """Check this machine, control groups, names, ports, keys and clocks, and say what to do.
+
+    Changes nothing, and needs no running controller. A failure keeps FLURM from working, and makes the exit status 1; a
+    warning costs something; a note is good to know.
+    """
+    found = []
+    for area, finding in _findings(config_path):
+        found.append({"area": area, **finding._asdict()})
+        if not as_json:
+            _show(area, finding)
+    failures, warnings = (sum(each["level"] is level for each in found) for level in (Level.FAILURE, Level.WARNING))
+    if as_json:
+        click.echo(json.dumps({"ok": not failures, "findings": found}, indent=2))
+    elif failures or warnings:
+        click.echo(f"\n{failures} failure{'s' * (failures != 1)}, {warnings} warning{'s' * (warnings != 1)}.")
+    else:
+        click.echo("\nAll is well.")
+    return 1 if failures else 0
+
+
+def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
+    try:
+        place = Place(config_path)
+    except ConfigError as error:
+        yield "config", failure(config_error_text(error, config_path), "mend that first: all other checks go by it")
+        return
+    yield "config", ok(place.config.source or "no file: one machine, with the defaults")
+    yield from (("config", warning(each, "see docs/configuration.md")) for each in place.config.warnings)
+    for area, check in AREAS.items():
+        try:
+            yield from ((area, finding) for finding in check(place))
+        except OSError as error:
+            yield area, warning(f"not all could be looked at: {told(error)}", "run this as the user that FLURM runs as")
+
+
+def _show(area: str, finding: Finding) -> None:
+    width = max(shutil.get_terminal_size((200, 24)).columns - len(_MARGIN), 40)
+    paragraphs = [finding.text, *([f"-> {finding.advice}"] if finding.advice else [])]
+    lines = (textwrap.wrap(each, width, break_long_words=False, break_on_hyphens=False) for each in paragraphs)
+    level = click.style(f"{finding.level:8}", fg=_COLOURS[finding.level])
+    click.echo(f"{level}{area:9}" + f"\n{_MARGIN}".join(line for each in lines for line in each))

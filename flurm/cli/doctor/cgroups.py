@@ -1,0 +1,33 @@
+"""Control groups: whether the kernel holds jobs to their memory and devices, or FLURM does what it can without."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.cli.doctor.findings import Finding, note, ok
+from flurm.cli.doctor.place import Place
+from flurm.cli.status import INSTEAD
+from flurm.node import cgroups
+from flurm.portable import IS_LINUX
+
+_WITHOUT = "a job's memory is watched instead, and only the environment hides GPUs"
+
+
+def check(place: Place) -> Iterator[Finding]:
+    """What the nodes of a running controller have said; else what one would find that is started from here."""
+    service = "run the node daemon as a service with a delegated group, as deploy/systemd/flurmd.service does"
+    if not IS_LINUX:
+        yield note(f"this system has none: {_WITHOUT}", "nodes with Linux have them")
+    elif place.status and place.status.get("nodes", {}).get("up"):
+        lacking = place.status.get("unconfined", {})
+        for what, count in lacking.items():
+            yield note(f"none for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}", service)
+        if not lacking:
+            yield ok("no node misses any that it needs")
+    elif not (cgroups.MOUNT / "cgroup.controllers").exists():
+        advice = "boot with systemd.unified_cgroup_hierarchy=1; in a container, mount it"
+        yield note(f"there is no cgroup v2 at {cgroups.MOUNT}: {_WITHOUT}", advice)
+    elif (root := cgroups.delegated_root(prepares=False)) is None:
+        yield note(f"none is delegated to this process: {_WITHOUT}", service)
+    else:
+        yield ok(f"jobs get theirs below {root}")

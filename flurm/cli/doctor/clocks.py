@@ -1,0 +1,28 @@
+"""Clocks: a credential is good for minutes, so the hosts of a cluster have to agree on the time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.doctor.place import Place
+from flurm.portable.kernel import is_clock_kept
+
+NEAR_S = 5
+_ADVICE = "keep the time on every host by NTP: `timedatectl set-ntp true`, or chrony"
+
+
+def check(place: Place) -> Iterator[Finding]:
+    """Findings about clocks."""
+    if is_clock_kept():
+        yield ok("this host's is kept by NTP")
+    elif place.other_hosts:
+        yield warning("nothing keeps this host's clock right", _ADVICE)
+    else:
+        yield ok("one machine has one clock")
+    limit_s = place.meant.munge_ttl
+    for answer in place.answers:
+        if (off_s := abs(answer.ahead_s)) > NEAR_S:
+            how = f"{off_s:.0f} s {'ahead of' if answer.ahead_s > 0 else 'behind'} this host's"
+            say = failure if off_s > limit_s / 2 else warning
+            yield say(f"that of {answer.where} is {how}; at {limit_s} s credentials are refused", _ADVICE)

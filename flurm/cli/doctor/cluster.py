@@ -1,0 +1,68 @@
+"""The cluster that this user's commands mean: whether its controllers answer, and its nodes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
+from flurm.cli.doctor.place import Answer, Place
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
+from flurm.client.nodes import load_nodes
+from flurm.config.load import MACHINE_STATE
+from flurm.config.nearby import is_started
+from flurm.console.visible import visible
+from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
+from protocol.errno import Errno
+
+_FIREWALL = "start it there, or open that port in the firewalls between"
+
+
+def check(place: Place) -> Iterator[Finding]:
+    """Findings about the cluster."""
+    is_silent = all(each.refusal and each.refusal.unreachable for each in place.answers)
+    if is_silent and place.status is None and len(place.addresses) == 1 and not place.is_node_alone:
+        if is_started(place.config.state_dir):
+            yield warning(
+                "the controller has ended without being stopped", f"see {place.config.log_dir}; `flurm start`"
+            )
+            return
+        if place.meant.slurm_conf is None or place.meant.slurm_conf.startswith((place.config.state_dir, MACHINE_STATE)):
+            yield note("no controller runs", "`flurm start`")
+            return
+    if not place.answers:
+        yield warning("no controller was asked: this user has no credential", "`flurm sinfo` tells where it looks")
+    yield from (_controller(each, place.is_served) for each in place.answers)
+    if place.status is not None and place.status["status"] != "healthy":
+        yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
+    if place.controller is not None and place.is_served:
+        yield _nodes(place.controller)
+
+
+def _controller(answer: Answer, others_serve: bool) -> Finding:
+    say = warning if others_serve else failure
+    if answer.refusal is None:
+        return ok(f"the controller at {answer.where} answers")
+    if answer.refusal.unreachable:
+        return say(f"no controller answers at {answer.where}", _FIREWALL)
+    if answer.refusal.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+        advice = "give both hosts the same key, and compare `date` on them"
+        return failure(f"the controller at {answer.where} refuses this host's credentials", advice)
+    return say(f"the controller at {answer.where} says: {answer.refusal}", "`flurm status` there tells why")
+
+
+def _nodes(controller: Controller) -> Finding:
+    try:
+        nodes = [each for each in load_nodes(controller) if each.name]
+    except Refused as refusal:
+        return note(f"the nodes are not shown: {refusal}", "ask as an operator")
+    away = [
+        visible(each.name or "")
+        for each in nodes
+        if each.node_state & NODE_STATE_BASE in (NodeState.DOWN, NodeState.UNKNOWN)
+        or each.node_state & (NodeStateFlag.NO_RESPOND | NodeStateFlag.DRAIN)
+    ]
+    if away:
+        advice = f"`flurm sinfo -R` has reasons; `flurm nodes register-test {away[0]}` tries one step by step"
+        return warning(f"{len(away)} of {len(nodes)} nodes take no jobs: {some(away)}", advice)
+    return ok(f"{len(nodes)} node{'s' * (len(nodes) != 1)} in service")

@@ -1,0 +1,76 @@
+"""Keys and certificates: there, readable, kept from others, not about to expire."""
+
+from __future__ import annotations
+
+import os
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.doctor.place import Place
+from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
+from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, SYSTEM_SOCKET, is_key_withheld, read_key
+from flurm.tls.files import CertificateError, describe
+
+SOON_DAYS = 30
+_DAY_S = 86400
+
+
+def check(place: Place) -> Iterator[Finding]:
+    """Findings about keys."""
+    config = place.config
+    if place.is_served and place.status is None:
+        yield ok("the controller takes this user's credentials")
+        return
+    if config.auth_type == "none":
+        yield warning("auth_type is none: everybody is believed to be who he says", "leave auth_type out")
+    elif config.auth_type == "slurm":
+        yield _key(place, "slurm_key", slurm_key_path(config), lowest_bytes=1, forbidden=NOT_FOR_OTHERS)
+    else:
+        yield _key(place, "munge_key", munge_key_path(config))
+    if is_key_withheld(config):
+        yield warning(
+            f"a munged at {SYSTEM_SOCKET} has a key that this user may not read, so FLURM has another",
+            "give Slurm's own commands the SLURM_CONF that `flurm start` prints",
+        )
+    if config.jwt_key:
+        yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
+    yield from _certificates(config)
+
+
+def _key(place: Place, name: str, path: str, **demands: int) -> Finding:
+    config = place.config
+    if getattr(config, name) is None and path.startswith(config.state_dir) and not os.access(path, os.F_OK):
+        if place.is_node_alone or len(config.controllers) > 1:
+            advice = f"copy the key of the first controller here and name it as {name}: all hosts need the same"
+            return (failure if place.is_node_alone else warning)(f"there is no key at {path}", advice)
+        return ok(f"the first start makes one: {path}")
+    try:
+        read_key(path, name, **demands)
+    except ConfigError as error:
+        wrong, _, advice = error.expected.partition("; ")
+        return failure(f"{name} {path}: {wrong}", advice or "put a key of random bytes there, the same on all hosts")
+    return ok(f"{name} {path}")
+
+
+def _certificates(config: Config) -> Iterator[Finding]:
+    try:
+        if tls_files(config) is None:
+            return
+        described = {path: describe(Path(path)) for path in (config.raft_ca, config.raft_certificate)}
+    except (ConfigError, CertificateError) as error:
+        wrong, _, advice = str(error).partition("; ")
+        yield failure(wrong, advice or "see Several controllers in docs/operations.md")
+        return
+    for path, it in described.items():
+        days = (it.until_s - time.time()) / _DAY_S
+        renew = "`flurm cert ca` makes another" if it.kind == "authority" else "`flurm cert renew`"
+        if it.from_s > time.time():
+            yield failure(f"{path} is not valid yet", "set this host's clock")
+        elif days < 0:
+            yield failure(f"{path} has expired", renew)
+        elif days < SOON_DAYS:
+            yield warning(f"{path} expires in {days:.0f} days", renew)
+        else:
+            yield ok(f"{path} is valid for {days:.0f} days")

@@ -1,0 +1,64 @@
+"""Name resolution: this host's name, and those of the controllers and nodes that the configuration names."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+from collections.abc import Iterator, Sequence
+
+from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
+from flurm.cli.doctor.place import PATIENCE_S, Place
+from flurm.config.addresses import is_loopback
+from flurm.threads import helper
+
+AT_ONCE = 16
+_EVERY = ("", "0.0.0.0", "::")  # noqa: S104 what slurmctld_host may name
+
+
+def check(place: Place) -> Iterator[Finding]:
+    """Findings about names."""
+    own = socket.gethostname().partition(".")[0]
+    controllers = [host for host, _ in place.addresses if host not in _EVERY]
+    hosts = list(dict.fromkeys([*controllers, *place.other_hosts]))
+    found = _resolved(list(dict.fromkeys([own, *hosts])))
+    unknown, slow = [each for each in hosts if found.get(each) == []], [each for each in hosts if each not in found]
+    if unknown:
+        yield failure(f"no address is known of {some(unknown)}", "add to /etc/hosts or DNS, or configure addresses")
+    if slow:
+        yield warning(f"no answer in {PATIENCE_S:g} s for {some(slow)}", "check the servers in /etc/resolv.conf")
+    if not unknown and not slow:
+        yield ok(f"every configured host has an address: {some(hosts or ['localhost'])}")
+    if not found.get(own) and own not in hosts:
+        advice = f"add `127.0.1.1 {own}` to /etc/hosts, or its address where other hosts are to reach it"
+        yield note(f"no address is known of this host's name, {own}: Slurm's own programs and MPI want one", advice)
+    afar = [each for each in place.other_hosts if not all(map(is_loopback, found.get(each) or []))]
+    for host in controllers if afar and not place.is_node_alone and place.meant is place.config else ():
+        if (addresses := found.get(host)) and all(map(is_loopback, addresses)):
+            yield failure(
+                f"the controller's name, {host}, means {addresses[0]} here, which {some(afar)} cannot reach",
+                "set slurmctld_host to an address on the cluster's network, or mend /etc/hosts",
+            )
+
+
+def _resolved(hosts: Sequence[str]) -> dict[str, list[str]]:
+    """The addresses of each; a host is missing where the resolver has not answered in time."""
+    found: dict[str, list[str]] = {}
+    waiting = list(reversed(hosts))
+
+    def resolve() -> None:
+        with contextlib.suppress(IndexError):
+            while True:
+                host = waiting.pop()
+                try:
+                    found[host] = [str(each[4][0]) for each in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)]
+                except (OSError, UnicodeError):
+                    found[host] = []
+
+    threads, until_s = [helper("resolves names", resolve) for _ in hosts[:AT_ONCE]], time.monotonic() + PATIENCE_S
+    for thread in threads:
+        thread.start()
+    for thread in threads:
+        thread.join(max(0.0, until_s - time.monotonic()))
+    waiting.clear()
+    return dict(found)

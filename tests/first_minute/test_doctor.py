@@ -1,0 +1,156 @@
+"""`flurm doctor` finds what is put in FLURM's way, and says what to do."""
+
+from __future__ import annotations
+
+import json
+import os
+import socket
+import threading
+import time
+from pathlib import Path
+
+import pytest
+
+from flurm.cli.doctor import clocks, machine, names, place
+from flurm.config import load
+from tests.application.controllers import write_config
+from tests.ports import free_ports
+
+ADDRESSES = {"n1": "192.0.2.1"}
+
+
+@pytest.fixture(autouse=True)
+def _no_name_server(monkeypatch):
+    real = socket.getaddrinfo
+
+    def resolved(host, port, *more, **named):
+        return real(ADDRESSES.get(host, host), port, *more, **named | {"flags": socket.AI_NUMERICHOST})
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolved)
+    monkeypatch.setattr(place, "PATIENCE_S", 100)
+    monkeypatch.setattr(names, "PATIENCE_S", 100)
+
+
+@pytest.fixture
+def doctor(flurm):
+    def said(area: str, level: str, *words: object) -> str:
+        """What it finds of one kind, each with its advice."""
+        done = flurm("doctor", "--json", *words)
+        report = json.loads(done.out)
+        failed = any(each["level"] == "failure" for each in report["findings"])
+        assert (done.status, report["ok"]) == (int(failed), not failed)
+        assert all(bool(each["advice"]) == (each["level"] != "ok") for each in report["findings"])
+        found = [each for each in report["findings"] if (each["area"], each["level"]) == (area, level)]
+        return "\n".join(f"{each['text']} -> {each['advice']}" for each in found)
+
+    return said
+
+
+def add(text: str) -> None:
+    Path("flurm.toml").write_text(Path("flurm.toml").read_text() + text + "\n")
+
+
+def key_at(name: str, mode: int = 0o600) -> None:
+    Path(name).write_bytes(os.urandom(128))
+    Path(name).chmod(mode)
+
+
+def test_before_the_first_start_nothing_fails_and_nothing_is_made(flurm, tmp_path):
+    done = flurm("doctor")
+    assert done.status == 0, done.out
+    areas = {line.split()[1] for line in done.out.splitlines() if line.startswith(("ok", "note", "warning"))}
+    assert areas == {"config", "machine", "cgroups", "names", "ports", "keys", "clocks", "cluster"}
+    assert "no controller runs\n                 -> `flurm start`\n" in done.out
+    assert [each.name for each in tmp_path.iterdir()] == ["flurm.toml"]
+
+
+def test_a_running_controller_holds_its_ports_and_answers(doctor, served):
+    assert "held by the running controller" in doctor("ports", "ok", "--config", served)
+    assert "answers" in doctor("cluster", "ok", "--config", served)
+
+
+def test_nodes_that_do_not_answer_are_named(doctor, served):
+    said = doctor("cluster", "warning", "--config", served)
+    assert "2 of 2 nodes take no jobs: n1, n2" in said and "register-test n1" in said
+
+
+def test_a_wrong_key_in_the_file_is_all_that_is_told(doctor):
+    add("htp_port = 1")
+    assert "did you mean http_port?" in doctor("config", "failure")
+
+
+@pytest.mark.parametrize(("key", "level"), [("slurmd_port", "failure"), ("http_port", "warning")])
+def test_who_has_a_port_is_named(doctor, key, level):
+    port = getattr(load("flurm.toml"), key)
+    with socket.create_server(("127.0.0.1", port)):
+        said = doctor("ports", level)
+    assert f"{key} {port} is taken by " in said and f"(pid {os.getpid()})" in said and f"set another {key}" in said
+
+
+def test_directories_that_will_not_do(doctor, tmp_path, monkeypatch):
+    write_config(tmp_path, log_dir=f"{tmp_path}/flurm.toml/log", state_dir=f"{tmp_path}/{'x' * 100}")
+    monkeypatch.setattr(machine, "LOW_DISK_MIB", 1 << 40)
+    said = doctor("machine", "failure")
+    assert "flurm.toml is a file -> name another log_dir" in said and "too long for the socket" in said
+    assert "a full disk refuses new jobs" in doctor("machine", "warning")
+
+
+def test_a_node_that_is_declared_larger_than_it_is(doctor):
+    add("[flurm.slurmd]\nmemory = 900000000")
+    assert "more than there is" in doctor("machine", "warning")
+
+
+def test_a_key_that_others_read(doctor):
+    key_at("key", 0o644)
+    add('munge_key = "key"')
+    assert "chmod 0600" in doctor("keys", "failure")
+
+
+def test_a_controller_with_another_key(doctor, served):
+    key_at("key")
+    port = load(served).slurmctld_port
+    add(f'munge_key = "key"\n[flurm.slurmd]\ncontrollers = ["127.0.0.1:{port}"]')
+    assert "refuses this host's credentials -> give both hosts the same key" in doctor("cluster", "failure")
+
+
+def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, flurm):
+    key_at("key")
+    ports = [load("flurm.toml").slurmctld_port, *free_ports(4)]
+    others = [f'{{name = "{name}", host = "127.0.0.1", port = {ports[at]}, raft_port = {ports[at + 2]}}}'
+              for at, name in ((1, "b"), (2, "c"))]  # fmt: skip
+    add(
+        f'munge_key = "key"\ncontrollers = [{{name = "a", host = "127.0.0.1", port = {ports[0]}}}, {", ".join(others)}]'
+    )
+    assert "flurm cert" in doctor("keys", "failure")
+    assert flurm("cert", "bootstrap", "--cluster", "test", "--days", "3", "made", "a").status == 0
+    Path("state").mkdir()
+    Path("made/a").rename("state/tls")
+    assert "cert.pem expires in 3 days -> `flurm cert renew`" in doctor("keys", "warning")
+    assert f"no controller answers at 127.0.0.1:{ports[1]}" in doctor("cluster", "failure")
+
+
+def test_a_clock_that_is_off(doctor, served, monkeypatch):
+    class Slow:
+        time = staticmethod(lambda: time.time() - 1000)
+
+    monkeypatch.setattr(place, "time", Slow)
+    assert " s ahead of this host's" in doctor("clocks", "failure", "--config", served)
+
+
+def test_names_that_mean_nothing_or_this_host_alone(doctor, monkeypatch):
+    monkeypatch.setattr(clocks, "is_clock_kept", lambda: False)
+    add('[[flurm.nodes]]\nname = "n[1-2]"')
+    said = doctor("names", "failure")
+    assert "no address is known of n2 -> " in said
+    assert "means 127.0.0.1 here, which n1 cannot reach -> set slurmctld_host" in said
+    assert "nothing keeps this host's clock right" in doctor("clocks", "warning")
+
+
+def test_a_name_server_that_is_silent_is_not_waited_for(monkeypatch):
+    over = threading.Event()
+    monkeypatch.setattr(socket, "getaddrinfo", lambda *_, **__: over.wait() and [])
+    monkeypatch.setattr(names, "PATIENCE_S", 0.01)
+    try:
+        assert names._resolved([f"n{number}" for number in range(100)]) == {}
+    finally:
+        over.set()
