@@ -2,26 +2,30 @@
 
 from __future__ import annotations
 
+import sys
 from pathlib import Path
 
 import click
 
-from flurm.cli.common import ask, read_config
+from flurm.cli.common import SECONDS, ask, read_config
 from flurm.cli.main import config_option
 
 
 @click.command(name="observer")
 @config_option
-@click.option("--interval", default=1.0, show_default=True, help="Seconds between two looks.")
+@click.option("--interval", type=SECONDS, default=1.0, show_default=True, help="Seconds between two looks.")
 def command(config_path: Path | None, interval: float) -> None:
-    """Watch the tree, single processes, jobs, nodes and the load, live.
+    """Watch jobs, the tree, single processes, nodes and the load, live.
 
-    Tab and the arrow keys move, Enter opens a process, Escape goes back, q leaves.
+    1 to 5 turn the pages, the arrow keys move, c cancels a job, Enter opens a process, Escape goes back, q leaves.
     """
     try:
         from flurm.observer.application import ObserverApplication
     except ImportError as error:
-        raise click.ClickException(f"the observer needs textual ({error}): pip install 'flurm[observer]'") from error
+        advice = "`pipx inject flurm textual`, or install FLURM as '.[observer]'"
+        raise click.ClickException(f"the observer needs the package textual: {advice}") from error
     config = read_config(config_path)
     ask(config, "/api/status")
+    if not (sys.stdin.isatty() and sys.stdout.isatty()):
+        raise click.ClickException("the observer needs a terminal; `flurm squeue` and `flurm tree` print")
     ObserverApplication(config, interval).run()

@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import contextlib
+import itertools
 import json
 import sys
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import click
 from rich.console import Console
 from rich.markup import escape
+from rich.text import Text
 from rich.tree import Tree
 
 from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
 from flurm.cli.top import processes, rates, size
+from flurm.cli.tree_screen import duration, screen
 from flurm.config import Config
 
 WIDTH = 200
@@ -25,28 +30,39 @@ WIDTH = 200
 @click.command(name="tree")
 @config_option
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
-@click.option("--watch", is_flag=True, help="Print anew every second until interrupted.")
+@click.option("--watch", is_flag=True, help="Show it anew every second, on one screen, until interrupted.")
 def command(config_path: Path | None, as_json: bool, watch: bool) -> None:
     """Show the supervision tree: state, restarts, uptime, mailbox, messages and memory of every process."""
     config = read_config(config_path)
     console = Console(highlight=False, width=None if sys.stdout.isatty() else WIDTH)
+    with contextlib.suppress(KeyboardInterrupt):
+        looks = _looks(config) if watch else itertools.islice(_looks(config), 1)
+        if watch and sys.stdout.isatty() and not as_json:
+            _watch(console, looks)
+        for roots in looks:
+            if as_json:
+                click.echo(json.dumps(roots, indent=2))
+            else:
+                console.print(*(_draw(root, None) for root in roots))
+
+
+def _looks(config: Config) -> Iterator[list[dict[str, Any]]]:
+    """The tree now, and every second from then on."""
     before: dict[str, dict[str, Any]] = {}
     before_s = 0.0
     while True:
         roots, began_s = _fetch(config), time.monotonic()
         used = processes(config)
         _add_usage(roots, rates(before, used, began_s - before_s) if before else used)
-        if as_json:
-            click.echo(json.dumps(roots, indent=2))
-        else:
-            if watch:
-                console.clear()
-            for root in roots:
-                console.print(_draw(root, None))
-        if not watch:
-            return
+        yield roots
         before, before_s = used, began_s
         time.sleep(1)
+
+
+def _watch(console: Console, looks: Iterator[list[dict[str, Any]]]) -> None:
+    with console.screen() as shown:
+        for roots in looks:
+            shown.update(Text("\n".join(screen(roots, *console.size)), no_wrap=True))
 
 
 def _fetch(config: Config) -> list[dict[str, Any]]:
@@ -80,17 +96,10 @@ def _line(row: dict[str, Any]) -> str:
         facts.append(row["strategy"])
     if row["status"] != "running":
         facts.append(row["status"])
-    facts.append(f"up {_duration(row['uptime_s'])}")
+    facts.append(f"up {duration(row['uptime_s'])}")
     facts.append(f"restarts {row['restarts']}")
     if row["kind"] == "worker":
         facts += [f"mailbox {row['mailbox']}", f"handled {row['handled']}"]
         facts += [f"{row['messages_per_s']:g}/s", size(row["memory"])]
     label = row["id"] if row["name"] in (None, row["id"]) else row["name"]
     return f"{label}  " + "  ".join(facts)
-
-
-def _duration(seconds: float) -> str:
-    minutes, rest = divmod(int(seconds), 60)
-    hours, minutes = divmod(minutes, 60)
-    days, hours = divmod(hours, 24)
-    return f"{days}d{hours:02}h" if days else f"{hours}h{minutes:02}m" if hours else f"{minutes}m{rest:02}s"

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import difflib
 import getpass
+import heapq
 import inspect
 import os
+import re
 from collections.abc import Callable
 from typing import Any
 
@@ -31,12 +33,14 @@ from flurm.console.show import plain
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
+from flurm.core.jobs.arrays import label
 from flurm.core.places.free import Free
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.sched.explain import explain
+from protocol.hostlist import fold
 
 __all__ = ["namespace"]
 
@@ -230,6 +234,11 @@ class JobManagerCalls(_Part):
                     break
         return rows
 
+    def queue(self, limit: int = MOST_JOBS) -> list[dict[str, Any]]:
+        """Jobs that run, then those that wait by their priority, then those that have ended, the last first."""
+        now_s = self._now_s()
+        return [_queue_row(job, now_s) for job in heapq.nsmallest(limit, self._cluster.jobs.values(), key=_place)]
+
     def job(self, job_id: int) -> Job:
         """The record of one job."""
         found = self._cluster.jobs.get(int(job_id))
@@ -301,6 +310,22 @@ def _job_row(job: Job) -> dict[str, Any]:
         "partition": job.partition,
         "priority": job.priority,
         "reason": str(job.reason),
+    }
+
+
+def _place(job: Job) -> tuple[int, int, int]:
+    if job.state in (JobState.RUNNING, JobState.SUSPENDED):
+        return 0, job.state, job.id
+    return (1, -job.priority, job.id) if job.state == JobState.PENDING else (2, -job.end_s, -job.id)
+
+
+def _queue_row(job: Job, now_s: int) -> dict[str, Any]:
+    """`id` is what scancel takes for this record and for no other."""
+    waits, runs = job.state == JobState.PENDING, job.state in (JobState.RUNNING, JobState.SUSPENDED)
+    return _job_row(job) | {
+        "id": re.sub(r"%\d+", "", label(job)),
+        "time_s": 0 if waits or not job.start_s else max(0, (now_s if runs else job.end_s) - job.start_s),
+        "nodes": fold(job.node_names),
     }
 
 

@@ -6,23 +6,32 @@ import json
 from collections import deque
 from typing import Any, ClassVar
 
+from rich.markup import escape
 from rich.text import Text
 from textual.app import App, ComposeResult
-from textual.binding import BindingType
-from textual.containers import VerticalScroll
+from textual.binding import Binding, BindingType
+from textual.containers import Grid, Vertical, VerticalScroll
 from textual.screen import Screen
 from textual.widgets import DataTable, Footer, Header, Sparkline, Static, TabbedContent, TabPane, Tree
 from textual.widgets.tree import TreeNode
 
 from flurm.cli.common import NotRunning
 from flurm.cli.top import rates, size
+from flurm.cli.tree_screen import duration
+from flurm.client.texts import user_name
 from flurm.config import Config
 from flurm.console.visible import visible
+from flurm.observer.cancelling import Question, cancel
 from flurm.observer.look import Look, leave_process, look, process_page
 
 HISTORY = 120
-_JOBS = ("job", "name", "user", "state", "partition", "priority", "reason")
-_NODES = ("node", "state", "cpus", "memory_mib", "jobs", "reason")
+_PAGES = ("jobs", "tree", "top", "nodes", "load")
+_USE = {"process": 25, "pid": 8, "status": 9, "mailbox": 7, "msg/s": 7, "cpu %": 5, "memory": 9}
+_JOBS = {"job": 10, "name": 13, "user": 8, "state": 9, "partition": 9, "time": 7, "nodes or reason": 15}
+_NODES = {"node": 12, "state": 16, "cpus": 9, "memory_mib": 15, "jobs": 4, "reason": 16}
+_COLUMNS = {"by-use": _USE, "all-jobs": _JOBS, "all-nodes": _NODES}
+"""The columns of each table, with their widths in a terminal of NARROW; a wider one has them in proportion."""
+NARROW = 80
 _LOAD = ("messages/s", "jobs running", "jobs pending", "mailboxes")
 
 
@@ -31,12 +40,20 @@ class ObserverApplication(App[None]):
 
     TITLE = "FLURM observer"
     CSS = """
-    Sparkline { height: 3; margin: 0 2; }
-    .title { margin: 1 2 0 2; color: $text-muted; }
-    #status { margin: 1 2; }
-    Tree { padding: 1; }
+    TabbedContent, DataTable, Tree { height: 1fr; }
+    #curves { grid-size: 2; grid-gutter: 0 2; height: 1fr; margin: 0 1; }
+    Sparkline { height: 1fr; }
+    .title { color: $text-muted; }
+    #status { margin: 0 1 1 1; }
     """
-    BINDINGS: ClassVar[list[BindingType]] = [("q", "quit", "Quit"), ("r", "refresh_now", "Refresh")]
+    BINDINGS: ClassVar[list[BindingType]] = [
+        ("q", "quit", "Quit"),
+        ("r", "refresh_now", "Refresh"),
+        ("c", "cancel_job", "Cancel job"),
+        *(Binding(str(number), f"page('{page}')", "Pages", key_display="1-5", show=number == 1)
+          for number, page in enumerate(_PAGES, 1)),
+    ]  # fmt: skip
+    ENABLE_COMMAND_PALETTE = False
 
     def __init__(self, config: Config, interval_s: float = 1.0) -> None:
         super().__init__()
@@ -49,29 +66,64 @@ class ObserverApplication(App[None]):
         """The pages."""
         yield Header(show_clock=True)
         with TabbedContent():
+            with TabPane("Jobs", id="jobs"):
+                yield DataTable(id="all-jobs", cell_padding=0, cursor_type="row")
             with TabPane("Tree", id="tree"):
                 yield Tree("flurm", id="processes")
             with TabPane("Processes", id="top"):
-                yield DataTable(id="by-use", cursor_type="row")
-            with TabPane("Jobs", id="jobs"):
-                yield DataTable(id="all-jobs", cursor_type="row")
+                yield DataTable(id="by-use", cell_padding=0, cursor_type="row")
             with TabPane("Nodes", id="nodes"):
-                yield DataTable(id="all-nodes", cursor_type="row")
-            with TabPane("Load", id="load"), VerticalScroll():
-                yield Static(id="status")
-                for number, name in enumerate(_LOAD):
-                    yield Static(name, classes="title", id=f"title-{number}")
-                    yield Sparkline([0.0], id=f"load-{number}")
+                yield DataTable(id="all-nodes", cell_padding=0, cursor_type="row")
+            with TabPane("Load", id="load"):
+                yield Static(id="status", markup=False)
+                with Grid(id="curves"):
+                    for number, name in enumerate(_LOAD):
+                        title = Static(name, classes="title", id=f"title-{number}")
+                        yield Vertical(title, Sparkline([0.0], id=f"load-{number}"))
         yield Footer()
 
     def on_mount(self) -> None:
-        """Name the columns, and begin to look."""
+        """Begin to look."""
         self.query_one("#processes", Tree).show_root = False
-        self._table("by-use").add_columns("process", "pid", "status", "mailbox", "msg/s", "cpu %", "memory", "up s")
-        self._table("all-jobs").add_columns(*_JOBS)
-        self._table("all-nodes").add_columns(*_NODES)
+        self._table("all-jobs").focus()
         self.action_refresh_now()
         self.set_interval(self.interval_s, self.action_refresh_now)
+
+    def action_page(self, page: str) -> None:
+        """Go to a page, and into what it shows."""
+        self.set_focus(None)
+        self.query_one(TabbedContent).active = page
+        for widget in self.query(f"#{page} DataTable, #{page} Tree"):
+            widget.focus()
+
+    def check_action(self, action: str, parameters: tuple[object, ...]) -> bool:
+        """Pages are turned, and jobs cancelled, only where they are seen."""
+        if action not in ("page", "cancel_job"):
+            return True
+        if len(self.screen_stack) > 1:
+            return False
+        return action == "page" or all(each.active == "jobs" for each in self.query(TabbedContent))
+
+    def on_tabbed_content_tab_activated(self) -> None:
+        """The footer has the keys of this page."""
+        self.refresh_bindings()
+
+    def action_cancel_job(self) -> None:
+        """Ask, and cancel the job that was under the cursor then, wherever that is meanwhile."""
+        chosen = self._chosen("all-jobs")
+        job = next((row for row in self.before.jobs if str(row["job"]) == chosen), None) if self.before else None
+        if job is None:
+            return
+
+        def work() -> None:
+            self.call_from_thread(self.notify, escape(cancel(self.config, job["id"])))
+
+        def answered(yes: bool | None) -> None:
+            if yes:
+                self.run_worker(work, thread=True, group="cancels")
+
+        whose = visible(f"{job['name']}, of {user_name(job['user'])}")[:200]
+        self.push_screen(Question(f"Cancel job {job['id'][:100]} ({whose})?"), answered)
 
     def action_refresh_now(self) -> None:
         """Look, beside what is shown, and show it when it is there."""
@@ -92,9 +144,10 @@ class ObserverApplication(App[None]):
         self.sub_title = f"{seen.status['cluster']}: {seen.status['status']}"
         self._show_tree(seen, rows)
         ranked = sorted(rows.values(), key=lambda row: (row["messages"], row["handled"]), reverse=True)
-        self._fill("by-use", [_use(row) for row in ranked])
-        self._fill("all-jobs", [[_cell(row[name]) for name in _JOBS] for row in seen.jobs])
-        self._fill("all-nodes", [[_cell(row[name]) for name in _NODES] for row in seen.nodes])
+        names = {row["pid"]: {"process": row["name"] or row["id"]} for row in _flat(seen.tree)}
+        self._fill("by-use", {row["pid"]: _use(row | names.get(row["pid"], {})) for row in ranked})
+        self._fill("all-jobs", {str(row["job"]): _job(row) for row in seen.jobs})
+        self._fill("all-nodes", {row["node"]: [row[name] for name in _NODES] for row in seen.nodes})
         self._show_load(seen, before, sum(row["mailbox"] for row in rows.values()))
 
     def _show_tree(self, seen: Look, rows: dict[str, dict[str, Any]]) -> None:
@@ -123,11 +176,10 @@ class ObserverApplication(App[None]):
 
     def _show_load(self, seen: Look, before: Look, mailboxes: int) -> None:
         seconds = max(seen.at_s - before.at_s, 0.001)
-        states = [row["state"] for row in seen.jobs]
         figures = (
             (seen.handled - before.handled) / seconds,
-            float(states.count("RUNNING")),
-            float(states.count("PENDING")),
+            float(seen.counts["running"]),
+            float(seen.counts["pending"]),
             float(mailboxes),
         )
         for number, (name, figure) in enumerate(zip(_LOAD, figures, strict=True)):
@@ -144,12 +196,22 @@ class ObserverApplication(App[None]):
     def _table(self, name: str) -> DataTable[Any]:
         return self.query_one(f"#{name}", DataTable)
 
-    def _fill(self, name: str, rows: list[list[Any]]) -> None:
+    def _chosen(self, name: str) -> str | None:
+        """The key of the row under a table's cursor."""
         table = self._table(name)
-        row, offset = table.cursor_row, table.scroll_offset
-        table.clear()
-        table.add_rows(rows)
-        table.move_cursor(row=min(row, max(len(rows) - 1, 0)), scroll=False)
+        return table.ordered_rows[table.cursor_row].key.value if table.cursor_row < table.row_count else None
+
+    def _fill(self, name: str, rows: dict[str, list[Any]]) -> None:
+        """The cursor stays with its row, where that is still there."""
+        table, chosen = self._table(name), self._chosen(name)
+        at, offset = list(rows).index(chosen) if chosen in rows else table.cursor_row, table.scroll_offset
+        widths = [width * max(self.size.width, NARROW) // NARROW for width in _COLUMNS[name].values()]
+        table.clear(columns=True)
+        for title, width in zip(_COLUMNS[name], widths, strict=True):
+            table.add_column(title, width=width + 1)
+        for key, values in rows.items():
+            table.add_row(*map(_cell, values, widths), key=key)
+        table.move_cursor(row=min(at, max(len(rows) - 1, 0)), scroll=False)
         table.scroll_to(offset.x, offset.y, animate=False)
 
     def on_tree_node_selected(self, event: Tree.NodeSelected[str]) -> None:
@@ -160,7 +222,7 @@ class ObserverApplication(App[None]):
     def on_data_table_row_selected(self, event: DataTable.RowSelected) -> None:
         """Enter on a process in the list, too."""
         if event.data_table.id == "by-use":
-            self.push_screen(ProcessPage(self.config, str(event.data_table.get_row(event.row_key)[1])))
+            self.push_screen(ProcessPage(self.config, str(event.row_key.value)))
 
 
 class ProcessPage(Screen[None]):
@@ -236,16 +298,23 @@ def _label(row: dict[str, Any], use: dict[str, Any]) -> Text:
         label.append(f"  {row['status']}", "red")
     if row["restarts"]:
         label.append(f"  restarts {row['restarts']}", "yellow")
-    if use:
+    if use and row["kind"] == "worker":
         label.append(f"  mailbox {use['mailbox']}  {use['messages']:.0f}/s  {size(use['memory'])}", "dim")
     return label
 
 
 def _use(row: dict[str, Any]) -> list[Any]:
-    figures = (row["mailbox"], f"{row['messages']:.1f}", f"{row['cpu']:.1f}", size(row["memory"]), f"{row['up_s']:.0f}")
+    figures = (row["mailbox"], f"{row['messages']:.1f}", f"{row['cpu']:.1f}", size(row["memory"]))
     return [row["process"], row["pid"], row["status"], *figures]
 
 
-def _cell(value: Any) -> Text:
+def _job(row: dict[str, Any]) -> list[Any]:
+    user, where = user_name(row["user"]), row["reason"] if row["state"] == "PENDING" else row["nodes"]
+    return [row["id"], row["name"], user, row["state"], row["partition"], duration(row["time_s"]), where]
+
+
+def _cell(value: Any, width: int = NARROW) -> Text:
     """A text that is no markup: users write it."""
-    return Text("" if value is None else visible(str(value)))
+    text = Text("" if value is None else visible(str(value)), no_wrap=True)
+    text.truncate(width, overflow="ellipsis")
+    return text

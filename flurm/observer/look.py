@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.cli.common import NotRunning, ask
+from flurm.cli.common import NotRunning, NotYours, ask
 from flurm.config import Config
 
 __all__ = ["Look", "leave_process", "look", "process_page"]
@@ -18,7 +18,8 @@ KEPT_MESSAGES = 30
 _EXPRESSION = """{
     "status": status(),
     "processes": recon.processes(),
-    "jobs": job_manager.list_jobs(limit=500),
+    "jobs": job_manager.queue(limit=500),
+    "counts": health.check()["jobs"],
     "nodes": node_manager.list_nodes(),
     "scheduler": scheduler.status(),
 }"""
@@ -32,6 +33,7 @@ class Look(msgspec.Struct):
     status: dict[str, Any] = {}
     processes: dict[str, dict[str, Any]] = {}
     jobs: list[dict[str, Any]] = []
+    counts: dict[str, int] = {}
     nodes: list[dict[str, Any]] = []
     scheduler: dict[str, Any] = {}
     error: str = ""
@@ -48,7 +50,7 @@ def look(config: Config) -> Look:
     try:
         tree = ask(config, "/api/tree")
         seen = _evaluate(config, _EXPRESSION)
-    except (NotRunning, ValueError) as error:
+    except (NotRunning, NotYours, ValueError) as error:
         return Look(at_s, error=str(error))
     processes = {row["pid"]: row for row in seen.pop("processes")}
     return Look(at_s, tree=tree, processes=processes, **seen)

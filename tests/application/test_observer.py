@@ -29,12 +29,12 @@ def config(tmp_path_factory):
 
 
 class Terminal:
-    """A program in a tmux of its own: keys in, screen out."""
+    """A program in a tmux of its own, of 80x24: keys in, screen out."""
 
     def __init__(self, socket: Path, command: list[str], environment: dict[str, str]) -> None:
         self._tmux = ["tmux", "-f", "/dev/null", "-S", str(socket)]
         subprocess.run(
-            [*self._tmux, "new-session", "-d", "-x", "140", "-y", "50", "-s", "it", *command],
+            [*self._tmux, "new-session", "-d", "-x", "80", "-y", "24", "-s", "it", *command],
             env={name: value for name, value in environment.items() if name not in ("LINES", "COLUMNS")}
             | {"TERM": "xterm-256color"},
             check=True,
@@ -74,19 +74,19 @@ def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
     command = [sys.executable, "-m", "flurm.cli.main", "observer", "--interval", "0.3"]
     terminal = Terminal(tmp_path / "tmux", command, {**os.environ, "FLURM_CONF": str(config)})
     try:
-        terminal.expect("flurm_sup", "rest_for_one", "flurm_queue_manager", "test: healthy")
-        terminal.press("Tab", "Down", "Down", "Enter")
-        terminal.expect("module", "vsn", "links", "last messages")
+        terminal.expect(job_id, "watched", "JobHeldUser", "test: healthy", "Cancel job")
+        terminal.press("2")
+        assert "Cancel job" not in terminal.expect("flurm_sup", "rest_for_one", "Refresh  1-5")
+        terminal.press("Down", "Down", "Enter")
+        terminal.expect("module", "vsn", "links")
         terminal.press("Escape")
         terminal.expect("Processes", "flurm_consensus")
-        terminal.press("BTab", "Right")
-        terminal.expect("PID".lower(), "msg/s", "cpu %")
-        terminal.press("Right")
-        terminal.expect(job_id, "watched", "JobHeldUser")
-        terminal.press("Right")
-        terminal.expect("memory_mib", "IDLE")
-        terminal.press("Right")
-        terminal.expect("messages/s:", "jobs pending: 1", "flurm_sched_backfill")
+        terminal.press("3")
+        terminal.expect("pid", "msg/s", "cpu %", "memory")
+        terminal.press("4")
+        terminal.expect("memory_mib", "IDLE", "reason")
+        terminal.press("5")
+        terminal.expect("messages/s:", "jobs pending: 1", "mailboxes:", "flurm_sched_backfill")
         terminal.press("q")
         until(terminal.ended, 10)
     finally:
