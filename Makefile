@@ -3,6 +3,7 @@
 VENV ?= .venv
 PY := $(VENV)/bin/python
 READY := $(VENV)/.ready
+RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
 SECONDS ?= 60
 MODEL ?= default
@@ -23,12 +24,16 @@ help: ## list the targets
 
 $(READY): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV)
+	@touch $@ $(RUNS)
+
+$(RUNS): pyproject.toml .ci/setup-python
+	@.ci/setup-python $(VENV) observer
 	@touch $@
 
-demo: $(READY) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
+demo: $(RUNS) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
 	@$(PY) -m flurm.cli.demo
 
-run: $(READY) ## the same, and stay in the foreground until interrupted
+run: $(RUNS) ## the same, and stay in the foreground until interrupted
 	@$(PY) -m flurm.cli.demo --stay
 
 slurm: ## install the Debian packages that tests with real Slurm need (as root; otherwise those tests are skipped)

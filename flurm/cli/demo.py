@@ -35,6 +35,8 @@ def main(argv: list[str] | None = None) -> int:
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # whoever read has seen enough
         return 1
+    except KeyboardInterrupt:
+        return 130
 
 
 def _demonstrate(stay: bool) -> int:
@@ -52,6 +54,8 @@ def _demonstrate(stay: bool) -> int:
     finally:
         stopped = _flurm(config, "stop", quiet=True)  # first of all: nobody may read any more
         print(f"$ flurm stop\n{stopped.stdout}", end="", flush=True)
+    if succeeded and not stay:
+        print("\n`make run` keeps such a cluster, with its page; `pipx install .` gives you the command `flurm`.")
     return 0 if succeeded else 1
 
 
@@ -90,7 +94,7 @@ def _free_ports(count: int) -> list[int]:
 
 
 def _flurm(config: Path, command: str, *arguments: str, quiet: bool = False) -> subprocess.CompletedProcess[str]:
-    shown = " ".join(["flurm", command, *arguments])
+    shown = shlex.join(["flurm", command, *arguments])
     if not quiet:
         print(f"$ {shown}", flush=True)
     done = subprocess.run(
@@ -140,8 +144,19 @@ def _run_with_slurms_own(slurm_conf: Path) -> None:
         if not quiet:
             print(f"$ {shlex.join(words)}", flush=True)
         environment = {**os.environ, "SLURM_CONF": str(slurm_conf)}
-        bounded = ("timeout", f"{JOB_TIMEOUT_S:g}", *words)
-        done = subprocess.run(bounded, env=environment, cwd=DIRECTORY, capture_output=True, text=True, check=False)
+        try:
+            done = subprocess.run(
+                words,
+                env=environment,
+                cwd=DIRECTORY,
+                capture_output=True,
+                text=True,
+                timeout=JOB_TIMEOUT_S,
+                check=False,
+            )
+        except subprocess.TimeoutExpired:
+            print(f"{words[0]} has not ended in {JOB_TIMEOUT_S:g} s", flush=True)
+            return ""
         if not quiet or done.returncode:
             print(done.stdout, done.stderr, sep="", end="", flush=True)
         return done.stdout
