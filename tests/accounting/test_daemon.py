@@ -1,6 +1,7 @@
 """flurmdbd among a site's scripts, with a database that goes away, and in slurmdbd's place."""
 
 import json
+import os
 import re
 import time
 
@@ -31,7 +32,7 @@ def test_it_is_started_told_and_ended_as_slurmdbd_is():
     with Office(Cast("flurmdbd")) as office:
         assert "killing old daemon" in office.tries(f"{OWN}; flurm slurmdbd -Rtestc -n 5 -v").stderr
         assert office.does(f"ps -o ni=,comm= {PID}; readlink /proc/{PID}/cwd").split() == [
-            "5",
+            str(min(os.nice(0) + 5, 19)),
             "slurmdbd",
             "/mnt/cluster",
         ]
