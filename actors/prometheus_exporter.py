@@ -1,6 +1,6 @@
-"""Prometheus exporter: serves HTTP, to everybody on `http_port` and to its own user on the control socket.
+"""Prometheus exporter: serves HTTP, to all on `http_port` and the users' socket, to its user on the control socket.
 
-That lies in the state directory, and has an application of its own: what changes anything is not served on TCP.
+Both sockets lie in the state directory. The control socket has an application of its own, with the console in it.
 
 Calls    "status" -> dict
 Infos    Renew
@@ -13,6 +13,7 @@ from __future__ import annotations
 import os
 import socket
 from collections.abc import Callable, Iterable, Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,18 +21,20 @@ import msgspec
 import structlog
 
 from actors.environment import ControllerEnvironment
-from actors.net.http_servers import Connection, OwnersConnection, Servers, serve
+from actors.net.http_servers import Connection, OwnersConnection, Servers, UsersConnection, serve
 from actors.published import Page
 from flurm.config import Config
-from flurm.config.nearby import CONTROL_SOCKET
+from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve
 
 SERVED = {
-    socket.AF_UNIX: ("flurm.web.app:create_control", OwnersConnection),
-    socket.AF_INET: ("flurm.web.app:create", Connection),
+    CONTROL_SOCKET: ("flurm.web.app:create_control", OwnersConnection),
+    USERS_SOCKET: ("flurm.web.app:create", UsersConnection),
+    None: ("flurm.web.app:create", Connection),
 }
-"""Kind of socket -> its application, and who may connect."""
+"""Name of a socket's file, None for TCP -> its application, and who may connect."""
+MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
 CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control")
 """Modules whose functions a running application holds, which therefore go on as they were when the modules change."""
 THIS_HOST = "127.0.0.1"
@@ -65,21 +68,22 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
 
     def _opened(self, config: Config) -> Iterator[socket.socket]:
         """The sockets to serve on, but for those that cannot be had; what became of the page is told by then."""
-        page, path = (config.http_host or THIS_HOST, config.http_port), Path(config.state_dir) / CONTROL_SOCKET
+        page = (config.http_host or THIS_HOST, config.http_port)
         if config.http_port:
             where = "{}:{}".format(*page)
             found = _tried(where, lambda: socket.create_server(page))
             self.system.env.published.page = Page(where, found if isinstance(found, str) else None)
             if not isinstance(found, str):
                 yield found
-        found = _tried(str(path), lambda: _control_socket(path))
-        if not isinstance(found, str):
-            yield found
+        for path in (Path(config.state_dir, name) for name in MODES):
+            found = _tried(str(path), partial(_unix_socket, path))
+            if not isinstance(found, str):
+                yield found
 
     def _serve(self, sockets: Iterable[socket.socket]) -> Servers:
         servers = []
         for each in sockets:
-            application, connection = SERVED[each.family]
+            application, connection = SERVED[Path(each.getsockname()).name if each.family == socket.AF_UNIX else None]
             servers.append(serve(resolve(application)(self.system), each, connection))
         served = self.system.env.published.http_servers = Servers(servers)
         return served
@@ -124,12 +128,13 @@ def _tried(where: str, open_one: Callable[[], socket.socket]) -> socket.socket |
         return reason
 
 
-def _control_socket(path: Path) -> socket.socket:
-    """A unix socket that only this user can reach: who holds the state directory may replace a stale one."""
+def _unix_socket(path: Path) -> socket.socket:
+    """A socket that those can reach whom it is for: who holds the state directory may replace a stale one."""
     path.unlink(missing_ok=True)
     opened = socket.socket(socket.AF_UNIX)
     os.fchmod(opened.fileno(), 0o600)  # the file is made with the mode of the socket: at no time can others open it
     opened.bind(str(path))
+    path.chmod(MODES[path.name])
     opened.listen()
     return opened
 

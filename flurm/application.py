@@ -36,7 +36,7 @@ from flurm.bridge.orders import Order
 from flurm.bridge.users import ids_of
 from flurm.config import Config, authority_of, load
 from flurm.config.accounting import keeper_of
-from flurm.config.nearby import CONTROL_SOCKET
+from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
 from flurm.core import machine
 from flurm.core.effects import Rejected, Reply
 from flurm.embedded_node import EmbeddedNode
@@ -126,7 +126,7 @@ class Application:
             self.store = Store(Path(config.state_dir))
         reading = preparing.read(config)
         ids = (self._user.uid, self._user.gid) if self._user is not None else None
-        authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), ids=ids)
+        authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), ids=ids, serves_users=True)
         join_key = preparing.join_key_of(config) if config.join_port else b""
         if config.embedded_node_name is not None:
             node_daemon.check(config)
@@ -242,8 +242,9 @@ class Application:
             self.system.stop()
             if self.system.env.accounts is not None:
                 self.system.env.accounts.close()
-            with contextlib.suppress(OSError):
-                Path(self.config.state_dir, CONTROL_SOCKET).unlink()
+            for name in (USERS_SOCKET, CONTROL_SOCKET):
+                with contextlib.suppress(OSError):
+                    Path(self.config.state_dir, name).unlink()
         if self.join_door is not None:
             self.join_door.close()
         if self.peering is not None:

@@ -86,6 +86,7 @@ PARTS = {
         3,
         "first_minute",
     ),
+    "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 3, "rest"),
     "wire": Part(
         "messages, credentials, certificates, what peers and strangers send",
         15,

@@ -211,3 +211,8 @@ class ForwardedConnection:
 def decode(payload: bytes) -> Forwarded:
     """A request that another controller forwards. Raises msgspec.DecodeError."""
     return _requests.decode(payload)
+
+
+def decode_answer(payload: bytes) -> Answer:
+    """What a `ForwardedConnection` has been sent."""
+    return _answers.decode(payload)

@@ -2,7 +2,7 @@
 
 So whoever fills one of them holds up none of the others. On each at most MAX_CONNECTIONS are held: for one too many the
 one that came first goes, so that those that say nothing keep nobody out. Nothing that a request says about where it
-comes from is believed; on the control socket the kernel says who has connected.
+comes from is believed; on unix sockets the kernel says who has connected.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from actors.net.peer_credentials import peer_credentials
 from flurm.threads import adopt, helper
 
-__all__ = ["Connection", "HttpServer", "OwnersConnection", "Servers", "serve"]
+__all__ = ["PEER", "Connection", "HttpServer", "OwnersConnection", "Servers", "UsersConnection", "serve"]
 
 MAX_CONNECTIONS = 256
 BACKLOG = 128
@@ -30,6 +30,8 @@ GRACE_S = 1
 """For requests that are under way when a server ends."""
 STOP_TIMEOUT_S = 3.0
 ROOT = 0
+PEER = "peer"
+"""The key of the `Credentials` in the state of a request that has come by the users' socket."""
 
 
 class Connection(H11Protocol):
@@ -44,6 +46,14 @@ class Connection(H11Protocol):
             first: Any = min(self.connections, key=lambda each: each.came_s)  # type: ignore[union-attr]
             self.connections.discard(first)
             first.transport.abort()
+
+
+class UsersConnection(Connection):
+    """A connection to the users' socket: each of its requests says who has connected."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        self.app_state = {PEER: peer_credentials(transport.get_extra_info("socket"))}
+        super().connection_made(transport)
 
 
 class OwnersConnection(Connection):

@@ -3,12 +3,14 @@
 `auth_type` is the main plugin: munge, slurm (tokens signed with slurm.key) or none (believed of this host alone).
 `auth_alt_types` may add jwt: tokens of users, signed with jwt_key. A key that is named must be there; one that is not
 is found where Slurm keeps it, or made below the state directory on first use. Both keys are a file's bytes as they are,
-however many, be it a PEM file or a line of text: sites have such.
+however many, be it a PEM file or a line of text: sites have such. Without a slurm.conf a controller gives and
+takes tokens anyway, so that page and REST work from the first start: their key is then derived from the main plugin's.
 
 With none everybody is believed to be who he says he is. A daemon that is root would run his jobs as whoever that is,
 root too: it does not start unless that is meant, and nobody but the users of this host can reach it.
 """
 
+import hmac
 import os
 import pwd
 import socket
@@ -16,7 +18,7 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
-from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, create_key, load_or_create_munge_key, read_key
+from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, OWN_BYTES, create_key, load_or_create_munge_key, read_key
 from flurm.config.records import Config
 from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
 from protocol.auth.authority import UserIds
@@ -48,10 +50,12 @@ def authority_of(
     user_ids: UserIds,
     replay_cache: ReplayCache | None = None,
     ids: tuple[int, int] | None = None,
+    serves_users: bool = False,
 ) -> Authority:
     """Who decides for a daemon of this configuration whom a frame is from. Raises ConfigError.
 
     ids: uid and gid that this process will have, where it is about to become somebody else.
+    serves_users: users come to it with tokens, as to a controller.
     """
     slurm_user_uid = _uid_of(config.slurm_user)
     own_uid = os.getuid() if ids is None else ids[0]
@@ -62,7 +66,7 @@ def authority_of(
         signer,
         launch_signer=_launch_signer(config, signer),
         reader_uids=() if own_uid == 0 else (own_uid, slurm_user_uid),
-        jwt_key=jwt_key_of(config),
+        jwt_key=jwt_key_of(config) or (_derived_jwt_key(config, signer) if serves_users else None),
         user_ids=user_ids,
         privileged_uids=frozenset((0, own_uid, slurm_user_uid)),
         replay_cache=replay_cache,
@@ -98,6 +102,16 @@ def jwt_key_of(config: Config) -> TokenKey | None:
         return None
     path = config.jwt_key or _usual_jwt_key(config)
     return _key_of(path, "jwt_key", may_create=config.jwt_key is None)
+
+
+def _derived_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -> TokenKey | None:
+    """A key that all controllers have without a file of its own, and that tells nothing of the one it is made of."""
+    if config.slurm_conf is not None:
+        return None
+    if isinstance(signer, NoneSigner):
+        return TokenKey(os.urandom(OWN_BYTES))
+    secret = signer.key.secret if isinstance(signer, TokenSigner) else load_or_create_munge_key(config)
+    return TokenKey(hmac.digest(secret, f"tokens of the users of {config.cluster_name}".encode(), "sha256"))
 
 
 def _usual_jwt_key(config: Config) -> str:

@@ -20,11 +20,13 @@ from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.records import Config
 
-__all__ = ["CLIENT_CONF", "CONTROL_SOCKET", "SENT_FILE", "is_slurm_conf", "is_started", "load_nearest"]
+__all__ = ["CLIENT_CONF", "CONTROL_SOCKET", "SENT_FILE", "USERS_SOCKET", "is_slurm_conf", "is_started", "load_nearest"]
 
 CLIENT_CONF = "slurm.conf"
 CONTROL_SOCKET = "flurm.sock"
 """In the state directory from the start of a controller until it is stopped."""
+USERS_SOCKET = "rest.sock"
+"""Beside it: what `http_port` serves, to every user of the machine in his own name."""
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)

@@ -23,8 +23,8 @@ from protocol.auth.identity import (
     authenticate,
     check_body,
 )
-from protocol.auth.jwt import JwtSigner, claimed_user, token_user
-from protocol.auth.munge import ANY, CredentialError, MungeKey
+from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, claimed_user, token_user
+from protocol.auth.munge import ANY, CredentialError, MungeKey, RestrictedCredential
 from protocol.auth.replays import ReplayCache
 from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token
 from protocol.auth.tokens import TokenKey
@@ -115,6 +115,23 @@ class Authority:
         if request.auth is not None and request.auth.plugin_id == AUTH_PLUGIN_JWT:
             return JwtSigner()
         return self.signer
+
+    def holder_of(self, token: str, now_s: float) -> Identity:
+        """Whom a user's token was made for. Raises the subclass of CredentialError that says what is wrong."""
+        if self.jwt_key is None:
+            raise UnsupportedPlugin("this cluster takes no tokens: its slurm.conf needs AuthAltTypes=auth/jwt")
+        return self._known(token_user(self.jwt_key, token, now_s))
+
+    def speaker(self, holder: Identity, named: str | None) -> Identity:
+        """Whom somebody speaks for who names a user: himself, or anybody if he is privileged. Raises
+        CredentialError."""
+        if not named:
+            return holder
+        if self.is_privileged(holder.uid):
+            return self._known(named)
+        if (self._user_ids(named) or (None,))[0] != holder.uid:
+            raise RestrictedCredential(f"only root and SlurmUser may speak for {named[:MAX_USER_NAME]!r}")
+        return holder
 
     def _bearer(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
         claims = check_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self._reader_uids)

@@ -27,6 +27,8 @@ from protocol.messages import (
     SetDebugLevel,
     ShutdownRequest,
     StepUpdate,
+    TokenRequest,
+    TokenResponse,
 )
 from protocol.schema import Record
 
@@ -51,6 +53,7 @@ OPTIONS = (
     flag("yaml", ""),
 )
 _RESERVATION = Word("ReservationName", 3)
+_LONGEST_LIFESPAN_S = 0x7FFFFFFE
 _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
 
@@ -135,6 +138,29 @@ def _schedloglevel(words: list[str], controller: Callable[[], Controller]) -> in
         raise CommandError(f"invalid schedlog level: {words[0]}")
     record = SetDebugLevel(debug_level=levels[words[0].lower()])
     return _simple(controller(), MessageType.REQUEST_SET_SCHEDLOG_LEVEL, record, "slurm_set_schedlog_level error")
+
+
+def _token(words: list[str], controller: Callable[[], Controller]) -> int:
+    """`token [lifespan=SECONDS] [username=NAME]`: a line for the shell's `export`."""
+    request = TokenRequest()
+    for word in words:
+        key, _, value = word.partition("=")
+        if key.lower() == "lifespan" and value.lower() in ("infinite", "unlimited"):
+            request.lifespan = _LONGEST_LIFESPAN_S
+        elif key.lower() == "lifespan" and value.isdecimal():
+            request.lifespan = min(int(value), _LONGEST_LIFESPAN_S)
+        elif key.lower() == "username" and value:
+            request.username = value
+        else:
+            raise CommandError(f"scontrol: error: Invalid option: {word}; known are lifespan=SECONDS, username=NAME")
+    try:
+        token = controller().fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, request).token
+    except Refused as error:
+        raise CommandError(f"scontrol: error: no token: {error}") from error
+    if not token:
+        raise CommandError("scontrol: error: no token: this cluster's slurm.conf needs AuthAltTypes=auth/jwt")
+    print(f"SLURM_JWT={token}")
+    return 0
 
 
 def _simple(controller: Controller, msg_type: MessageType, record: object, failure: str) -> int:
@@ -223,6 +249,7 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "se[tdebug]": _setdebug,
     "setdebugf[lags]": _setdebugflags,
     "shutdown": _shutdown,
+    "tok[en]": _token,
     "u[pdate]": _update,
 }
 KEYWORDS = in_full(_SHOW, JOB_COMMANDS, _COMMANDS)
