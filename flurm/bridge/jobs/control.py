@@ -47,7 +47,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
     owner = owner_of(record, context)
     if isinstance(owner, Rejected):
         return owner
-    target = _target(record.job_id_str, record.job_id, context)
+    target = _to_change(record, context)
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     dependencies = dependencies_of(record)
@@ -67,6 +67,11 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
             array_limit=int(limit[1]) if limit else None,
         )
     )
+
+
+def _to_change(record: wire.JobDescription, context: Context) -> Target | None:
+    """From 25.11 on a job's number stands in `step_id`."""
+    return _target(record.job_id_str, record.step_id.job_id or record.job_id, context)
 
 
 def _changes(record: wire.JobDescription, target: Target, context: Context) -> dict[str, object] | Rejected:
@@ -119,7 +124,7 @@ def _check_times(changes: dict[str, object], jobs: list[Job], context: Context) 
 
 def job_to_change(record: wire.JobDescription, context: Context) -> Job | None:
     """The job that an update is for, None where there is none, or none that whoever asks may change."""
-    job = _first(_target(record.job_id_str, record.job_id, context), context)
+    job = _first(_to_change(record, context), context)
     return job if job is not None and may_touch(context.cluster, job, context.uid) else None
 
 
