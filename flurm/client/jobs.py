@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Sequence
-from itertools import pairwise
 
+from flurm.bridge.task_lists import as_written, ranges, task_ids
 from flurm.client.texts import amount
 from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag, NodeState
 from protocol.hostlist import count, expand
@@ -40,7 +39,6 @@ _REASON_IN_PLACE_OF_NODES = {
 _REASONS = {int(each): each.text for each in JobReason}
 _SHARING = {int(JobShared.NONE): "NO", int(JobShared.OK): "YES", int(JobShared.USER): "USER", int(JobShared.MCS): "MCS"}
 _TASK_TEXT_LIMIT = 64
-_SHORTEST_STEPPED = 10
 
 
 def base(job: JobInfo) -> int:
@@ -69,26 +67,9 @@ def job_id_text(job: JobInfo) -> str:
     return str(job.job_id)
 
 
-def task_ids(text: str) -> list[int]:
-    """The numbers in an array's task expression, which is a bitmap `0x..%limit` on the wire, or plain ranges."""
-    text = text.partition("%")[0]
-    if text.startswith("0x"):
-        mask = int(text, 16)
-        return [index for index in range(mask.bit_length()) if mask >> index & 1]
-    found: list[int] = []
-    for part in filter(None, text.split(",")):
-        ends, _, step = part.partition(":")
-        first, _, last = ends.partition("-")
-        found += range(int(first), int(last or first) + 1, int(step or 1))
-    return found
-
-
 def task_text(job: JobInfo) -> str:
     """What is left of an array as it is shown: `0-9`, `0-90:10%4`, cut off after 64 characters with `...`."""
-    text = job.array_task_str or ""
-    if text.startswith("0x"):
-        ids = task_ids(text)
-        text = _regular(ids) or ranges(ids)
+    text = as_written(job.array_task_str or "")
     longest = _task_text_limit()
     if longest and len(text) >= longest:
         text = text[: max(longest - 4, 0)] + "..."[: longest - 1]
@@ -101,24 +82,6 @@ def _task_text_limit() -> int:
     if given is None or given.startswith("-"):
         return _TASK_TEXT_LIMIT
     return int(given) if given.isdecimal() else 0
-
-
-def _regular(ids: list[int]) -> str:
-    steps = {after - before for before, after in pairwise(ids)}
-    if ids[-1] - ids[0] > _SHORTEST_STEPPED and len(steps) == 1 and (step := steps.pop()) > 1:
-        return f"{ids[0]}-{ids[-1]}:{step}"
-    return ""
-
-
-def ranges(ids: Sequence[int]) -> str:
-    """Numbers in their order as text: `0,2-5`."""
-    runs: list[list[int]] = []
-    for each in ids:
-        if runs and runs[-1][1] == each - 1:
-            runs[-1][1] = each
-        else:
-            runs.append([each, each])
-    return ",".join(str(first) if first == last else f"{first}-{last}" for first, last in runs)
 
 
 def reason(job: JobInfo) -> str:

@@ -6,6 +6,7 @@ import time
 
 import pytest
 
+from flurm.bridge.times import parse_minutes, parse_moment
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.main import run
@@ -13,7 +14,6 @@ from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import from_script
 from flurm.client.sbatch.options import OPTIONS
 from flurm.client.squeue.command import OPTIONS as SQUEUE
-from flurm.client.times import parse_minutes, parse_moment
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType
 from protocol.messages import JobDescription

@@ -11,10 +11,10 @@ from functools import cached_property
 from typing import Any
 
 from flurm.accounting import tres
+from flurm.bridge.times import parse_moment
 from flurm.client import texts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
-from flurm.client.times import parse_moment
 from flurm.config.accounting import accounting_of, daemon_addresses, keeper_of
 from flurm.net.persistent import Connection, TurnedDown, connect
 from flurm.net.rpc import Unreachable

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Any
 
+from flurm.bridge.times import parse_minutes, parse_moment
 from flurm.client.errors import CommandError
-from flurm.client.times import parse_minutes, parse_moment
 
 __all__ = [
     "NotACount",

@@ -6,10 +6,10 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from flurm.bridge.times import parse_minutes
 from flurm.client import texts
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
-from flurm.client.times import parse_minutes
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, LEVELS
 from protocol.constants import INFINITE, NO_VAL
