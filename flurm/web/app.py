@@ -24,7 +24,7 @@ from actors.tracer import TRACER, Recent
 from flurm import __version__
 from flurm.config.records import bracketed
 from flurm.otp import OtpError
-from flurm.web import console, control
+from flurm.web import console, control, rest
 from flurm.web.headers import Careful
 from flurm.web.metrics import TreeCollector
 from flurm.web.page import MOST_JOBS, render
@@ -33,7 +33,8 @@ from flurm.web.viewer import ADMINISTRATOR, STRANGER, Viewer
 
 def create(system: ControllerSystem) -> Starlette:
     """The application for everybody, over a running system."""
-    return Starlette(routes=_reading(system, Viewer(system, STRANGER)), middleware=[Middleware(Careful)])
+    routes = [*_reading(system, Viewer(system, STRANGER)), *rest.routes(system)]
+    return Starlette(routes=routes, middleware=[Middleware(Careful)])
 
 
 def create_control(system: ControllerSystem) -> Starlette:

@@ -14,14 +14,16 @@ A handler is done with a request before its answer is written to the HTTP client
 
 from __future__ import annotations
 
+import errno
 import queue
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 from weakref import WeakValueDictionary
 
 import anyio
 import anyio.lowlevel
 import anyio.to_thread
+import msgspec
 from starlette.requests import HTTPConnection
 
 from actors.environment import ControllerSystem
@@ -30,22 +32,23 @@ from actors.net.http_servers import PEER
 from actors.net.serving import CALL_TIMEOUT_S
 from flurm.bridge.users import user_name
 from flurm.net.persistent import TurnedDown
-from protocol.auth import CredentialError, Identity, NoCredential
-from protocol.codec import decode_body, encode_body
+from flurm.rest import NAME_HEADER, TOKEN_HEADER
+from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
+from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame, encode_frame
-from protocol.messages import ReturnCode, ReturnCodeText
+from protocol.messages import JobInfo, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
 __all__ = ["NAME_HEADER", "TOKEN_HEADER", "Asker", "TurnedDown"]
 
-TOKEN_HEADER, NAME_HEADER = "X-SLURM-USER-TOKEN", "X-SLURM-USER-NAME"
 AT_ONCE = 4
 """So many of one user's requests are worked on at a time; his others wait, and hold no thread meanwhile."""
+MOST_WAITING = 64
 THIS_HOST = ("127.0.0.1", 0)
-_LENGTH = 4
+_LENGTH, _HEAD = 4, 64
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 _R = TypeVar("_R", bound=Record)
@@ -93,21 +96,38 @@ class Asker:
         """His login name, or his number where he has none."""
         return user_name(self.uid) or str(self.uid)
 
-    async def in_turn(self, work: Callable[[], _T]) -> _T:
-        """What `work` gives, done by a worker thread: one user takes no more than AT_ONCE of them."""
+    @property
+    def signer(self) -> FrameSigner:
+        """What makes credentials in his name, for daemons other than this one."""
+        return msgspec.structs.replace(self.system.env.authority.signer, uid=self.uid, gid=self.gid)
+
+    def turn(self) -> anyio.Semaphore:
+        """To be held while a request of his is worked on. Raises TurnedDown where MOST_WAITING wait already."""
         turns = _turns.get(None)
         if turns is None:
             _turns.set(turns := WeakValueDictionary())
-        async with turns.setdefault(self.uid, anyio.Semaphore(AT_ONCE)):
+        his = turns.setdefault(self.uid, anyio.Semaphore(AT_ONCE))
+        if his.statistics().tasks_waiting >= MOST_WAITING:
+            raise TurnedDown(errno.EAGAIN, f"{MOST_WAITING} of your requests wait already: ask again in a moment")
+        return his
+
+    async def in_turn(self, work: Callable[[], _T]) -> _T:
+        """What `work` gives, done by a worker thread in one of his turns. Raises TurnedDown."""
+        async with self.turn():
             return await anyio.to_thread.run_sync(work)
 
-    def ask(self, msg_type: int, record: Record | None = None, version: int = NEWEST) -> Record:
-        """The body of the answer to a request in this release's form; waits for it.
+    def ask(
+        self, msg_type: int, record: Record | None = None, version: int = NEWEST, *, lazily: bool = False
+    ) -> Record:
+        """The body of the answer to a request in this release's form; waits for it. `lazily`: the `jobs` of a listing
+        are an iterator, which takes a fifth of the memory.
 
         Raises TurnedDown for an error number and for silence, EncodeError where the record does not fit the wire.
         """
         frame = Frame(msg_type, version, HeaderFlag.NO_AUTH_CRED, encode_body(msg_type, record, version))
         answer = self._served(encode_frame(frame)[_LENGTH:])
+        if lazily and answer.msg_type == MessageType.RESPONSE_JOB_INFO:
+            return _job_by_job(bytes(answer.body), answer.version)
         body = decode_body(answer.msg_type, answer.body, answer.version, trailing=True)
         if answer.msg_type in _PLAIN_ANSWERS and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
             number = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
@@ -140,3 +160,16 @@ class Asker:
         if answer.parts is None:
             raise TurnedDown(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
         return decode_frame(b"".join(answer.parts)[_LENGTH:])
+
+
+def _job_by_job(data: bytes, version: int) -> Record:
+    """The body begins with the count of its jobs and ends with them: without any, what is read is its head."""
+    head, first = decode_body_at(MessageType.RESPONSE_JOB_INFO, bytes(_LENGTH) + data[_LENGTH:_HEAD], 0, version)
+
+    def jobs(offset: int) -> Iterator[JobInfo]:
+        for _ in range(int.from_bytes(data[:_LENGTH])):
+            job, offset = unpack_at(JobInfo, data, offset, version)
+            yield job
+
+    assert head is not None
+    return msgspec.structs.replace(head, jobs=jobs(first))

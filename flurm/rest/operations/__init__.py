@@ -1,0 +1,89 @@
+"""Every operation that is served, by the first part of its path, and how a call of one is carried out."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from flurm.net.persistent import TurnedDown
+from flurm.net.rpc import Unreachable
+from flurm.rest import versions
+from flurm.rest.calls import Call, Operation, Result
+from flurm.rest.operations import account_changes, accounts, cluster, hosts, jobs
+from flurm.rest.scene import Failure, Remark
+from protocol.errno import Errno
+from protocol.errors import EncodeError
+from protocol.hostlist import HostlistError
+
+__all__ = ["AREAS", "NOT_SERVED", "carry_out", "find"]
+
+AREAS: dict[str, tuple[Operation, ...]] = {
+    "slurm": (*jobs.OPERATIONS, *cluster.OPERATIONS),
+    "slurmdb": (*accounts.OPERATIONS, *account_changes.OPERATIONS),
+    "util": hosts.OPERATIONS,
+}
+NOT_SERVED = {
+    ("slurm", "GET conf"): "`scontrol show config`",
+    ("slurm", "POST partitions/"): "`scontrol update partition`",
+    ("slurm", "GET resources/{job_id}"): "`job_resources` of the job",
+    ("slurmdb", "GET conf"): "`sacctmgr show config`",
+    ("slurmdb", "POST config"): "a POST to each of its lists",
+    ("slurmdb", "POST job/{job_id}"): "`sacctmgr modify job`",
+    ("slurmdb", "POST jobs/"): "`sacctmgr modify job`",
+    ("slurmdb", "GET instance/"): "`instance_id` and `instance_type` of the node",
+    ("slurmdb", "GET instances/"): "`instance_id` and `instance_type` of the nodes",
+}
+"""What slurmrestd has besides, and what to use instead."""
+
+
+def find(method: str, path: str) -> tuple[str, int, Operation, str]:
+    """The area, the version and the operation of a request, and what its path names. Raises Failure."""
+    area, version_name, rest = [*path.strip("/").split("/", 2), "", ""][:3]
+    if (version := versions.BY_NAME.get(version_name)) is None:
+        raise Failure(f"the versions are {', '.join(versions.BY_NAME)}", Errno.ESLURM_REST_UNKNOWN_URL)
+    fitting = [each for each in AREAS.get(area, ()) if each.since <= version and _fits(each.path, rest)]
+    for each in fitting:
+        if each.method == method:
+            return area, version, each, rest.partition("/")[2].partition("/")[0] if "{" in each.path else ""
+    for (its_area, route), instead in NOT_SERVED.items():
+        if (its_area, route.split()[0]) == (area, method) and _fits(route.split()[1], rest):
+            raise Failure(f"FLURM does not serve {route}: use {instead}", Errno.ESLURM_NOT_SUPPORTED)
+    if fitting:
+        methods = " and ".join(sorted({each.method for each in fitting}))
+        raise Failure(f"this path takes {methods}", Errno.ESLURM_REST_UNKNOWN_URL_METHOD)
+    raise Failure(f"{version_name} has no such path: /openapi/v3 lists them", Errno.ESLURM_REST_UNKNOWN_URL)
+
+
+def _fits(pattern: str, path: str) -> bool:
+    wanted, given = pattern.strip("/").split("/"), path.split("/")
+    return len(wanted) == len(given) and all(a == b or (b and a[0] == "{") for a, b in zip(wanted, given, strict=True))
+
+
+def carry_out(operation: Operation, call: Call, query: dict[str, Any], body: Any = None) -> Result | None:
+    """The records of the answer; None where the call has failed, and its scene says why."""
+    try:
+        _read(operation, call, query, body)
+        return operation.function(call) or {}
+    except Failure as failure:
+        remark = failure.remark
+    except TurnedDown as refusal:
+        remark = Remark(str(refusal).strip(), refusal.number, operation.route)
+    except Unreachable as error:
+        remark = Remark(f"the keeper of accounts does not answer: {error}", Errno.ESLURM_DB_CONNECTION)
+    except EncodeError as error:
+        remark = Remark(f"{error.field.replace('_', ' ')} is out of range", Errno.ESLURM_DATA_CONV_FAILED)
+    except HostlistError as error:
+        remark = Remark(str(error), Errno.ESLURM_INVALID_NODE_NAME)
+    call.scene.errors.append(remark)
+    return None
+
+
+def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) -> None:
+    if "\0" in call.name:
+        raise Failure("expected a name without the character NUL")
+    call.query = operation.query.read(query, call.scene)
+    if operation.body is not None:
+        if not isinstance(body, dict):
+            raise Failure("expected a JSON object as the request's body")
+        call.body = operation.body.read(body, call.scene)
+    if operation.method == "DELETE" and call.scene.warnings:  # a filter that is misspelt would let more pass
+        raise Failure(f"nothing was done: {call.scene.warnings.pop(0).description}")

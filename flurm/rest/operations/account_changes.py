@@ -1,0 +1,202 @@
+"""Changes of the registry. A POST adds what is not there and changes what is; all of it is done, or nothing."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from msgspec.structs import replace
+
+from flurm.net.persistent import TurnedDown
+from flurm.rest.answers import shape_of
+from flurm.rest.calls import Call, Operation, Result, with_defaults
+from flurm.rest.kinds import TEXT, TEXTS
+from flurm.rest.operations.accounts import ACCOUNTS, ASSOCIATIONS, CLUSTERS, QOS, TRES, USERS, WCKEYS, Things
+from flurm.rest.scene import Failure
+from flurm.rest.shapes import Row, Shape
+from flurm.rest.tables.registry import ADDED
+from protocol import messages as wire
+from protocol.constants import DbdMessageType as Dbd
+from protocol.errno import Errno, errno_text
+
+__all__ = ["OPERATIONS"]
+
+
+def _change(call: Call, number: int, request: Any) -> Any:
+    """The keeper's answer; None where there was nothing to change. Raises TurnedDown."""
+    try:
+        answer = call.ask_keeper(number, request)
+    except TurnedDown as refusal:
+        if refusal.number != Errno.SLURM_NO_CHANGE_IN_DATA:
+            raise
+        return None
+    if isinstance(answer, wire.DbdLines) and answer.return_code:
+        lines = (" ".join((each or "").split()) for each in answer.items or ())
+        raise TurnedDown(answer.return_code, f"{errno_text(answer.return_code)}: {'; '.join(lines)}")
+    return answer
+
+
+def _commit(call: Call) -> None:
+    call.ask_keeper(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+
+
+def _is_there(call: Call, things: Things, name: str | None) -> bool:
+    if not name:
+        raise Failure(f"expected a name for each of the {things.key}", source=things.key)
+    return bool(call.listed(things.question, things.named(name)))
+
+
+def _put_account(call: Call, account: wire.DbAccount) -> None:
+    bare = replace(account, assoc_list=None, coordinators=None)
+    if _is_there(call, ACCOUNTS, account.name):
+        _change(call, Dbd.DBD_MODIFY_ACCOUNTS, wire.DbdModifyAccounts(ACCOUNTS.named(account.name), bare))
+    else:
+        _change(call, Dbd.DBD_ADD_ACCOUNTS, wire.DbdAccounts([bare]))
+    for each in account.assoc_list or ():
+        _add_association(call, replace(each, acct=each.acct or account.name))
+    for user in account.coordinators or ():
+        _add_coordinator(call, account.name, user)
+
+
+def _add_coordinator(call: Call, account: str | None, user: wire.DbCoord) -> None:
+    if user.direct:
+        _change(call, Dbd.DBD_ADD_ACCOUNT_COORDS, wire.DbdAccountCoords([account], USERS.named(user.name)))
+
+
+def _put_user(call: Call, user: wire.DbUser) -> None:
+    name = user.old_name or user.name
+    if not _is_there(call, USERS, name):
+        if user.old_name:
+            raise Failure(f"there is no user {user.old_name[:64]!r} to rename", Errno.ESLURM_USER_ID_MISSING)
+        _change(call, Dbd.DBD_ADD_USERS, wire.DbdUsers([wire.DbUser(name=name, admin_level=user.admin_level)]))
+    for place in user.assoc_list or ():
+        _add_association(call, replace(place, user=place.user or name))
+    for key in user.wckey_list or ():
+        _put_wckey(call, replace(key, user=key.user or name))
+    for account in user.coord_accts or ():
+        _add_coordinator(call, account.name, wire.DbCoord(name, account.direct))
+    changed = replace(user, name=user.old_name and user.name, old_name=None, assoc_list=None, wckey_list=None)
+    _change(call, Dbd.DBD_MODIFY_USERS, wire.DbdModifyUsers(USERS.named(name), changed))
+
+
+def _add_association(call: Call, place: wire.DbAssocMembers) -> None:
+    if not place.acct:
+        raise Failure("expected an account for each association", source="associations")
+    place.cluster = place.cluster or call.config.cluster_name
+    _change(call, Dbd.DBD_ADD_ASSOCS, wire.DbdAssocs([place]))
+
+
+def _put_association(call: Call, place: wire.DbAssocMembers) -> None:
+    cond = wire.DbAssocCond(
+        [place.acct], [place.cluster or call.config.cluster_name], partition_list=[place.partition or ""]
+    )
+    cond.user_list = [place.user or ""]
+    if not place.acct or not call.listed(ASSOCIATIONS.question, cond):
+        _add_association(call, place)
+    else:
+        _change(call, Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(cond, place))
+
+
+def _put_qos(call: Call, qos: wire.DbQos) -> None:
+    qos.name = qos.name or call.scene.qos.get(qos.id)
+    if _is_there(call, QOS, qos.name):
+        _change(call, Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(QOS.named(qos.name), replace(qos, name=None)))
+    else:
+        _change(call, Dbd.DBD_ADD_QOS, wire.DbdQosList([qos]))
+
+
+def _put_wckey(call: Call, key: wire.DbWckey) -> None:
+    _change(call, Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([replace(key, cluster=key.cluster or call.config.cluster_name)]))
+
+
+def _put_cluster(call: Call, cluster: wire.DbCluster) -> None:
+    _change(call, Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([cluster]))
+
+
+def _put_all(things: Things, put: Callable[[Call, Any], None]) -> Operation:
+    def function(call: Call) -> None:
+        if not (records := getattr(call.body, things.key)):
+            raise Failure(f"expected a list of {things.key}", source=things.key)
+        for each in records:
+            put(call, each)
+        _commit(call)
+
+    name = things.key.lower()
+    return Operation(f"POST {name}/", f"post_{name}", f"Add or change {things.key}", function, body=_sent_back(things))
+
+
+def _sent_back(things: Things) -> Shape:
+    """The body of a POST is the answer of a GET, whose other keys mean nothing here."""
+    _, *around = shape_of("", things.rows).rows
+    passed_over = (row._replace(source=lambda body: None) for row in around)
+    return Shape(f"{things.key.lower()}_req", *things.rows, *passed_over, make=with_defaults(**{things.key: None}))
+
+
+def _add_tres(call: Call) -> None:
+    _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(each, count=0) for each in call.body.TRES or ()]))
+
+
+def _add_everywhere(number: int, key: str) -> Callable[[Call], Result]:
+    def function(call: Call) -> Result:
+        if not (call.body.cond.acct_list if key == "accounts" else call.body.cond.user_list):
+            raise Failure(f"expected {key} in association_condition", source="association_condition")
+        if (answer := _change(call, number, call.body)) is None:
+            call.scene.warn("nothing was added")
+        _commit(call)
+        return {f"added_{key}": answer and answer.comment}
+
+    return function
+
+
+def _removed(call: Call, number: int, cond: Any) -> Result:
+    answer = _change(call, number, cond)
+    if not (names := getattr(answer, "items", None)):
+        call.scene.warn("found nothing to remove")
+    _commit(call)
+    return {"removed": names}
+
+
+def _removal(route: str, name: str, things: Things, number: int, key: str = "") -> Operation:
+    def function(call: Call) -> Result:
+        return _removed(call, number, things.named(call.name))
+
+    answer = (Row(key, TEXTS, "removed"),) if key else ()
+    return Operation(f"DELETE {route}", f"delete_{name}", f"Remove one of the {things.key}", function, answer)
+
+
+def _remove_associations(call: Call) -> Result:
+    cond = call.query
+    if not (cond.acct_list or cond.user_list or cond.id_list or cond.partition_list or cond.parent_acct_list):
+        raise Failure("expected account, user, id, partition or parent_account: this would remove all")
+    return _removed(call, Dbd.DBD_REMOVE_ASSOCS, cond)
+
+
+def _remove_association(call: Call) -> Result:
+    if (count := len(call.listed(ASSOCIATIONS.question, call.query))) > 1:
+        raise Failure(f"that means {count} associations: name one", Errno.ESLURM_DATA_AMBIGUOUS_MODIFY)
+    return _remove_associations(call)
+
+
+_PLACES = (Row("removed_associations", TEXTS, "removed"),)
+OPERATIONS = (
+    _put_all(ACCOUNTS, _put_account),
+    _put_all(USERS, _put_user),
+    _put_all(ASSOCIATIONS, _put_association),
+    _put_all(QOS, _put_qos),
+    _put_all(WCKEYS, _put_wckey),
+    _put_all(CLUSTERS, _put_cluster),
+    Operation("POST tres/", "post_tres", "Have more resources tracked", _add_tres, body=_sent_back(TRES)),
+    Operation("POST accounts_association/", "post_accounts_association", "Add accounts as sacctmgr does",
+        _add_everywhere(Dbd.DBD_ADD_ACCOUNTS_COND, "accounts"), (Row("added_accounts", TEXT),), body=ADDED["accounts"]),
+    Operation("POST users_association/", "post_users_association", "Add users to accounts as sacctmgr does",
+        _add_everywhere(Dbd.DBD_ADD_USERS_COND, "users"), (Row("added_users", TEXT),), body=ADDED["users"]),
+    _removal("account/{account_name}", "account", ACCOUNTS, Dbd.DBD_REMOVE_ACCOUNTS, "removed_accounts"),
+    _removal("user/{name}", "user", USERS, Dbd.DBD_REMOVE_USERS),
+    _removal("qos/{qos}", "single_qos", QOS, Dbd.DBD_REMOVE_QOS, "removed_qos"),
+    _removal("wckey/{id}", "wckey", WCKEYS, Dbd.DBD_REMOVE_WCKEYS, "deleted_wckeys"),
+    _removal("cluster/{cluster_name}", "cluster", CLUSTERS, Dbd.DBD_REMOVE_CLUSTERS, "deleted_clusters"),
+    Operation("DELETE associations/", "delete_associations", "Remove the associations that a filter means",
+        _remove_associations, _PLACES, ASSOCIATIONS.query),
+    Operation("DELETE association/", "delete_association", "Remove one association",
+        _remove_association, _PLACES, ASSOCIATIONS.query),
+)  # fmt: skip

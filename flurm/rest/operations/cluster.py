@@ -1,0 +1,208 @@
+"""The controller itself, its nodes, partitions, reservations, licenses and shares."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+from flurm.net import rpc
+from flurm.net.persistent import TurnedDown
+from flurm.rest import versions
+from flurm.rest.calls import Call, Operation, Result, with_defaults
+from flurm.rest.kinds import BOOL, MOMENT, SECONDS, TEXT, TEXTS, U64, texts_of
+from flurm.rest.operations.jobs import SINCE
+from flurm.rest.scene import Failure
+from flurm.rest.shapes import Many, Row, Shape
+from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, members
+from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
+from flurm.rest.tables.statistics import SHARES, STATISTICS
+from protocol import messages as wire
+from protocol.constants import MessageType, ShowFlag
+from protocol.errno import Errno, errno_text
+from protocol.errors import ProtocolError
+from protocol.field_constants import StatsCommand
+
+__all__ = ["OPERATIONS", "PING_ROWS", "Ping", "pinged"]
+
+CONNECT_S = 2.0
+
+
+class Ping(NamedTuple):
+    """`place` is the daemon's among those that the configuration names; `error` 0 where it has answered."""
+
+    hostname: str
+    place: int
+    error: int
+    latency_us: int
+
+
+def pinged(name: str, place: int, ask: Callable[[], object]) -> Ping:
+    """Whether and how soon a daemon answers."""
+    began_s, error = time.monotonic(), 0
+    try:
+        ask()
+    except TurnedDown as refusal:
+        error = refusal.number
+    except (rpc.Unreachable, ProtocolError):
+        error = Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR
+    return Ping(name, place, error, int((time.monotonic() - began_s) * 1e6))
+
+
+def _ping(call: Call) -> Result:
+    def ask(address: tuple[str, int]) -> Callable[[], object]:
+        release, timeout_s = versions.release_of(call.scene.version), max(call.config.message_timeout, 1)
+        return lambda: rpc.call(
+            address,
+            MessageType.REQUEST_PING,
+            None,
+            version=release,
+            signer=call.signer,
+            timeout_s=timeout_s,
+            connect_s=CONNECT_S,
+        )
+
+    known = enumerate(call.config.all_controllers)
+    return {"pings": [pinged(each.name or each.host, place, ask((each.host, each.port))) for place, each in known]}
+
+
+def _diag(call: Call) -> Result:
+    return {"statistics": call.ask(MessageType.REQUEST_STATS_INFO, wire.StatsRequest(StatsCommand.GET))}
+
+
+def _reconfigure(call: Call) -> None:
+    call.ask(MessageType.REQUEST_RECONFIGURE)
+
+
+def _chosen(call: Call, what: str, number: int, records: list[Any], name_of: Callable[[Any], Any]) -> list[Any]:
+    """All, or the one that the path names."""
+    found = [each for each in records if call.name in ("", name_of(each))]
+    if call.name and not found:
+        raise Failure(f"there is no {what} {call.name[:64]!r}", number)
+    return found
+
+
+def _nodes(call: Call) -> Result:
+    if call.name:
+        answer = call.ask(MessageType.REQUEST_NODE_INFO_SINGLE, wire.NodeInfoSingleRequest(call.name, call.query.flags))
+    else:
+        answer = call.ask(MessageType.REQUEST_NODE_INFO, wire.NodeInfoRequest(call.query.update_time, call.query.flags))
+    parts = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, call.query.flags))
+    nodes = members(answer.node_array, parts.partition_array)
+    found = _chosen(call, "node", Errno.ESLURM_INVALID_NODE_NAME, nodes, lambda each: each.node.name)
+    return {"nodes": found, "last_update": answer.last_update}
+
+
+def _update_nodes(call: Call) -> None:
+    call.body.node_names = call.name or call.body.node_names
+    if not call.body.node_names:
+        raise Failure("expected the nodes in name", source="name")
+    call.ask(MessageType.REQUEST_UPDATE_NODE, call.body)
+
+
+def _create_nodes(call: Call) -> None:
+    call.ask(MessageType.REQUEST_CREATE_NODE, call.body)
+
+
+def _delete_node(call: Call) -> None:
+    call.ask(MessageType.REQUEST_DELETE_NODE, wire.NodeUpdate(node_names=call.name))
+
+
+def _partitions(call: Call) -> Result:
+    answer = call.ask(
+        MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(call.query.update_time, call.query.flags)
+    )
+    found = _chosen(call, "partition", Errno.ESLURM_INVALID_PARTITION_NAME, answer.partition_array, lambda p: p.name)
+    return {"partitions": found, "last_update": answer.last_update}
+
+
+def _delete_partition(call: Call) -> None:
+    call.ask(MessageType.REQUEST_DELETE_PARTITION, wire.PartitionDelete(call.name))
+
+
+def _reservations(call: Call) -> Result:
+    answer = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest(call.query.update_time))
+    found = _chosen(call, "reservation", Errno.ESLURM_RESERVATION_INVALID, answer.reservation_array, lambda r: r.name)
+    return {"reservations": found, "last_update": answer.last_update}
+
+
+def _reserve(call: Call) -> Result:
+    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
+    wishes = [call.body] if isinstance(call.body, wire.ReservationUpdate) else call.body.reservations
+    there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
+    for wish in wishes:
+        if any(wish.name == each.name for each in there):
+            call.ask(MessageType.REQUEST_UPDATE_RESERVATION, wish)
+        else:
+            wish.name = call.ask(MessageType.REQUEST_CREATE_RESERVATION, wish).name
+    return {"reservations": wishes}
+
+
+def _delete_reservation(call: Call) -> None:
+    call.ask(MessageType.REQUEST_DELETE_RESERVATION, wire.ReservationName(call.name))
+
+
+def _licenses(call: Call) -> Result:
+    answer = call.ask(MessageType.REQUEST_LICENSE_INFO, wire.LicenseInfoRequest(0, ShowFlag.ALL))
+    return {"licenses": answer.lic, "last_update": answer.last_update}
+
+
+def _shares(call: Call) -> Result:
+    return {"shares": call.ask(MessageType.REQUEST_SHARE_INFO, call.query)}
+
+
+PING_ROWS = (
+    Row("hostname", TEXT),
+    Row("latency", U64, "latency_us"),
+    Row("responding", BOOL, lambda ping: not ping.error, since=42),
+    Row("primary", BOOL, lambda ping: not ping.place, since=42),
+    Row("status", TEXT, lambda ping: errno_text(ping.error), since=45),
+)
+_PING = Shape(
+    "controller_ping",
+    *PING_ROWS,
+    Row("pinged", TEXT, lambda ping: "DOWN" if ping.error else "UP", until=44),
+    Row("mode", TEXT, lambda ping: f"backup{ping.place}" if ping.place else "primary", until=44),
+)
+_WHEN = Row("last_update", MOMENT)
+_NODES = Row("nodes", Many(NODE)), _WHEN
+_PARTITIONS = Row("partitions", Many(PARTITION)), _WHEN
+_RESERVATIONS = Row("reservations", Many(RESERVATION)), _WHEN
+_WISHES = Row("reservations", Many(RESERVATION_UPDATE))
+_TIME = Shape("changed_at", Row("update_time", SECONDS), make=with_defaults(update_time=0))
+_NAMES = TEXTS._replace(read=texts_of)
+_WHOSE = Shape(
+    "whose", Row("accounts", _NAMES, "acct_list"), Row("users", _NAMES, "user_list"), make=wire.SharesRequest
+)
+_LINE = Shape("create_node_req", Row("node_conf", TEXT, "extra"), make=wire.NodeUpdate)
+
+OPERATIONS = (
+    Operation("GET ping/", "get_ping", "Which controllers answer", _ping, (Row("pings", Many(_PING)),)),
+    Operation("GET diag/", "get_diag", "Figures of scheduler and requests", _diag, (Row("statistics", STATISTICS),)),
+    Operation("GET reconfigure/", "get_reconfigure", "Have the configuration read again", _reconfigure),
+    Operation("GET nodes/", "get_nodes", "The nodes that the user may see", _nodes, _NODES, SINCE),
+    Operation("GET node/{node_name}", "get_node", "A node", _nodes, _NODES, SINCE),
+    Operation("POST nodes/", "post_nodes", "Change, drain or resume nodes", _update_nodes, body=NODE_UPDATE),
+    Operation("POST node/{node_name}", "post_node", "Change, drain or resume a node", _update_nodes, body=NODE_UPDATE),
+    Operation("POST new/node/", "post_new_node", "Add nodes by a line of slurm.conf", _create_nodes,
+        body=_LINE, since=44),
+    Operation("DELETE node/{node_name}", "delete_node", "Remove a node that was added", _delete_node),
+    Operation("GET partitions/", "get_partitions", "The partitions that the user may see", _partitions,
+        _PARTITIONS, SINCE),
+    Operation("GET partition/{partition_name}", "get_partition", "A partition", _partitions, _PARTITIONS, SINCE),
+    Operation("DELETE partition/{partition_name}", "delete_partition", "Remove a partition", _delete_partition,
+        since=45),
+    Operation("GET reservations/", "get_reservations", "The reservations that the user may see", _reservations,
+        _RESERVATIONS, _TIME),
+    Operation("GET reservation/{reservation_name}", "get_reservation", "A reservation", _reservations,
+        _RESERVATIONS, _TIME),
+    Operation("POST reservation", "post_reservation", "Make or change a reservation", _reserve,
+        (_WISHES,), body=RESERVATION_UPDATE, since=43),
+    Operation("POST reservations/", "post_reservations", "Make or change reservations", _reserve,
+        (_WISHES,), body=Shape("reservation_mod_req", _WISHES, make=with_defaults(reservations=[])), since=43),
+    Operation("DELETE reservation/{reservation_name}", "delete_reservation", "Remove a reservation",
+        _delete_reservation, since=42),
+    Operation("GET licenses/", "get_licenses", "Licenses and their use", _licenses,
+        (Row("licenses", Many(LICENSE)), _WHEN)),
+    Operation("GET shares", "get_shares", "Fair shares and usage", _shares, (Row("shares", SHARES),), _WHOSE),
+)  # fmt: skip

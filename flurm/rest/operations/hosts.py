@@ -1,0 +1,28 @@
+"""Lists of hosts, folded and unfolded."""
+
+from __future__ import annotations
+
+from flurm.rest.calls import Call, Operation, Result, with_defaults
+from flurm.rest.kinds import TEXT, TEXTS
+from flurm.rest.shapes import Row, Shape
+from protocol import hostlist
+
+__all__ = ["OPERATIONS"]
+
+_NAMES, _LIST = Row("hostnames", TEXTS), Row("hostlist", TEXT)
+
+
+def _fold(call: Call) -> Result:
+    return {"hostlist": hostlist.fold(hostlist.expand(",".join(call.body.hostnames)))}
+
+
+def _expand(call: Call) -> Result:
+    return {"hostnames": hostlist.expand(call.body.hostlist)}
+
+
+OPERATIONS = (
+    Operation("POST hostlist", "post_hostlist", "n1, n2 as n[1-2]", _fold,
+        (_LIST,), body=Shape("hostnames", _NAMES, make=with_defaults(hostnames=[])), since=44),
+    Operation("POST hostnames", "post_hostnames", "n[1-2] as n1, n2", _expand,
+        (_NAMES,), body=Shape("hostlist", _LIST, make=with_defaults(hostlist="")), since=44),
+)  # fmt: skip

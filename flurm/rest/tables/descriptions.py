@@ -1,0 +1,304 @@
+"""What is asked for a job, when it is submitted or changed; and which jobs a signal is for."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Any
+
+from flurm.rest.kinds import (
+    BOOL,
+    COMMAS,
+    GROUP,
+    HOSTS,
+    LIMIT16,
+    LIMIT32,
+    LIMIT64,
+    MOMENT,
+    NO_LIST,
+    NOTHING,
+    SECONDS,
+    TEXT,
+    TEXTS,
+    U16,
+    U32,
+    USER,
+    whole,
+)  # fmt: skip
+from flurm.rest.scene import Scene
+from flurm.rest.shapes import Row, Shape, whole_record
+from flurm.rest.tables import words
+from flurm.rest.tables.common import SIGNAL
+from protocol import constants as c
+from protocol.constants import CORE_SPEC_THREAD, INFINITE, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL64, JobShared
+from protocol.field_constants import CpuFrequency, Signal, TaskDistributionFlag
+from protocol.messages import JobDescription, KillJobs
+
+__all__ = ["DESCRIPTION", "NOBODY", "SIGNALLED", "completed", "signal_request"]
+
+NOBODY = 99
+"""The uid of a filter that names no user."""
+Put = Callable[[JobDescription, Any], None]
+_RLIMITS = ("cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as")
+_MOST_NICE = NICE_OFFSET - 3
+_PACKING = {"": 0, "PACK": TaskDistributionFlag.PACK_NODES, "NOPACK": TaskDistributionFlag.NO_PACK_NODES}
+
+
+def _environment(given: Any, scene: Scene) -> list[str]:
+    """A list of `NAME=value`, or an object as versions before v0.0.39 had it."""
+    if isinstance(given, dict):
+        given = [f"{name}={TEXT.read(value, scene)}" for name, value in given.items()]
+    return TEXTS.read(given, scene)
+
+
+def _tell(job: JobDescription, name: str, value: object) -> None:
+    """A job that has no environment stays without one, and is refused for that."""
+    if job.environment:
+        job.environment = [
+            *(each for each in job.environment if not f"{each}".startswith(f"{name}=")),
+            f"{name}={value}",
+        ]
+
+
+def _rlimit(name: str) -> Put:
+    def put(job: JobDescription, most: int) -> None:
+        if most != NO_VAL64:
+            _tell(job, f"SLURM_RLIMIT_{name.upper()}", most)
+
+    return put
+
+
+def _put_nodes(job: JobDescription, text: str) -> None:
+    if not (found := re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", text)):
+        raise ValueError("expected a count of nodes such as 2 or 2-4")
+    job.min_nodes, job.max_nodes = int(found[1]), int(found[2] or found[1])
+
+
+def _put_memory(mark: int) -> Put:
+    def put(job: JobDescription, mib: int) -> None:
+        if mib == NO_VAL64:
+            return
+        if job.pn_min_memory != NO_VAL64:
+            raise ValueError("expected memory_per_cpu or memory_per_node, not both")
+        job.pn_min_memory = mark | (0 if mib == c.INFINITE64 else whole(mib, 0, MEM_PER_CPU - 4))
+
+    return put
+
+
+def _put_hold(job: JobDescription, is_held: int) -> None:
+    job.priority = 0 if is_held else INFINITE
+
+
+def _put_priority(job: JobDescription, priority: int) -> None:
+    if priority != NO_VAL and job.priority != 0:
+        job.priority = priority
+
+
+def _put_threads(job: JobDescription, count: int) -> None:
+    job.core_spec = CORE_SPEC_THREAD | whole(count, 0, CORE_SPEC_THREAD - 1)
+
+
+def _put_oversubscribe(job: JobDescription, shares: int) -> None:
+    job.shared = int(JobShared.OK if shares else JobShared.NONE)
+
+
+def _put_distribution(job: JobDescription, text: str) -> None:
+    """`block:cyclic`, `plane=4`, `cyclic,NoPack`."""
+    spread, _, packing = text.upper().partition(",")
+    name, _, size = spread.replace(":", "_").replace("FCYCLIC", "CFULL").partition("=")
+    if name not in c.TaskDistribution.__members__ or packing not in _PACKING:
+        raise ValueError("expected a distribution such as block, block:cyclic or plane=4")
+    job.task_dist = int(c.TaskDistribution[name]) | int(_PACKING[packing])
+    _tell(job, "SLURM_DISTRIBUTION", text.partition("=")[0])
+    if size:
+        job.plane_size = whole(size, 1, c.NO_VAL16 - 1)
+
+
+def _put_frequency(job: JobDescription, text: str) -> None:
+    """`LOWEST[-HIGHEST[:GOVERNOR]]`, or a governor alone."""
+    named = re.split("[-:]", text.upper())
+    if len(named) > 3 or not all(each.isdecimal() or each in CpuFrequency.__members__ for each in named):
+        raise ValueError("expected a frequency such as 2400000, low-high or low-high:OnDemand")
+    found = [whole(each, 1, 0x7FFFFFFF) if each.isdecimal() else int(CpuFrequency[each]) for each in named]
+    if found[-1] > CpuFrequency.HIGHM1:
+        job.cpu_freq_gov = found.pop()
+    job.cpu_freq_min, job.cpu_freq_max = [NO_VAL, NO_VAL, *found][-2:]
+
+
+def _no_crontab(job: JobDescription, given: Any) -> None:
+    if given:
+        raise ValueError("FLURM takes jobs that recur from scrontab alone")
+
+
+_ENVIRONMENT = TEXTS._replace(read=_environment)
+_NICE = U32._replace(read=lambda given, _: NICE_OFFSET + whole(given, -_MOST_NICE, _MOST_NICE))
+
+DESCRIPTION = Shape(
+    "job_desc_msg",
+    Row("account", TEXT),
+    Row("account_gather_frequency", TEXT, "acctg_freq"),
+    Row("admin_comment", TEXT),
+    Row("allocation_node_list", TEXT, "alloc_node"),
+    Row("allocation_node_port", U16, "alloc_resp_port"),
+    Row("argv", TEXTS),
+    Row("array", TEXT, "array_inx"),
+    Row("batch_features", TEXT),
+    Row("begin_time", MOMENT),
+    Row("flags", words.JOB_FLAGS, "bitflags"),
+    Row("burst_buffer", TEXT),
+    Row("clusters", TEXT),
+    Row("cluster_constraint", TEXT, "cluster_features"),
+    Row("comment", TEXT),
+    Row("contiguous", BOOL),
+    Row("container", TEXT),
+    Row("container_id", TEXT),
+    Row("container_type", TEXT, since=45),
+    Row("core_specification", U16, "core_spec"),
+    Row("thread_specification", U16, put=_put_threads),
+    Row("cpu_binding", TEXT, "cpu_bind"),
+    Row("cpu_binding_flags", words.CPU_BIND, "cpu_bind_type"),
+    Row("cpu_frequency", TEXT, put=_put_frequency),
+    Row("cpus_per_tres", TEXT),
+    Row("crontab", NOTHING._replace(read=lambda given, _: given), put=_no_crontab),
+    Row("deadline", SECONDS),
+    Row("delay_boot", U32),
+    Row("dependency", TEXT),
+    Row("end_time", SECONDS),
+    Row("environment", _ENVIRONMENT),
+    *(Row(f"rlimits.{name}", LIMIT64, put=_rlimit(name)) for name in _RLIMITS),
+    Row("excluded_nodes", HOSTS, "exc_nodes"),
+    Row("extra", TEXT),
+    Row("constraints", TEXT, "features"),
+    Row("group_id", GROUP),
+    Row("hetjob_group", U32, whole_record),
+    Row("immediate", BOOL),
+    Row("job_id", U32),
+    Row("kill_on_node_fail", BOOL),
+    Row("licenses", TEXT),
+    Row("mail_type", words.MAIL),
+    Row("mail_user", TEXT),
+    Row("mcs_label", TEXT),
+    Row("memory_binding", TEXT, "mem_bind"),
+    Row("memory_binding_type", words.MEMORY_BIND, "mem_bind_type"),
+    Row("memory_per_tres", TEXT, "mem_per_tres"),
+    Row("memory_update_margin", U16, "mem_update_margin", since=45),
+    Row("memory_update_delay", U16, "mem_update_delay", since=45),
+    Row("name", TEXT),
+    Row("network", TEXT),
+    Row("nice", _NICE),
+    Row("tasks", U32, "num_tasks"),
+    Row("oom_kill_step", U16, since=42),
+    Row("open_mode", words.OPEN_MODE),
+    Row("reserve_ports", U16, "resv_port_cnt"),
+    Row("resv_mpi_ports", U16, "resv_port_cnt", since=41, until=41),
+    Row("overcommit", BOOL),
+    Row("partition", TEXT),
+    Row("distribution_plane_size", U16, "plane_size", until=40),
+    Row("distribution_plane_size", LIMIT16, "plane_size", since=41),
+    Row("power_flags", NO_LIST, whole_record, until=44),
+    Row("prefer", TEXT),
+    Row("hold", BOOL, put=_put_hold),
+    Row("priority", LIMIT32, put=_put_priority),
+    Row("profile", words.PROFILE),
+    Row("qos", TEXT),
+    Row("reboot", BOOL),
+    Row("required_nodes", HOSTS, "req_nodes"),
+    Row("requeue", BOOL),
+    Row("reservation", TEXT),
+    Row("script", TEXT),
+    Row("oversubscribe", BOOL, put=_put_oversubscribe, until=41),
+    Row("exclusive", words.EXCLUSIVE, "shared", until=41),
+    Row("shared", words.SHARED),
+    Row("site_factor", U32),
+    Row("spank_environment", _ENVIRONMENT, "spank_job_env"),
+    Row("step_id", NOTHING, whole_record, since=44),
+    Row("distribution", TEXT, put=_put_distribution),
+    Row("time_limit", LIMIT32),
+    Row("time_minimum", LIMIT32, "time_min"),
+    Row("tres_bind", TEXT),
+    Row("tres_freq", TEXT),
+    Row("tres_per_job", TEXT),
+    Row("tres_per_node", TEXT),
+    Row("tres_per_socket", TEXT),
+    Row("tres_per_task", TEXT),
+    Row("user_id", USER),
+    Row("wait_all_nodes", BOOL),
+    Row("kill_warning_flags", words.KILL, "warn_flags"),
+    Row("kill_warning_signal", SIGNAL, "warn_signal"),
+    Row("kill_warning_delay", LIMIT16, "warn_time"),
+    Row("current_working_directory", TEXT, "work_dir"),
+    Row("cpus_per_task", U16),
+    Row("minimum_cpus", U32, "min_cpus"),
+    Row("maximum_cpus", U32, "max_cpus"),
+    Row("nodes", TEXT, put=_put_nodes),
+    Row("minimum_nodes", U32, "min_nodes"),
+    Row("maximum_nodes", U32, "max_nodes"),
+    Row("minimum_boards_per_node", U16, "boards_per_node"),
+    Row("minimum_sockets_per_board", U16, "sockets_per_board"),
+    Row("sockets_per_node", U16),
+    Row("cores_per_socket", U16),
+    Row("threads_per_core", U16),
+    Row("tasks_per_node", U16, "ntasks_per_node"),
+    Row("tasks_per_socket", U16, "ntasks_per_socket"),
+    Row("tasks_per_core", U16, "ntasks_per_core"),
+    Row("tasks_per_board", U16, "ntasks_per_board"),
+    Row("ntasks_per_tres", U16),
+    Row("minimum_cpus_per_node", U16, "pn_min_cpus"),
+    Row("memory_per_cpu", LIMIT64, put=_put_memory(MEM_PER_CPU)),
+    Row("memory_per_node", LIMIT64, put=_put_memory(0)),
+    Row("temporary_disk_per_node", U32, "pn_min_tmp_disk"),
+    Row("selinux_context", TEXT, "req_context"),
+    Row("required_switches", LIMIT32, "req_switch"),
+    Row("segment_size", LIMIT16, since=41),
+    Row("standard_error", TEXT, "std_err"),
+    Row("standard_input", TEXT, "std_in"),
+    Row("standard_output", TEXT, "std_out"),
+    Row("wait_for_switch", U32, "wait4switch"),
+    Row("wckey", TEXT),
+    Row("x11", words.X11),
+    Row("x11_magic_cookie", TEXT),
+    Row("x11_target_host", TEXT, "x11_target"),
+    Row("x11_target_port", U16),
+    make=JobDescription,
+)
+
+
+def completed(job: JobDescription) -> JobDescription:
+    """A new job's description with what sbatch would add: flags for what is left open, variables for the script."""
+    left_open = {"ACCT": job.account, "PART": job.partition, "QOS": job.qos, "WCKEY": job.wckey}
+    job.bitflags |= sum(c.JobFlag[f"USE_DEFAULT_{name}"] for name, value in left_open.items() if not value)
+    told = {
+        "SLURM_JOB_NAME": (job.name, None),
+        "SLURM_NTASKS": (job.num_tasks, NO_VAL),
+        "SLURM_CPUS_PER_TASK": (job.cpus_per_task, c.NO_VAL16),
+        "SLURM_NTASKS_PER_NODE": (job.ntasks_per_node, c.NO_VAL16),
+        "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
+    }
+    for name, (value, unset) in told.items():
+        if value != unset:
+            _tell(job, name, value)
+    return job
+
+
+def signal_request() -> KillJobs:
+    """One that cancels, and names no job yet."""
+    return KillJobs(signal=int(Signal.KILL), state=c.JOB_STATE_END, user_id=NOBODY)
+
+
+SIGNALLED = Shape(
+    "kill_jobs_msg",
+    Row("account", TEXT),
+    Row("flags", words.KILL),
+    Row("job_name", TEXT),
+    Row("jobs", TEXTS, "jobs_array"),
+    Row("partition", TEXT),
+    Row("qos", TEXT),
+    Row("reservation", TEXT),
+    Row("signal", SIGNAL),
+    Row("job_state", words.JOB_STATE, "state"),
+    Row("user_id", USER),
+    Row("user_name", TEXT),
+    Row("wckey", TEXT),
+    Row("nodes", COMMAS, "nodelist"),
+    make=signal_request,
+)

@@ -1,0 +1,226 @@
+"""A job as the controller tells of it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from flurm.bridge import users
+from flurm.core.records.bits import bits_of
+from flurm.rest.kinds import BOOL, GROUP, LIMIT16, LIMIT32, MOMENT, NO_LIST, RATIO, TEXT, TEXTS, U16, U32, USER
+from flurm.rest.scene import Scene
+from flurm.rest.shapes import Many, Row, Shape, whole_record
+from flurm.rest.tables import words
+from flurm.rest.tables.common import EXIT, MEMORY_PER_CPU, MEMORY_PER_NODE, REASON, filled_in, made, tasks_left
+from flurm.rest.tables.holdings import HOLDINGS, HOLDINGS_V40
+from protocol.constants import CORE_SPEC_THREAD, NICE_OFFSET, NO_VAL, JobShared
+from protocol.messages import JobInfo
+
+__all__ = ["JOB", "id_of"]
+
+
+def id_of(job: JobInfo) -> int:
+    """Its number, wherever the release has it."""
+    return job.job_id or job.step_id.job_id
+
+
+def _held(job: JobInfo) -> Any:
+    return None if job.job_resrcs.nhosts in (0, NO_VAL) else job.job_resrcs
+
+
+def _memory(job: JobInfo) -> int:
+    """Of a job that asks for memory by the GPU slurmrestd tells that amount."""
+    by_gpu = (job.mem_per_tres or "").rpartition(":")[2]
+    return job.pn_min_memory or (int(by_gpu) if by_gpu.isdecimal() else 0)
+
+
+def _priorities(job: JobInfo) -> list[tuple[str, int]]:
+    names = job.priority_array_names or job.priority_array_parts or ""
+    return list(zip(names.split(","), job.priority_array, strict=False))
+
+
+def _expanded(job: JobInfo, pattern: str | None) -> str:
+    known = {
+        "A": job.array_job_id or id_of(job),
+        "a": None if job.array_task_str else job.array_task_id,
+        "j": id_of(job),
+        "J": id_of(job),
+        "N": job.batch_host,
+        "s": "batch",
+        "u": job.user_name or users.user_name(job.user_id),
+        "x": job.name,
+        **dict.fromkeys("nt", 0),
+    }
+    return filled_in(pattern, job.work_dir, known)
+
+
+def _stream(name: str) -> Callable[[JobInfo, Scene], str | None]:
+    """Versions that have no key for the expanded path tell that one."""
+
+    def path(job: JobInfo, scene: Scene) -> str | None:
+        pattern: str | None = getattr(job, name)
+        if scene.version >= 43 or not job.batch_flag:
+            return pattern
+        usual = "slurm-%A_%a.out" if job.array_job_id else "slurm-%j.out"
+        return _expanded(job, pattern or ("/dev/null" if name == "std_in" else job.std_out or usual))
+
+    return path
+
+
+_STEP_ID = Shape(
+    "step_id",
+    Row("sluid", TEXT, lambda job: None),
+    Row("job_id", LIMIT32, id_of),
+    Row("step_het_component", LIMIT32, lambda job: NO_VAL),
+    Row("step_id", TEXT, lambda job: "entire"),
+)
+_PRIORITY = Shape(
+    "partition_priority", Row("partition", TEXT, lambda pair: pair[0]), Row("priority", U32, lambda pair: pair[1])
+)
+
+JOB = Shape(
+    "job_info",
+    Row("account", TEXT),
+    Row("accrue_time", MOMENT),
+    Row("admin_comment", TEXT),
+    Row("allocating_node", TEXT, "alloc_node"),
+    Row("array_job_id", LIMIT32),
+    Row("array_task_id", LIMIT32),
+    Row("array_max_tasks", LIMIT32),
+    Row("array_task_string", TEXT, lambda job: tasks_left(job.array_task_str, job.array_max_tasks)),
+    Row("association_id", U32, "assoc_id"),
+    Row("batch_features", TEXT),
+    Row("batch_flag", BOOL),
+    Row("batch_host", TEXT),
+    Row("flags", words.JOB_FLAGS, "bitflags"),
+    Row("burst_buffer", TEXT),
+    Row("burst_buffer_state", TEXT),
+    Row("cluster", TEXT),
+    Row("cluster_features", TEXT),
+    Row("command", TEXT),
+    Row("comment", TEXT),
+    Row("container", TEXT),
+    Row("container_id", TEXT),
+    Row("container_type", TEXT, since=45),
+    Row("contiguous", BOOL),
+    Row("core_spec", U16, lambda job: 0 if job.core_spec & CORE_SPEC_THREAD else job.core_spec),
+    Row("thread_spec", U16, lambda job: job.core_spec ^ CORE_SPEC_THREAD if job.core_spec & CORE_SPEC_THREAD else 0),
+    Row("cores_per_socket", LIMIT16, "boards_per_node.cores_per_socket"),
+    Row("billable_tres", RATIO),
+    Row("cpus_per_task", LIMIT16),
+    Row("cpu_frequency_minimum", LIMIT32, "cpu_freq_min"),
+    Row("cpu_frequency_maximum", LIMIT32, "cpu_freq_max"),
+    Row("cpu_frequency_governor", LIMIT32, "cpu_freq_gov"),
+    Row("cpus_per_tres", TEXT),
+    Row("cron", TEXT, "cronspec"),
+    Row("deadline", MOMENT),
+    Row("delay_boot", LIMIT32),
+    Row("dependency", TEXT),
+    Row("derived_exit_code", EXIT, "derived_ec"),
+    Row("eligible_time", MOMENT),
+    Row("end_time", MOMENT),
+    Row("excluded_nodes", TEXT, "exc_nodes"),
+    Row("exit_code", EXIT),
+    Row("extra", TEXT),
+    Row("failed_node", TEXT),
+    Row("features", TEXT),
+    Row("federation_origin", TEXT, "fed_origin_str"),
+    Row("federation_siblings_active", TEXT, "fed_siblings_active_str"),
+    Row("federation_siblings_viable", TEXT, "fed_siblings_viable_str"),
+    Row("gres_detail", TEXTS, "gres_detail_str"),
+    Row("group_id", U32),
+    Row("group_name", GROUP, "group_id"),
+    Row("het_job_id", LIMIT32),
+    Row("het_job_id_set", TEXT),
+    Row("het_job_offset", LIMIT32),
+    Row("job_id", U32, id_of),
+    Row("job_resources", HOLDINGS_V40, _held, until=40),
+    Row("job_resources", HOLDINGS, _held, since=41),
+    Row("job_size_str", TEXTS, lambda job: job.job_size_str and map(str, bits_of(job.job_size_str.mask))),
+    Row("job_state", words.JOB_STATE),
+    Row("last_sched_evaluation", MOMENT, "last_sched_eval"),
+    Row("licenses", TEXT),
+    Row("licenses_allocated", TEXT, since=43),
+    Row("mail_type", words.MAIL),
+    Row("mail_user", TEXT),
+    Row("max_cpus", LIMIT32),
+    Row("max_nodes", LIMIT32),
+    Row("mcs_label", TEXT),
+    Row("memory_per_tres", TEXT, "mem_per_tres"),
+    Row("memory_update_delay", U16, "mem_update_delay", since=45),
+    Row("memory_update_margin", U16, "mem_update_margin", since=45),
+    Row("name", TEXT),
+    Row("network", TEXT),
+    Row("nodes", TEXT),
+    Row("nice", U32, lambda job: 0 if job.nice == NO_VAL else job.nice - NICE_OFFSET),
+    Row("tasks_per_core", LIMIT16, "boards_per_node.ntasks_per_core"),
+    Row("tasks_per_tres", LIMIT16, "ntasks_per_tres"),
+    Row("tasks_per_node", LIMIT16, "ntasks_per_node"),
+    Row("tasks_per_socket", LIMIT16, "boards_per_node.ntasks_per_socket"),
+    Row("tasks_per_board", LIMIT16, "boards_per_node.ntasks_per_board"),
+    Row("cpus", LIMIT32, "num_cpus"),
+    Row("node_count", LIMIT32, "num_nodes"),
+    Row("tasks", LIMIT32, "num_tasks"),
+    Row("partition", TEXT),
+    Row("prefer", TEXT),
+    Row("memory_per_cpu", MEMORY_PER_CPU, "pn_min_memory"),
+    Row("memory_per_node", MEMORY_PER_NODE, _memory),
+    Row("minimum_cpus_per_node", LIMIT16, "pn_min_cpus"),
+    Row("minimum_tmp_disk_per_node", LIMIT32, "pn_min_tmp_disk"),
+    Row("power.flags", NO_LIST, whole_record, until=44),
+    Row("preempt_time", MOMENT),
+    Row("preemptable_time", MOMENT),
+    Row("pre_sus_time", MOMENT),
+    Row("hold", BOOL, lambda job: job.priority == 0),
+    Row("priority", LIMIT32),
+    Row("priority_by_partition", Many(_PRIORITY), _priorities, since=42),
+    Row("profile", words.PROFILE),
+    Row("qos", TEXT),
+    Row("reboot", BOOL),
+    Row("required_nodes", TEXT, "req_nodes"),
+    Row("minimum_switches", U32, "req_switch", until=41),
+    Row("required_switches", U32, "req_switch", since=42),
+    Row("requeue", BOOL),
+    Row("resize_time", MOMENT),
+    Row("restart_cnt", U16),
+    Row("resv_name", TEXT),
+    Row("scheduled_nodes", TEXT, "sched_nodes"),
+    Row("segment_size", U16, since=43),
+    Row("selinux_context", TEXT),
+    Row("shared", words.SHARED),
+    Row("exclusive", words.EXCLUSIVE, "shared", until=41),
+    Row("oversubscribe", BOOL, lambda job: job.shared != JobShared.NONE, until=41),
+    Row("show_flags", words.SHOW, until=41),
+    Row("step_id", _STEP_ID, whole_record, since=44),
+    Row("sockets_per_board", U16, "boards_per_node.sockets_per_board"),
+    Row("sockets_per_node", LIMIT16, "boards_per_node.sockets_per_node"),
+    Row("start_time", MOMENT),
+    Row("state_description", TEXT, "state_desc"),
+    Row("state_reason", REASON),
+    made("standard_input", TEXT, _stream("std_in")),
+    made("standard_output", TEXT, _stream("std_out")),
+    made("standard_error", TEXT, _stream("std_err")),
+    Row("stdin_expanded", TEXT, lambda job: _expanded(job, job.std_in), since=43),
+    Row("stdout_expanded", TEXT, lambda job: _expanded(job, job.std_out), since=43),
+    Row("stderr_expanded", TEXT, lambda job: _expanded(job, job.std_err), since=43),
+    Row("submit_time", MOMENT),
+    Row("submit_line", TEXT, since=44),
+    Row("suspend_time", MOMENT),
+    Row("system_comment", TEXT),
+    Row("time_limit", LIMIT32),
+    Row("time_minimum", LIMIT32, "time_min"),
+    Row("threads_per_core", LIMIT16, "boards_per_node.threads_per_core"),
+    Row("tres_bind", TEXT),
+    Row("tres_freq", TEXT),
+    Row("tres_per_job", TEXT),
+    Row("tres_per_node", TEXT),
+    Row("tres_per_socket", TEXT),
+    Row("tres_per_task", TEXT),
+    Row("tres_req_str", TEXT),
+    Row("tres_alloc_str", TEXT),
+    Row("user_id", U32),
+    Row("user_name", USER, "user_id"),
+    Row("maximum_switch_wait_time", U32, "wait4switch"),
+    Row("wckey", TEXT),
+    Row("current_working_directory", TEXT, "work_dir"),
+)

@@ -1,0 +1,237 @@
+"""slurmrestd's paths over HTTP: who asks, what is read of the request, the status, and the answer in pieces.
+
+What a path means is in `flurm.rest`, which is imported with the first request. No cookie counts here, so a browser
+brings no credential by itself.
+
+A request holds one of its user's turns from its body to the last byte of its answer, and a thread only while something
+is computed or asked. A client that sends or reads nothing for PATIENCE_S is hung up on. The threads are not those of
+the pages and metrics, and accounting has its own: a database that hangs holds up nothing else.
+"""
+
+from __future__ import annotations
+
+import errno
+from collections.abc import Iterator
+from functools import partial
+from typing import TYPE_CHECKING, Any
+
+import anyio
+import anyio.to_thread
+import msgspec
+from starlette.requests import ClientDisconnect, Request
+from starlette.responses import JSONResponse, Response
+from starlette.routing import Route
+from starlette.types import Receive, Scope, Send
+
+from actors.environment import ControllerSystem
+from flurm.web.asking import Asker, TurnedDown
+from protocol.auth import CredentialError
+from protocol.errno import Errno, errno_text
+
+if TYPE_CHECKING:
+    from flurm.rest.calls import Call
+
+__all__ = ["routes"]
+
+PATIENCE_S = 30.0
+MOST_BODY = 8 << 20
+PIECE = 1 << 20
+THREADS = 8
+JSON, YAML = "application/json", "application/yaml"
+_DESCRIPTIONS = ("/openapi/v3", "/openapi", "/openapi.json")
+_STATUS = {
+    304: (Errno.SLURM_NO_CHANGE_IN_DATA,),
+    400: (Errno.ESLURM_REST_FAIL_PARSING,),
+    401: (Errno.ESLURM_REST_AUTH_FAIL,),
+    403: (errno.EPERM,),
+    404: (Errno.ESLURM_REST_UNKNOWN_URL, Errno.ESLURM_INVALID_JOB_ID),
+    405: (Errno.ESLURM_REST_UNKNOWN_URL_METHOD,),
+    408: (errno.ETIMEDOUT,),
+    413: (Errno.ESLURM_DATA_TOO_LARGE, Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH),
+    415: (Errno.ESLURM_DATA_UNKNOWN_MIME_TYPE,),
+    500: (Errno.SLURM_ERROR, Errno.SLURM_UNEXPECTED_MSG_ERROR, Errno.ESLURM_WRITING_TO_FILE, errno.ENOSPC),
+    501: (Errno.ESLURM_NOT_SUPPORTED,),
+    502: (Errno.ESLURM_DB_CONNECTION, Errno.SLURM_COMMUNICATIONS_SEND_ERROR, Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR),
+    503: (
+        errno.EAGAIN,
+        Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF,
+        Errno.ESLURM_IN_STANDBY_MODE,
+        Errno.ESLURM_IN_STANDBY_USE_BACKUP,
+    ),
+    504: (Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT,),
+}
+"""By the number of an answer's first error; 422 for every other."""
+_NOT_THERE = (Errno.ESLURM_INVALID_NODE_NAME, Errno.ESLURM_INVALID_PARTITION_NAME, Errno.ESLURM_RESERVATION_INVALID)
+"""404 where that is what a GET asks for."""
+
+
+def routes(system: ControllerSystem) -> list[Route]:
+    """For TCP and the users' socket."""
+    methods = ["GET", "POST", "DELETE"]
+    return [
+        *(Route(f"/{area}/{{rest:path}}", Rest(system), methods=methods) for area in ("slurm", "slurmdb", "util")),
+        *(Route(path, _description) for path in _DESCRIPTIONS),
+    ]
+
+
+def _description(request: Request) -> Response:
+    from flurm.rest.openapi import document
+
+    return Response(document(), media_type=JSON)
+
+
+def _status_of(number: int, method: str) -> int:
+    if method == "GET" and number in _NOT_THERE:
+        return 404
+    return next((status for status, numbers in _STATUS.items() if number in numbers), 422)
+
+
+def _refusal(refusal: TurnedDown) -> Response:
+    """Of a request that has not come as far as an operation."""
+    said, status = str(refusal), _status_of(refusal.number, "")
+    error = {"description": said, "error_number": refusal.number, "error": errno_text(refusal.number) or said}
+    headers = {"WWW-Authenticate": "Bearer"} if status == 401 else {}
+    return JSONResponse({"errors": [error | {"source": ""}], "warnings": []}, status, headers)
+
+
+class Rest:
+    """The application of one area."""
+
+    def __init__(self, system: ControllerSystem) -> None:
+        self._system = system
+        self._threads = anyio.CapacityLimiter(THREADS)
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        request = Request(scope, receive)
+        try:
+            asker = await self._beside(self._asker, request)
+            async with asker.turn():
+                exchange = _Exchange(asker, request, await _body_of(request))
+                try:
+                    await self._answer(exchange, receive, send)
+                finally:
+                    exchange.close()
+        except TurnedDown as refusal:
+            await _refusal(refusal)(scope, receive, send)
+        except ClientDisconnect:
+            return
+
+    def _asker(self, request: Request) -> Asker:
+        origin = request.headers.get("Origin")
+        if origin is not None and origin.partition("://")[2] != request.headers.get("Host"):
+            raise TurnedDown(errno.EPERM, "pages of another origin may not ask here")
+        try:
+            return Asker.of(self._system, request)
+        except CredentialError as error:
+            raise TurnedDown(Errno.ESLURM_REST_AUTH_FAIL, str(error)) from error
+
+    async def _answer(self, exchange: _Exchange, receive: Receive, send: Send) -> None:
+        piece = await self._beside(exchange.begin)
+        headers = [(b"content-type", exchange.media_type.encode())]
+        if exchange.is_over:
+            headers.append((b"content-length", str(len(piece)).encode()))
+        await send({"type": "http.response.start", "status": exchange.status, "headers": headers})
+        async with anyio.create_task_group() as group:
+            group.start_soon(_end_with_the_client, receive, group.cancel_scope)
+            while await _sent(send, piece, more=not exchange.is_over) and not exchange.is_over:
+                piece = await self._beside(exchange.next_piece)
+            group.cancel_scope.cancel()
+
+    async def _beside(self, work: Any, *arguments: Any) -> Any:
+        return await anyio.to_thread.run_sync(work, *arguments, limiter=self._threads)
+
+
+async def _body_of(request: Request) -> bytes:
+    body = bytearray()
+    with anyio.move_on_after(PATIENCE_S):
+        async for piece in request.stream():
+            body += piece
+            if len(body) > MOST_BODY:
+                raise TurnedDown(Errno.ESLURM_DATA_TOO_LARGE, f"a request may have {MOST_BODY >> 20} MiB")
+        return bytes(body)
+    raise TurnedDown(errno.ETIMEDOUT, f"the request has not come whole in {PATIENCE_S:g} s")
+
+
+async def _sent(send: Send, piece: bytes, *, more: bool) -> bool:
+    with anyio.move_on_after(PATIENCE_S):
+        await send({"type": "http.response.body", "body": piece, "more_body": more})
+        return True
+    return False
+
+
+async def _end_with_the_client(receive: Receive, scope: anyio.CancelScope) -> None:
+    while (await receive())["type"] != "http.disconnect":
+        pass
+    scope.cancel()
+
+
+class _Exchange:
+    """What worker threads do for one request."""
+
+    def __init__(self, asker: Asker, request: Request, body: bytes) -> None:
+        self._asker, self._request, self._body = asker, request, body
+        self._call: Call | None = None
+        self._pieces: Iterator[bytes] = iter(())
+        accepted = request.headers.get("Accept", "")
+        self.media_type = YAML if "yaml" in accepted and "json" not in accepted else JSON
+        self.status = 200
+        self.is_over = False
+
+    def begin(self) -> bytes:
+        """Carry the request out, and give the first piece of its answer. Raises TurnedDown."""
+        from flurm.net.rpc import Unreachable
+        from flurm.rest import answers, operations
+        from flurm.rest.calls import Call
+        from flurm.rest.scene import Failure
+
+        asker, request = self._asker, self._request
+        try:
+            area, version, operation, name = operations.find(request.method, request.scope["path"])
+        except Failure as failure:
+            raise TurnedDown(failure.remark.number, str(failure)) from None
+        query = {key: request.query_params.getlist(key) for key in request.query_params}
+        call = self._call = Call(version, asker.system.env.config, partial(asker.ask, lazily=True), asker.signer)
+        call.name = name
+        result = operations.carry_out(
+            operation, call, {key: each if len(each) > 1 else each[0] for key, each in query.items()}, self._decoded()
+        )
+        if call.scene.errors:
+            self.status = _status_of(call.scene.errors[0].number, request.method)
+        if self.status != 304:
+            meta = answers.Meta(call, area, "{}:{}".format(*asker.peer), asker.uid, asker.gid)
+            write = answers.as_yaml if self.media_type == YAML else answers.as_json
+            self._pieces = write(answers.entries(operation.answer, result, meta))
+        try:
+            return self.next_piece()
+        except Unreachable as error:
+            raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"the keeper of accounts does not answer: {error}") from error
+
+    def _decoded(self) -> Any:
+        """Whatever the body is called: curl calls it a form."""
+        if "yaml" in self._request.headers.get("Content-Type", ""):
+            raise TurnedDown(Errno.ESLURM_DATA_UNKNOWN_MIME_TYPE, f"FLURM reads requests as {JSON} alone")
+        try:
+            return msgspec.json.decode(_as_utf8(self._body)) if self._body.strip() else None
+        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
+            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, f"the body is no JSON: {error}") from error
+
+    def next_piece(self) -> bytes:
+        """About PIECE bytes, or the rest."""
+        piece = bytearray()
+        for each in self._pieces:
+            piece += each
+            if len(piece) >= PIECE:
+                return bytes(piece)
+        self.is_over = True
+        return bytes(piece)
+
+    def close(self) -> None:
+        """Let go of the records, and of the keeper of accounts."""
+        self._pieces = iter(())
+        if self._call is not None:
+            self._call.close()
+
+
+def _as_utf8(body: bytes) -> str:
+    """Editors of Windows put a mark before a file, or write UTF-16."""
+    return body.decode("utf-16" if body[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig")
