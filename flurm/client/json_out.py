@@ -1,4 +1,7 @@
-"""`--json`, `--yaml`: jobs and nodes in the shape of Slurm's v0.0.38 plugin, which 22.05's squeue and sinfo print."""
+"""`--json`, `--yaml` without a version: jobs and nodes as 22.05's squeue and sinfo print them (v0.0.38).
+
+Every other document is one of REST's (`flurm.client.documents`).
+"""
 
 from __future__ import annotations
 

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from flurm.client.hints import meant
 
-__all__ = ["Argument", "Option", "UsageError", "flag", "maybe", "parse", "takes"]
+__all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "takes"]
 
 
 class Argument(Enum):
@@ -53,6 +53,9 @@ def maybe(dest: str, short: str = "", *longs: str, variable: str = "") -> Option
     """An option whose argument may be left out."""
     return Option(dest, short, longs or (dest.replace("_", "-"),), Argument.OPTIONAL, variable)
 
+
+DOCUMENTS = (maybe("json"), maybe("yaml"))
+"""Options for `flurm.client.documents`; the argument is a version."""
 
 Given = list[tuple[str, str | None]]
 

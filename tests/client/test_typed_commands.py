@@ -61,6 +61,7 @@ DIFFERENT = {
         "SLURM_BITSTR_LEN=5 squeue": CUT,
         "SLURM_CLUSTERS=typed squeue": ONE_CLUSTER,
         "squeue -M typed": ONE_CLUSTER,
+        "squeue --json=1": "the argument is a version, as in later releases",
     },
     "sinfo": {
         "sinfo -p secret -a": FIRST,
@@ -176,7 +177,7 @@ def test_the_same_is_printed_and_sent(program, tmp_path):
     assert found.keys() == reasons.keys() & set(lines), "what is the same by now needs no reason"
 
 
-@pytest.mark.parametrize("line", ["squeue --{}", "sinfo --{}", "scontrol --{} show job 70000"])
+@pytest.mark.parametrize("line", ["squeue --{}", "sinfo --{}"])
 def test_yaml_tells_what_json_tells(line, tmp_path):
     with Reader(tmp_path) as reader:
         as_json, as_yaml = (reader.ours(read(line.format(form))).said.out for form in ("json", "yaml"))

@@ -11,7 +11,7 @@ from flurm.client import states
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, accounts, moment, parts, uid_of
 from flurm.client.connection import Controller
-from flurm.client.options import UsageError, flag, parse, takes
+from flurm.client.options import DOCUMENTS, UsageError, flag, parse, takes
 from flurm.client.sacct.fields import COLUMNS, STEPS, Line, job_name
 from protocol import messages as wire
 from protocol.constants import NO_VAL
@@ -26,7 +26,7 @@ OPTIONS = (
     flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), takes("jobs", "j"),
     takes("user", "u", "user", "uid"), takes("accounts", "A"), takes("partition", "r"), takes("name"),
     takes("state", "s"), takes("qos", "q"), takes("nodelist", "N"), takes("clusters", "M"), takes("wckeys", "W"),
-    takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"),
+    takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"), *DOCUMENTS,
 )  # fmt: skip
 _USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
@@ -52,6 +52,10 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         columns = table.chosen(options.get("format") or usual, COLUMNS)
         jobs = asked.items(Dbd.DBD_GET_JOBS_COND, _filter(options, asked))
         jobs.sort(key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
+        if options.keys() & {"json", "yaml"}:
+            from flurm.client.documents import Printer
+
+            return Printer("sacct", options, controller()).listed(Dbd.DBD_GET_JOBS_COND, jobs)
         if options.keys() & {"batch_script", "env_vars"}:
             _show_texts(jobs, is_script="batch_script" in options)
         else:

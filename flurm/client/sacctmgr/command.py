@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import accounts
 from flurm.client.connection import Controller
-from flurm.client.options import flag, parse
+from flurm.client.options import DOCUMENTS, flag, parse
 from flurm.client.sacctmgr import listing
 from flurm.client.sacctmgr.sentence import Sentence
 from protocol import messages as wire
@@ -21,7 +21,7 @@ from protocol.errno import errno_text
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = (*table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"))
+OPTIONS = (*table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), *DOCUMENTS)
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping",
@@ -37,6 +37,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             print(f"accounting of {asked.cluster} is UP")
             return 0
         said = Sentence(verb, words[1:], asked)
+        if options.keys() & {"json", "yaml"}:
+            from flurm.client.documents import Printer
+
+            if verb != "list":
+                raise ValueError("--json and --yaml are for list")
+            return Printer("sacctmgr", options, controller()).listed(said.number("GET"), listing.found(said, options))
         if verb == "list":
             listing.show(said, options)
             return 0

@@ -9,7 +9,7 @@ from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.sacctmgr.values import OF_ASSOCIATIONS, Value
 from protocol.dbd_constants import AccountFlag
 
-__all__ = ["show"]
+__all__ = ["found", "show"]
 
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
 _CONTROLLER = Value("ControlHost", "control_host", width=15), Value("ControlPort", "control_port", width=12)
@@ -17,8 +17,8 @@ _CONTROLLER = Value("ControlHost", "control_host", width=15), Value("ControlPort
 
 def show(said: Sentence, options: dict[str, str | None]) -> None:
     """Print what a sentence names."""
-    has_places = said.kind in ("account", "user") and ("withassoc" in said.wishes or "associations" in options)
-    rows, thing = _rows(said, has_places), said.thing
+    has_places = _has_places(said, options)
+    rows, thing = _rows(said, found(said, options), has_places), said.thing
     own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
     own += _CONTROLLER * (said.kind == "cluster")
     others = [each for each in (*_PLACE, *OF_ASSOCIATIONS) if thing.has_associations and each.word != thing.title]
@@ -38,13 +38,21 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
     table.show(wanted or first + second[:-1] * (has_places or not own), rows, options)
 
 
-def _rows(said: Sentence, has_places: bool) -> list[tuple[Any, Any]]:
-    cond = said.cond()
+def _has_places(said: Sentence, options: dict[str, str | None]) -> bool:
+    return said.kind in ("account", "user") and ("withassoc" in said.wishes or "associations" in options)
+
+
+def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
+    """The records that a sentence names."""
+    cond, has_places = said.cond(), _has_places(said, options)
     if said.kind in ("account", "user"):
         cond.with_assocs, cond.with_coords = int(has_places or said.kind == "user"), 1
     if said.kind == "account":
         cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * has_places
-    found = said.asked.items(said.number("GET"), cond)
+    return said.asked.items(said.number("GET"), cond)
+
+
+def _rows(said: Sentence, things: list[Any], has_places: bool) -> list[tuple[Any, Any]]:
     if has_places:
-        return [(each, place) for each in found for place in each.assoc_list or [None]]
-    return [(each, each if said.kind == "association" else getattr(each, "root_assoc", None)) for each in found]
+        return [(each, place) for each in things for place in each.assoc_list or [None]]
+    return [(each, each if said.kind == "association" else getattr(each, "root_assoc", None)) for each in things]

@@ -9,7 +9,7 @@ from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import flag, maybe, parse, takes
 from flurm.client.scontrol import reservations
 from flurm.client.scontrol.jobs import JOB_COMMANDS, change_jobs
 from flurm.client.scontrol.show import Settings, ping, show
@@ -42,7 +42,7 @@ OPTIONS = (
     flag("future", "F"),
     flag("help", "h"),
     flag("hide", ""),
-    flag("json", ""),
+    maybe("json"),
     flag("local", ""),
     flag("oneliner", "o"),
     flag("quiet", "Q"),
@@ -50,7 +50,7 @@ OPTIONS = (
     takes("uid", "u"),
     flag("verbose", "v"),
     flag("version", "V"),
-    flag("yaml", ""),
+    maybe("yaml"),
 )
 _RESERVATION = Word("ReservationName", 3)
 _LONGEST_LIFESPAN_S = 0x7FFFFFFE
@@ -62,8 +62,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, words = parse("scontrol", OPTIONS, argv)
     named = dict(given)
     clusters.check("scontrol", named.get("clusters"), controller)
-    document = next((each for each in ("json", "yaml") if each in named), "")
-    settings = Settings("oneliner" in named, "details" in named, "all" in named, document)
+    settings = Settings("oneliner" in named, "details" in named, "all" in named)
     for word in ("oneliner", "details", "all"):
         if words[:1] == [word]:
             words.pop(0)
@@ -77,6 +76,10 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
         print(help_text("scontrol"))
         return 0
+    if named.keys() & {"json", "yaml"}:
+        from flurm.client.scontrol.documents import print_document
+
+        return print_document(words, named, controller())
     name, *rest = words
     return _dispatch(name, rest, settings, controller)
 

@@ -49,8 +49,6 @@ class Settings(msgspec.Struct):
     one_line: bool = False
     details: bool = False
     all: bool = False
-    document: str = ""
-    """ "json" or "yaml"."""
 
 
 def show(words: list[str], settings: Settings, controller: Ask) -> int:
@@ -90,11 +88,6 @@ def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
             print(f"Job {which} not found")
             return 1
         print("No jobs in the system")
-    if settings.document:
-        from flurm.client.json_out import jobs_document, print_document
-
-        print_document(jobs_document(found), as_yaml=settings.document == "yaml")
-        return 0
     threads = _threads(controller()) if settings.details and found else {}
     for job in found:
         text = job_text(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)

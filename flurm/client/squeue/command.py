@@ -56,7 +56,7 @@ OPTIONS = (
     flag("hide", ""),
     takes("iterate", "i"),
     maybe("jobs", "j", "jobs", "job"),
-    flag("json", ""),
+    maybe("json"),
     takes("licenses", "L", "licenses", "license"),
     flag("local", ""),
     flag("long", "l"),
@@ -78,7 +78,7 @@ OPTIONS = (
     takes("users", "u", "users", "user"),
     flag("verbose", "v"),
     flag("version", "V"),
-    flag("yaml", ""),
+    maybe("yaml"),
 )
 _ENVIRONMENT = {
     "SQUEUE_ACCOUNT": "accounts",
@@ -199,6 +199,14 @@ def _step_selectors(text: str) -> list[JobSelector]:
 def _show(request: Request, controller: Controller, view: View) -> None:
     if request.filter.nodes is not None:
         _check_nodes(request.filter.nodes, controller)
+    if request.text("json") or request.text("yaml"):
+        from flurm.client.documents import Printer
+
+        printer = Printer("squeue", request.options, controller)
+        is_all = request.has("all") or request.filter.selectors is not None
+        if status := printer.jobs({"flags": "ALL"} if is_all else {}, request.filter.chosen):
+            raise CommandError("", status)
+        return
     if request.has("json") or request.has("yaml"):
         from flurm.client.json_out import jobs_document, print_document
 

@@ -11,7 +11,7 @@ from flurm.client.accounting.asking import parts
 from flurm.client.accounting.table import Column
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import DOCUMENTS, flag, parse, takes
 from flurm.core.records.registry import AS_PARENT
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import SharesRequest, SharesResponse
@@ -20,6 +20,7 @@ __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
     *table.LAYOUTS,
+    *DOCUMENTS,
     flag("all", "a"),
     flag("Users", "U"),
     takes("users", "u"),
@@ -51,6 +52,11 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print the accounts, and the user's own places in them."""
     options = dict(parse("sshare", OPTIONS, argv)[0])
     users = None if "all" in options else parts(options.get("users")) or [texts.user_name(os.getuid())]
+    if options.keys() & {"json", "yaml"}:
+        from flurm.client.documents import Printer
+
+        whose = {"users": users, "accounts": options.get("accounts")}
+        return Printer("sshare", options, controller()).answer("shares", whose)
     depths: dict[str | None, int] = {}
     account = Column("Account", -20, lambda r: " " * depths.get(r.parent, 0) + (r.parent if r.user else r.name))
     try:

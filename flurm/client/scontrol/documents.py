@@ -1,0 +1,38 @@
+"""`scontrol --json` and `--yaml`: which of REST's answers a command stands for."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from flurm.client.connection import Controller
+from flurm.client.documents import Printer
+from flurm.client.errors import CommandError
+from flurm.client.shortened import Word, find
+
+__all__ = ["print_document"]
+
+_PATHS = {
+    "j[obs] jobid": ("jobs/", "job/{job_id}"),
+    "n[odes] nodename": ("nodes/", "node/{node_name}"),
+    "p[artitions] partitionname": ("partitions/", "partition/{partition_name}"),
+    "r[eservations] reservationname": ("reservations/", "reservation/{reservation_name}"),
+    "l[icenses]": ("licenses/", None),
+}
+"""Of all, and of one."""
+_HIDDEN = ("jobs/", "nodes/", "partitions/")
+
+
+def print_document(words: list[str], options: Mapping[str, str | None], controller: Controller) -> int:
+    """The exit status."""
+    printer = Printer("scontrol", options, controller)
+    command, *rest = "=".join(words).split("=")
+    if Word("ping", 3).is_meant(command) and not rest:
+        return printer.answer("ping/")
+    if Word("show", 3).is_meant(command) and 0 < len(rest) <= 2 and (found := find(rest[0], _PATHS)):
+        (of_all, of_one), name = found[1], "".join(rest[1:])
+        query = {"flags": "ALL"} if of_all in _HIDDEN and (name or "all" in options) else {}
+        if path := of_one if name else of_all:
+            return printer.answer(path, query, name)
+    raise CommandError(
+        "scontrol: error: --json and --yaml are for ping, show licenses, and show job, node, partition or reservation"
+    )
