@@ -5,6 +5,7 @@ PY := $(VENV)/bin/python
 READY := $(VENV)/.ready
 RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
+GENERATOR := $(VENV)/generator/.ready
 SECONDS ?= 60
 MODEL ?= default
 SEEDS ?= 1000
@@ -50,7 +51,13 @@ $(PROGRAMS): tests/steps/programs.txt | $(READY)
 	$(@D)/bin/pip install -q -r $<
 	@touch $@
 
-thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
+$(GENERATOR): tests/rest/generator.txt | $(READY)
+	@.ci/setup-java
+	$(PY) -m venv $(@D)
+	$(@D)/bin/pip install -q -r $<
+	@touch $@
+
+thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
 
 lint: $(READY) ## style, types, layers, known faults of dependencies

@@ -11,23 +11,20 @@ from starlette.requests import HTTPConnection
 
 from actors.net.http_servers import PEER
 from actors.net.peer_credentials import Credentials
-from flurm.client import connection
 from flurm.client.scontrol import command as scontrol
 from flurm.web.asking import Asker, TurnedDown
 from protocol.auth import CredentialError, TokenKey, make_user_token
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import PartitionUpdate
-from tests.application.controllers import running
 
 NOBODY = pwd.getpwnam("nobody")
 OWN_NAME = pwd.getpwuid(os.getuid()).pw_name
 
 
 @pytest.fixture(scope="module")
-def controller(tmp_path_factory):
-    with running(tmp_path_factory.mktemp("asking")) as application:
-        yield application
+def controller(served):
+    return served.application
 
 
 def asker(controller, headers=(), peer=None):
@@ -40,9 +37,8 @@ def token_of(controller, name, made_s=None):
     return make_user_token(controller.system.env.authority.jwt_key, name, made_s or time.time())
 
 
-def test_scontrol_gives_a_token_on_a_cluster_that_was_told_nothing_of_tokens(controller, capsys):
-    assert scontrol.run(["token", "username=nobody"], lambda: connection.configured(controller.config)) == 0
-    name, _, token = capsys.readouterr().out.strip().partition("=")
+def test_scontrol_gives_a_token_on_a_cluster_that_was_told_nothing_of_tokens(served, controller):
+    name, _, token = served.printed(scontrol, "token username=nobody").strip().partition("=")
     assert name == "SLURM_JWT"
     assert asker(controller, {"X-SLURM-USER-TOKEN": token}).uid == NOBODY.pw_uid
     assert asker(controller, {"Authorization": f"Bearer {token}"}).name == "nobody"

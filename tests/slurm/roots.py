@@ -72,6 +72,7 @@ class Root(NamedTuple):
         unfinished.rename(root)
 
 
+_RESTD = "usr/sbin/slurmrestd"
 TRIXIE = Root(
     "trixie",
     "24.11",
@@ -85,14 +86,23 @@ TRIXIE = Root(
         "munge",
         "xauth",
         "slurmdbd",
+        "slurmrestd",
     ),
-    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth", "usr/sbin/slurmdbd"),
+    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth", "usr/sbin/slurmdbd", _RESTD),
 )
 SID = Root(
     "sid",
     "26.05",
-    ("slurm-client", "slurmctld", "slurmd", "slurm-wlm-basic-plugins", "slurmdbd"),
-    ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd", "usr/sbin/slurmdbd"),
+    (
+        "slurm-client",
+        "slurmctld",
+        "slurmd",
+        "slurm-wlm-basic-plugins",
+        "slurm-wlm-jwt-plugin",
+        "slurmdbd",
+        "slurmrestd",
+    ),
+    ("usr/lib/*/slurm-wlm/libslurmfull.so", "usr/bin/srun", "usr/sbin/slurmd", "usr/sbin/slurmdbd", _RESTD),
 )
 ROOTS = (TRIXIE, SID)
 BY_RELEASE = {root.release: root for root in ROOTS}

@@ -1,0 +1,90 @@
+"""A FLURM cluster with a real slurmrestd in front of it, so that one state can be read through two doors."""
+
+from __future__ import annotations
+
+import functools
+
+from flurm.config.nearby import USERS_SOCKET
+from tests.accounting.office import Cast, Office
+from tests.rest.doors import Door
+from tests.slurm.sandbox import CLUSTER_DIR
+
+VERSIONS = {"24.11": (40, 41, 42), "26.05": (42, 43, 44, 45)}
+"""What the slurmrestd of each release serves."""
+RESTD_SOCKET = "/mnt/bob/restd.sock"
+CONF = (
+    "AuthAltTypes=auth/jwt",
+    "GresTypes=gpu",
+    "AccountingStorageTRES=gres/gpu,license/lic",
+    "AccountingStoreFlags=job_comment,job_script,job_env",
+    "Licenses=lic:5",
+    "TrackWCKey=yes",
+    "MinJobAge=0",
+    "PriorityType=priority/multifactor",
+    "PriorityWeightAge=0",
+    "PriorityWeightQOS=1000",
+    "PriorityWeightPartition=100",
+    "NodeName=DEFAULT CPUs=8 Sockets=2 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=4000 State=UNKNOWN",
+    "NodeName=n[1-2] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[17001-17002] Feature=fast,new Gres=gpu:a100:2 TmpDisk=9",
+    "NodeName=n[3-4] NodeHostname=ctl NodeAddr=127.0.0.1 Port=[17003-17004] Feature=big CoreSpecCount=1 Weight=7",
+    "PartitionName=odd Nodes=n[1-2] MaxMemPerCPU=900 DefMemPerNode=50 OverSubscribe=FORCE:2 MaxNodes=2 GraceTime=9"
+    " AllowAccounts=lab DenyQos=high TRESBillingWeights=CPU=2 DefCpuPerGPU=1 PriorityTier=3 OverTimeLimit=5"
+    " MaxCPUsPerNode=6 Alternate=debug LLN=YES",
+    "PartitionName=secret Nodes=n2 Hidden=YES AllowGroups=root OverSubscribe=EXCLUSIVE MaxMemPerNode=999",
+    "gres.conf: NodeName=n[1-2] Name=gpu Type=a100 File=/mnt/dev/card[0-1]",
+)
+_STORY = """\
+root sacctmgr -i add qos high priority=7 MaxWall=90 MaxTRESPerUser=cpu=16 GrpTRES=gres/gpu=3 Flags=DenyOnLimit,NoDecay
+root sacctmgr -i modify qos high set MaxJobsPerUser=9 GraceTime=30 Preempt=normal PreemptMode=requeue UsageFactor=1.5
+root sacctmgr -i add account lab description=first organization=uni fairshare=20 GrpTRES=cpu=64,mem=9G qos=normal,high
+root sacctmgr -i add account sub parent=lab MaxWall=600 DefaultQOS=normal
+root sacctmgr -i add user alice account=lab,sub defaultaccount=lab MaxJobs=50 wckey=key defaultwckey=key
+root sacctmgr -i add user bob account=sub partition=debug fairshare=parent
+root sacctmgr -i add coordinator account=sub names=alice
+root scontrol create reservation=later start=now+2days duration=60 nodes=n2 users=alice flags=maint,daily licenses=lic:1
+root scontrol create reservation=cores start=now+9days duration=infinite nodes=n1 corecnt=1 accounts=lab
+root scontrol update node=n4 state=drain reason=broken comment=look extra=more
+alice sbatch -W --wrap 'srun true; exit 3' -J failed --comment 'a "b" <c> é' || true
+alice sbatch -W --wrap 'kill -9 $$' -J killed -q high || true
+alice sbatch --wrap 'sleep 9999' -J wide -N2 -n3 --gres gpu:1 -L lic:2 --mem 200 -t 50 -o out.%j.%x -e /mnt/alice/err
+alice sbatch --wrap 'sleep 9999' -J array -t 60 -a 1-9:2%1 -c2 -w n1 --mail-type END,FAIL --mail-user x@y --nice=5
+alice sbatch --wrap true -H -J held -N1-2 -C fast -x n3 --ntasks-per-node 2 --mem-per-cpu 10 --tmp 1 --time-min 2 -t 9
+alice sbatch --wrap true -d afterok:70002 --exclusive --no-requeue -p debug,long -b now+1day --deadline now+9days
+alice sbatch --wrap true -H --reservation later --threads-per-core 1 --cpu-freq low-high:OnDemand --switches 1@5
+alice sbatch --wrap true -H -n1 : -n2
+bob sbatch --wrap true -H -J bobs -s --kill-on-invalid-dep yes --spread-job --profile task --signal B:USR1@30
+root sbatch --wrap true -H -p secret -J hidden
+bob scancel $(sbatch --parsable --wrap true -H -J cancelled)
+"""
+
+
+class Site(Office):
+    """Users alice and bob, accounts, reservations, and jobs in many states that stay as they are."""
+
+    def __init__(self, release: str) -> None:
+        super().__init__(Cast("embedded", controller="flurm"), release, CONF)
+        try:
+            self.start_slurmrestd()
+            for line in _STORY.splitlines():
+                user, command = line.split(" ", 1)
+                self.does(command, user)
+            self.until("[ $(squeue -h -t R | wc -l) = 2 ]")
+        except BaseException:
+            self.close()
+            raise
+
+    def start_slurmrestd(self) -> None:
+        """As bob, for it does not run as root."""
+        env = {"SLURM_JWT": "daemon", "SLURMRESTD_SECURITY": "disable_unshare_sysv,disable_unshare_files"}
+        self.spawn(["slurmrestd", "-a", "rest_auth/jwt", f"unix:{RESTD_SOCKET}"], "/mnt/bob/log", "bob", env, True)
+        self.until(f"[ -S {RESTD_SOCKET} ]")
+
+    @functools.cache  # noqa: B019 a site lives as long as its tests
+    def token(self, user: str) -> str:
+        return self.does(f"scontrol token username={user} lifespan=36000").strip().partition("=")[2]
+
+    def theirs(self, user: str = "root") -> Door:
+        return Door(self.outside(RESTD_SOCKET), self.token(user))
+
+    def ours(self, user: str = "root") -> Door:
+        return Door(self.outside(f"{CLUSTER_DIR}/flurm/{USERS_SOCKET}"), self.token(user))

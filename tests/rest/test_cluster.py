@@ -1,0 +1,197 @@
+"""Nodes, reservations and accounts are changed and read back; what Slurm-web asks for is there; so is `--json`."""
+
+from __future__ import annotations
+
+import json
+import re
+
+import pytest
+import yaml
+
+from flurm.client.errors import CommandError
+from flurm.client.sacct import command as sacct
+from flurm.client.sacctmgr import command as sacctmgr
+from flurm.client.scontrol import command as scontrol
+from flurm.client.squeue import command as squeue
+from flurm.client.sshare import command as sshare
+from flurm.rest import operations, versions
+from tests.application.controllers import until
+from tests.rest.doors import Door
+from tests.rest.served import OTHER, OWNER, SLURM, SLURMDB, USER, Served
+
+SLURM_WEB = {
+    "slurm/jobs": """jobs account cpus gres_detail job_id job_state node_count nodes partition priority qos
+        sockets_per_node state_reason tasks tres_per_job tres_per_node tres_per_socket tres_per_task user_name""",
+    "slurm/job/{job}": """jobs accrue_time batch_flag command current_working_directory last_sched_evaluation shared
+        stderr_expanded stdin_expanded stdout_expanded tres_req_str""",
+    "slurmdb/job/{job}": """jobs association comment derived_exit_code exit_code group name nodes partition priority qos
+        script state steps submit_line time tres used_gres user wckey working_directory""",
+    "slurm/nodes": """nodes name cpus sockets cores gres gres_used real_memory state reason partitions alloc_cpus
+        alloc_idle_cpus""",
+    "slurm/node/n1": "nodes architecture operating_system boot_time last_busy threads alloc_memory",
+    "slurm/partitions": "partitions name node_sets",
+    "slurm/reservations": "reservations name users accounts node_list node_count start_time end_time flags",
+    "slurmdb/qos": "qos name description priority flags limits",
+    "slurmdb/accounts": "accounts name",
+    "slurmdb/associations": "associations account max parent_account qos user",
+}
+"""What the agent of Slurm-web 6.0 was seen to ask for after its ping, the list that it takes, and the keys it keeps."""
+RESERVATION = {"users": [USER], "node_list": ["n1"], "start_time": "now+1day", "duration": 60, "flags": ["MAINT"]}
+
+
+def done(answer) -> dict:
+    assert (answer.status, answer.json["errors"]) == (200, []), answer.text
+    return answer.json
+
+
+@pytest.fixture(scope="module")
+def job_id(served):
+    """Of a job that the history knows too."""
+    made = served.submit(name="listed", hold=True)
+    until(lambda: served.door().ask("GET", f"{SLURMDB}/job/{made}").json["jobs"], 120)
+    return made
+
+
+def test_the_requests_of_slurm_webs_agent_are_answered(served, job_id):
+    headers, door = {"Accept": "*/*", "Accept-Encoding": "gzip, deflate", "X-SLURM-USER-NAME": OWNER}, served.door()
+    done(door.ask("POST", f"{SLURM}/reservation", RESERVATION | {"name": "web", "start_time": "now+9days"}))
+    cluster = done(door.ask("GET", "/slurm/v0.0.44/ping", headers=headers))["meta"]["slurm"]
+    assert (cluster["cluster"], cluster["release"]) == ("test", "26.05.5")
+    for path, words in SLURM_WEB.items():
+        (area, rest), (key, *kept) = path.format(job=job_id).split("/", 1), words.split()
+        answer = door.ask("GET", f"/{area}/v0.0.44/{rest}", headers=headers)
+        assert answer.headers["Content-Type"] == "application/json"
+        assert set(kept) <= done(answer)[key][0].keys(), path
+        assert answer.json["warnings"] == []
+
+
+@pytest.mark.parametrize("version", versions.BY_NAME)
+def test_every_listing_fits_our_own_description(served, job_id, version):
+    described = Door(served.config.http_port).ask("GET", "/openapi/v3").json
+    for path, methods in described["paths"].items():
+        if version in path and "get" in methods and not re.search("{|reconfigure", path):
+            schema = methods["get"]["responses"]["200"]["content"]["application/json"]["schema"]
+            assert list(misfits(done(served.door().ask("GET", path)), schema, described, path)) == []
+
+
+def misfits(value, schema, described, place):
+    while "$ref" in schema:
+        schema = described["components"]["schemas"][schema["$ref"].rpartition("/")[2]]
+    kind = {"object": dict, "array": list, "string": str, "integer": int, "number": float, "boolean": bool}
+    if value is None and schema.get("nullable"):
+        return
+    if type(value) is not kind[schema["type"]] or value not in schema.get("enum", [value]):
+        yield place, value
+    elif isinstance(value, dict):
+        for key, each in value.items():
+            yield from misfits(each, schema["properties"][key], described, f"{place}.{key}")
+    elif isinstance(value, list):
+        for each in value:
+            yield from misfits(each, schema["items"], described, place)
+
+
+def test_no_two_operations_have_the_same_id():
+    names = [(area, each.name) for area, its in operations.AREAS.items() for each in its]
+    assert len(set(names)) == len(names)
+
+
+def test_a_node_is_drained_and_resumed(served):
+    ask = served.door().ask
+    done(ask("POST", f"{SLURM}/node/n2", {"state": ["DRAIN"], "reason": "fan", "comment": "ordered"}))
+    (node,) = done(ask("GET", f"{SLURM}/node/n2"))["nodes"]
+    assert ("DRAIN" in node["state"], node["comment"], node["partitions"]) == (True, "ordered", ["debug", "secret"])
+    done(ask("POST", f"{SLURM}/nodes", {"name": ["n2"], "state": ["RESUME"]}))
+    assert "DRAIN" not in done(ask("GET", f"{SLURM}/node/n2"))["nodes"][0]["state"]
+
+
+def test_nodes_are_added_and_removed_and_the_configuration_brings_a_partition_back(tmp_path):
+    with Served.running(tmp_path, '[flurm.slurm]\nMaxNodeCount = "9"\n') as served:
+        ask = served.door().ask
+        done(ask("POST", f"{SLURM}/new/node", {"node_conf": "NodeName=n9 CPUs=3 State=FUTURE"}))
+        assert done(ask("GET", f"{SLURM}/node/n9?flags=FUTURE"))["nodes"][0]["cpus"] == 3
+        done(ask("DELETE", f"{SLURM}/node/n9"))
+        done(ask("DELETE", f"{SLURM}/partition/secret"))
+        assert [ask("GET", f"{SLURM}/{path}?flags=FUTURE").status for path in ("node/n9", "partition/secret")] == [
+            404
+        ] * 2
+        done(ask("GET", f"{SLURM}/reconfigure"))
+        until(lambda: ask("GET", f"{SLURM}/partition/secret").status == 200, 120)
+        assert ask("GET", f"{SLURM}/nodes?update_time=4000000000").status == 304
+
+
+def test_clusters_and_resources_are_added(served):
+    ask = served.door().ask
+    done(ask("POST", f"{SLURMDB}/tres", {"TRES": [{"type": "license", "name": "cad"}]}))
+    assert "cad" in [each["name"] for each in done(ask("GET", f"{SLURMDB}/tres"))["TRES"]]
+    done(ask("POST", f"{SLURMDB}/clusters", {"clusters": [{"name": "far"}]}))
+    assert done(ask("DELETE", f"{SLURMDB}/cluster/far"))["deleted_clusters"] == ["far"]
+
+
+def test_a_reservation_is_made_changed_and_removed(served):
+    ask = served.door().ask
+    name = done(ask("POST", f"{SLURM}/reservation", RESERVATION))["reservations"][0]["name"]
+    done(ask("POST", f"{SLURM}/reservations", {"reservations": [{"name": name, "users": [OTHER]}]}))
+    (found,) = done(ask("GET", f"{SLURM}/reservation/{name}"))["reservations"]
+    assert (found["users"], found["end_time"]["number"] - found["start_time"]["number"]) == (OTHER, 3600)
+    done(ask("DELETE", f"{SLURM}/reservation/{name}"))
+    assert ask("GET", f"{SLURM}/reservation/{name}").status == 404
+
+
+def test_lists_of_hosts_are_folded_and_unfolded(served):
+    ask = served.door(USER).ask
+    assert done(ask("POST", "/util/v0.0.45/hostlist", {"hostnames": ["a1", "a2"]}))["hostlist"] == "a[1-2]"
+    assert done(ask("POST", "/util/v0.0.45/hostnames", {"hostlist": "a[1-2]"}))["hostnames"] == ["a1", "a2"]
+    assert ask("POST", "/util/v0.0.45/hostnames", {"hostlist": "a[1-999999999]"}).status == 422
+
+
+def test_accounts_are_added_changed_by_what_was_read_and_removed(served):
+    ask, place = served.door().ask, f"{SLURMDB}/association?account=lab&user=bin"
+    done(ask("POST", f"{SLURMDB}/qos", {"qos": [{"name": "fast", "priority": 7}]}))
+    done(ask("POST", f"{SLURMDB}/accounts_association", {"association_condition": {"accounts": ["lab"]}}))
+    added = {"accounts": ["lab"], "users": ["bin"], "association": {"maxjobs": 3, "qoslevel": ["fast"]}}
+    done(ask("POST", f"{SLURMDB}/users_association", {"association_condition": added}))
+    read = done(ask("GET", place))
+    assert (read["associations"][0]["qos"], read["associations"][0]["max"]["jobs"]["active"]["number"]) == (["fast"], 3)
+    read["associations"][0]["max"]["tres"]["total"] = [{"type": "cpu", "name": "", "id": 1, "count": 8}]
+    assert done(ask("POST", f"{SLURMDB}/associations", read))["warnings"] == []
+    assert done(ask("GET", place))["associations"] == read["associations"]
+    for vague in ("associations", "associations?usr=bin&account=lab", "association?account=lab"):
+        assert ask("DELETE", f"{SLURMDB}/{vague}").status == 422
+    assert len(done(ask("DELETE", place))["removed_associations"]) == 1
+    assert done(ask("DELETE", f"{SLURMDB}/account/lab"))["removed_accounts"] == ["lab"]
+
+
+def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):
+    wrong = {"name": "second", "associations": [{"cluster": "nowhere"}]}
+    assert served.door().ask("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "first"}, wrong]}).status == 422
+    assert done(served.door().ask("GET", f"{SLURMDB}/account/first"))["accounts"] == []
+
+
+@pytest.mark.parametrize(
+    ("command", "words", "path", "key", "field"),
+    [
+        (squeue, "--json=v0.0.41 -n listed", "/slurm/v0.0.41/job/{job}", "jobs", "name"),
+        (squeue, "--yaml=latest -j {job}", SLURM + "/job/{job}", "jobs", "job_id"),
+        (scontrol, "--json show job {job}", SLURM + "/job/{job}", "jobs", "job_id"),
+        (scontrol, "show nodes --yaml", SLURM + "/nodes", "nodes", "name"),
+        (scontrol, "--json=v0.0.40 show partition=secret", "/slurm/v0.0.40/partition/secret", "partitions", "name"),
+        (scontrol, "--json ping", SLURM + "/ping", "pings", "hostname"),
+        (sacct, "--json -j {job}", SLURMDB + "/job/{job}", "jobs", "name"),
+        (sacctmgr, "--json list qos", SLURMDB + "/qos", "qos", "limits"),
+    ],
+    ids=lambda value: value if isinstance(value, str) and " " in value else "",
+)
+def test_commands_print_what_rest_answers(served, job_id, command, words, path, key, field):
+    printed = (yaml.safe_load if "yaml" in words else json.loads)(served.printed(command, words.format(job=job_id)))[
+        key
+    ]
+    answered = done(served.door().ask("GET", path.format(job=job_id)))[key]
+    assert [(list(each), each[field]) for each in printed] == [(list(each), each[field]) for each in answered] != []
+
+
+def test_sshare_prints_shares_and_a_version_that_there_is_not_is_told(served):
+    assert json.loads(served.printed(sshare, "--json"))["shares"]["shares"][0]["name"] == "root"
+    with pytest.raises(CommandError, match=r"no version v9: there are v0\.0\.40"):
+        served.printed(sshare, "--json=v9")
+    with pytest.raises(CommandError, match="are for ping"):
+        served.printed(scontrol, "--json show config")
