@@ -42,7 +42,7 @@ def _priorities(job: JobInfo) -> list[tuple[str, int]]:
 def _expanded(job: JobInfo, pattern: str | None) -> str:
     known = {
         "A": job.array_job_id or id_of(job),
-        "a": None if job.array_task_str else job.array_task_id,
+        "a": job.array_task_id,
         "j": id_of(job),
         "J": id_of(job),
         "N": job.batch_host,
