@@ -53,6 +53,16 @@ def test_a_silent_node_is_marked_first_and_down_when_it_lasts():
     assert world.up("n1")
 
 
+def test_a_drained_node_that_is_switched_off_still_says_why_it_was_drained():
+    world = World()
+    update(world, "n1", "drain", "bad fan")
+    world.do(c.NodesMissing(now_s=1090, names=("n1",), down=True))
+    assert (world.node("n1").state, world.node("n1").reason) == (NodeState.DOWN, "bad fan")
+    world.register("n1")
+    update(world, "n1", "resume")
+    assert world.up("n1")
+
+
 def test_nothing_starts_on_a_node_that_is_back_until_a_launch_of_before_can_no_longer_arrive_there():
     world = World(nodes=1)
     job_id = world.start()

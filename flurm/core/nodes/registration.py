@@ -155,7 +155,7 @@ def responded(cluster: Cluster, command: NodesResponded) -> Outcome:
 
 
 def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
-    """These nodes are silent: marked so first, set down with their jobs lost when it lasts."""
+    """These nodes are silent: marked so first, set down with their jobs lost when it lasts; a drain keeps its text."""
     effects: list[Effect] = []
     for name in command.names:
         node = cluster.nodes.get(name)
@@ -164,7 +164,8 @@ def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
         node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         cluster = put_node(cluster, node)
         if command.down:
-            cluster, lost = set_down(cluster, node, command.reason, 0, command.now_s)
+            is_explained = node.flags & NodeFlag.DRAIN and node.reason and cluster.machine_version >= 2
+            cluster, lost = set_down(cluster, node, None if is_explained else command.reason, 0, command.now_s)
             effects.extend(lost)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(*effects, ScheduleSoon()))
 
