@@ -14,7 +14,7 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 
-__all__ = ["exported", "from_file", "own_variables"]
+__all__ = ["asked_variables", "exported", "from_file", "own_variables"]
 
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
@@ -61,6 +61,22 @@ def from_file(where: str) -> dict[str, str]:
 
 def own_variables(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
     """The variables that sbatch itself sets."""
+    own = asked_variables(options, job_name, tasks)
+    if "get_user_env" not in options and "export_file" not in options:
+        own |= _limits(options)
+    mask = os.umask(0o022)
+    os.umask(mask)
+    own |= {
+        "SLURM_PRIO_PROCESS": str(os.getpriority(os.PRIO_PROCESS, 0)),
+        "SLURM_SUBMIT_DIR": str(Path.cwd()),
+        "SLURM_SUBMIT_HOST": socket.gethostname().partition(".")[0],
+        "SLURM_UMASK": os.environ.get("SLURM_UMASK") or f"{mask:04o}",
+    }
+    return own
+
+
+def asked_variables(options: Mapping[str, str | None], job_name: str, tasks: int | None) -> dict[str, str]:
+    """Those of them that say nothing of this process."""
     own: dict[str, str] = {}
     for dest, name in _FROM_OPTIONS.items():
         if (value := options.get(dest)) is not None:
@@ -76,16 +92,6 @@ def own_variables(options: Mapping[str, str | None], job_name: str, tasks: int |
         if not _LOGIN.fullmatch(options["get_user_env"] or ""):
             raise CommandError("sbatch: error: Invalid --get-user-env specification", 255)
         own["SLURM_GET_USER_ENV"] = "1"
-    elif "export_file" not in options:
-        own |= _limits(options)
-    mask = os.umask(0o022)
-    os.umask(mask)
-    own |= {
-        "SLURM_PRIO_PROCESS": str(os.getpriority(os.PRIO_PROCESS, 0)),
-        "SLURM_SUBMIT_DIR": str(Path.cwd()),
-        "SLURM_SUBMIT_HOST": socket.gethostname().partition(".")[0],
-        "SLURM_UMASK": os.environ.get("SLURM_UMASK") or f"{mask:04o}",
-    }
     if cpus := options.get("cpus_per_task"):
         own["SLURM_CPUS_PER_TASK"] = cpus
     if tasks is not None:

@@ -12,7 +12,7 @@ from flurm.client.sbatch.environment import exported, from_file, own_variables
 from protocol.constants import SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription
 
-__all__ = ["Options", "Script", "describe"]
+__all__ = ["Options", "Script", "describe", "without_environment"]
 
 _TASK_DIST_UNSET = 0x2000
 
@@ -25,8 +25,8 @@ class Script(NamedTuple):
     argv: list[str]
 
 
-def describe(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
-    """The job description for these options. Raises CommandError for what makes no sense."""
+def without_environment(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
+    """As `describe`, with no variables but those that options set."""
     job = JobDescription(
         contiguous=0,
         task_dist=_TASK_DIST_UNSET,
@@ -42,6 +42,12 @@ def describe(options: Options, script: Script, submit_line: str, now_s: float) -
         select_jobinfo=SELECT_CONS_TRES,
     )
     _put_fields(job, options, now_s)
+    return job
+
+
+def describe(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
+    """The job description for these options. Raises CommandError for what makes no sense."""
+    job = without_environment(options, script, submit_line, now_s)
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     told = dict(each.split("=", 1) for each in job.environment if each)
     if (file := options.get("export_file")) is not None:
