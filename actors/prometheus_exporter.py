@@ -35,7 +35,7 @@ SERVED = {
 }
 """Name of a socket's file, None for TCP -> its application, and who may connect."""
 MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
-CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.rest")
+CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
 """Modules whose functions a running application holds, which therefore go on as they were when the modules change."""
 THIS_HOST = "127.0.0.1"
 

@@ -48,6 +48,10 @@ class CycleTimes(Protocol):
 class Stoppable(Protocol):
     """What a process that was killed has left running, for its successor to end."""
 
+    @property
+    def is_ending(self) -> bool:
+        """Whether it was told to end."""
+
     def stop(self) -> None:
         """End it."""
 

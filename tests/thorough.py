@@ -87,6 +87,7 @@ PARTS = {
         "first_minute",
     ),
     "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 3, "rest"),
+    "web": Part("the pages, in Chromium too; logins; 100,000 jobs", 3, "web"),
     "wire": Part(
         "messages, credentials, certificates, what peers and strangers send",
         15,

@@ -104,6 +104,11 @@ class Servers:
         self._servers = tuple(servers)
 
     @property
+    def is_ending(self) -> bool:
+        """Whether they were told to end, so that answers which would go on for ever should too."""
+        return any(each.server.should_exit for each in self._servers)
+
+    @property
     def sockets(self) -> list[socket.socket]:
         """What they accept on."""
         return [each for one in self._servers for each in one.sockets]

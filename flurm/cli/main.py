@@ -42,6 +42,7 @@ COMMANDS = {
     "logs": "Show what a batch job has written.",
     "wait": "Wait for jobs.",
     "cancel": "Cancel jobs.",
+    "login": "Print a link that opens the web page in your name.",
     "stats": "Your week: jobs, CPU time, efficiency, waiting time.",
     "audit": "Who has cancelled, held, changed, drained or reconfigured what.",
     "tree": "Show the supervision tree of the running controller.",

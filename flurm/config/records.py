@@ -154,6 +154,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     """Where nodes that show a token get the cluster's key; 0: nowhere."""
     http_host: str = ""
     http_port: int = 9090
+    http_local_login: bool = True
     controllers: tuple[ControllerAddress, ...] = ()
 
     state_dir: str = ""

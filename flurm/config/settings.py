@@ -40,6 +40,7 @@ CLUSTER = (
     Key("join_port", v.integer(0, 65535), restart=True),
     Key("http_host", v.text, restart=True),
     Key("http_port", v.integer(0, 65535), restart=True),
+    Key("http_local_login", v.flag),
     Key("state_dir", v.text, restart=True),
     Key("log_dir", v.text, restart=True),
     Key("spool_dir", v.text, restart=True),

@@ -1,10 +1,10 @@
-"""The HTTP applications: one that only reads, for everybody, and one for who may use the control socket.
+"""The HTTP applications: one for everybody, and one for who may use the control socket.
 
-`/metrics` and `/health` are as documented, `/` is a live page, `/api/tree`, `/api/status` and `/api/trace` (the last
-spans: requests, scheduling cycles, messages to nodes) are JSON. Whatever changes or evaluates anything lies under
-`/control/` (`flurm.web.control`, `flurm.web.console`), and there is no such route where strangers can connect: the
-control socket has an application of its own, with all routes, and it alone shows what a site keeps private
-(`flurm.web.viewer`).
+`/metrics` and `/health` are as documented, `/` is the first of the pages (`flurm.web.page`), `/api/tree`, `/api/status`
+and `/api/trace` (the last spans: requests, scheduling cycles, messages to nodes) are JSON. Whatever changes the
+controller itself or evaluates anything lies under `/control/` (`flurm.web.control`, `flurm.web.console`), and there is
+no such route where strangers can connect: the control socket has an application of its own, which also shows what a
+site keeps private (`flurm.web.viewer`).
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_l
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.requests import Request
-from starlette.responses import HTMLResponse, JSONResponse, Response
+from starlette.responses import JSONResponse, Response
 from starlette.routing import Route
 
 from actors.environment import ControllerSystem
@@ -24,22 +24,21 @@ from actors.tracer import TRACER, Recent
 from flurm import __version__
 from flurm.config.records import bracketed
 from flurm.otp import OtpError
-from flurm.web import console, control, rest
+from flurm.web import console, control, page, rest
 from flurm.web.headers import Careful
 from flurm.web.metrics import TreeCollector
-from flurm.web.page import MOST_JOBS, render
 from flurm.web.viewer import ADMINISTRATOR, STRANGER, Viewer
 
 
 def create(system: ControllerSystem) -> Starlette:
     """The application for everybody, over a running system."""
-    routes = [*_reading(system, Viewer(system, STRANGER)), *rest.routes(system)]
+    routes = [*page.routes(system), *_reading(system, Viewer(system, STRANGER)), *rest.routes(system)]
     return Starlette(routes=routes, middleware=[Middleware(Careful)])
 
 
 def create_control(system: ControllerSystem) -> Starlette:
     """The application for the control socket: the same, and what changes the system."""
-    reading = _reading(system, Viewer(system, ADMINISTRATOR))
+    reading = [*page.routes(system, shown_to=ADMINISTRATOR), *_reading(system, Viewer(system, ADMINISTRATOR))]
     return Starlette(routes=[*reading, *control.routes(system), *console.routes(system)])
 
 
@@ -91,11 +90,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             return JSONResponse({"error": "limit: expected a number"}, status_code=400)
         return JSONResponse([viewer.span(span) for span in system.call(TRACER, asked)])
 
-    def page(request: Request) -> Response:
-        return HTMLResponse(render(status(), system.tree(), viewer.nodes(), viewer.jobs(MOST_JOBS), viewer.why))
-
     return [
-        Route("/", page),
         Route("/metrics", metrics),
         Route("/health", health),
         Route("/api/status", api_status),

@@ -1,31 +1,34 @@
 """Who looks at what is served over HTTP, and what he is shown.
 
-On TCP nobody proves who he is, so whoever comes that way sees what a user without any right sees through squeue, sinfo
-and scontrol: `flurm.bridge.rights` decides, as it does on Slurm's wire. The control socket is an administrator's and
+Everybody sees what he sees through squeue, sinfo and scontrol: `flurm.bridge.rights` decides, as it does on Slurm's
+wire. Who has not proved who he is counts as a user without any right. The control socket is an administrator's and
 shows everything.
 """
 
 from __future__ import annotations
 
 import time
-from itertools import islice
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 import msgspec
 
 from actors.environment import ControllerSystem
 from actors.tracer import Span
-from flurm.bridge import rights
+from flurm.bridge import requests, rights
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.will_run import why_for
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeState
 from flurm.core.records.jobs import Job
-from flurm.core.records.nodes import Node
-from protocol.constants import PrivateData
+from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.reservations import Reservation
+from protocol.constants import MessageType, PrivateData
+from protocol.messages import PartitionInfoRequest, ReservationInfoRequest
+from protocol.schema import Record
 from protocol.versions import NEWEST
 
-__all__ = ["ADMINISTRATOR", "STRANGER", "Viewer"]
+__all__ = ["ADMINISTRATOR", "STRANGER", "Viewer", "listed"]
 
 ADMINISTRATOR = 0
 STRANGER = 0xFFFFFFFF
@@ -38,6 +41,13 @@ _FAILURES = {
     "scheduler_failure": "the scheduler plugin fails; flurm status and the log say why",
     "checkpoint_failure": "the last checkpoint failed; flurm status and the log say why",
 }
+
+
+def listed(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
+    """Of these jobs, in their order, those that squeue lists for whoever asks, and his own in any partition."""
+    jobs = list(jobs)
+    shown = set(map(id, rights.listed_jobs(context, jobs)))
+    return (job for job in jobs if id(job) in shown or job.spec.user_id == context.uid)
 
 
 class Viewer:
@@ -65,22 +75,27 @@ class Viewer:
         """Whether PrivateData lets him know of nodes, be it how many there are."""
         return not rights.hides(self.context, PrivateData.NODES)
 
-    def nodes(self) -> list[Node]:
+    def nodes(self, context: Context | None = None) -> list[Node]:
         """The nodes that sinfo lists."""
-        context = self.context
+        context = context or self.context
         cluster, unlisted = context.cluster, rights.unlisted_nodes(context)
-        return [node for node in map(cluster.nodes.__getitem__, cluster.node_order) if not unlisted >> node.index & 1]
+        nodes = map(cluster.nodes.__getitem__, cluster.node_order)
+        return [node for node in nodes if not unlisted >> node.index & 1 and node.state is not NodeState.FUTURE]
 
-    def jobs(self, most: int) -> list[Job]:
-        """The first jobs that squeue lists, those that run before those that wait."""
-        context = self.context
-        jobs = context.cluster.jobs
-        ids = [*context.cluster.active, *context.cluster.pending]
-        return list(islice(rights.listed_jobs(context, (jobs[job_id] for job_id in ids)), most))
+    def partitions(self, context: Context) -> list[Partition]:
+        """The partitions that sinfo lists."""
+        answer = self.read(context, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest())
+        return [context.cluster.partitions[each.name] for each in getattr(answer, "partition_array", ())]
 
-    def why(self, job: Job) -> str:
-        """What a job waits for."""
-        return why_for(job, self.context)
+    def reservations(self, context: Context) -> list[Reservation]:
+        """The reservations that scontrol shows, with the times that they have now."""
+        answer = self.read(context, MessageType.REQUEST_RESERVATION_INFO, ReservationInfoRequest())
+        return [context.cluster.reservations[each.name].at(context.now_s) for each in answer.reservation_array]
+
+    def read(self, context: Context, msg_type: int, request: Record) -> Any:
+        """What the table of requests answers him to one that only reads; None where he may not make it."""
+        answer = requests.refusal(msg_type, context) or requests.find(msg_type).function(request, context)
+        return answer[1] if isinstance(answer, tuple) else None
 
     def health(self, health: dict[str, Any]) -> dict[str, Any]:
         """What the health checker says: to strangers what failed on the disk, but not with which file."""

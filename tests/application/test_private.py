@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import urllib.error
 import urllib.request
 from collections.abc import Iterator
@@ -17,7 +18,7 @@ from flurm.web import app
 from protocol.auth import Signer
 from protocol.versions import Version
 from tests.application.controllers import free_ports, running, until
-from tests.faults.daemons import Client
+from tests.faults.daemons import Client, Control
 
 OWNER, FIRST_ID = 987654321, 61234567
 """Numbers that stand in no page by chance."""
@@ -73,13 +74,17 @@ def test_a_stranger_finds_no_trace_of_private_jobs_users_nodes_and_partitions(co
 
 @pytest.mark.parametrize("controller", [""], indirect=True)
 def test_a_stranger_sees_what_squeue_and_sinfo_list_for_anybody(controller):
-    page = pages(controller)["/"]
+    page = " ".join(pages(controller).values())
     assert [word for word in ("zebra", "attic1", "okapi", "attic2", "cellar") if word in page] == ["zebra", "attic1"]
 
 
 @pytest.mark.parametrize("controller", [PRIVATE], indirect=True)
 def test_the_control_socket_shows_everything(controller):
-    page = app.create_control(controller.system).routes[0].endpoint(None).body.decode()
+    page = ""
+    for path in ("/", "/nodes"):
+        with contextlib.closing(Control(Path(controller.config.state_dir, "flurm.sock"))) as connection:
+            connection.request("GET", path)
+            page += connection.getresponse().read().decode()
     assert all(word in page for word in ("zebra", "okapi", "attic1", "attic2", "cellar", str(OWNER)))
 
 

@@ -1,0 +1,168 @@
+"""A page for each job. Script, paths, output and usage are for those whom the controller gives the script."""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+import time
+from collections.abc import AsyncIterator
+from typing import Any, NamedTuple
+
+from starlette.responses import Response, StreamingResponse
+
+from flurm.bridge.context import Context
+from flurm.bridge.jobs.will_run import why_for
+from flurm.bridge.rights import unlisted_nodes
+from flurm.core.jobs import dependencies
+from flurm.core.jobs.arrays import label, records_of
+from flurm.core.outcome import is_operator
+from flurm.core.places.names import compress
+from flurm.core.records.enums import JobState
+from flurm.core.records.gres import totals
+from flurm.core.records.jobs import Job
+from flurm.web.asking import Asker, TurnedDown
+from flurm.web.pages import past, rows
+from flurm.web.pages.charts import charts_of
+from flurm.web.pages.probes import NotToBeHad
+from flurm.web.pages.visit import Trouble, Visit
+from flurm.web.viewer import listed
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages import BatchScript, JobIdRequest, StepId
+
+__all__ = ["gather", "view", "whole_output"]
+
+IS_RESTLESS = True
+LONGEST_SCRIPT = 64 << 10
+"""Characters that are shown."""
+ASKED_AGAIN_S = 30.0
+
+
+class Private(NamedTuple):
+    """Whether the visitor may read what is private of a job, its script where it has one, and when that was asked."""
+
+    job_id: int
+    may_read: bool
+    script: str | None
+    asked_s: float
+
+
+async def gather(visit: Visit) -> None:
+    """The script; and of the nodes what they have told by now. Raises Trouble."""
+    job = await _named(visit)
+    visit.gathered["tail"] = None
+    if (await _private(visit, job)).may_read:
+        visit.site.meter.watch(job)
+        if _has_output(job):
+            visit.gathered["tail"] = await visit.site.probes.tail(job, _stream(visit))
+
+
+def view(visit: Visit) -> dict[str, Any]:
+    """Raises Trouble."""
+    context, job, private = visit.context, visit.gathered["job"], visit.gathered["private"]
+    row, steps = rows.Row(job, context), context.cluster.steps.get(job.id)
+    samples = visit.site.meter.samples(job) if private.may_read else []
+    return {
+        "job": job,
+        "row": row,
+        "why": why_for(job, context) if job.state in (JobState.PENDING, JobState.SUSPENDED) else "",
+        "ending": _ending(job),
+        "gres": totals(job.allocation.gres) if job.allocation else {},
+        "dependencies": dependencies.describe(job.dependencies),
+        "planned": compress(context.cluster.names_in(job.planned_nodes & ~unlisted_nodes(context))),
+        "steps": [(step, compress([each.node for each in step.shares])) for step in (steps.running if steps else ())],
+        "past": visit.gathered.get("past"),
+        "private": private,
+        "script": (private.script or "")[:LONGEST_SCRIPT],
+        "tail": visit.gathered["tail"],
+        "stream": _stream(visit),
+        "charts": charts_of(samples, row),
+    }
+
+
+async def whole_output(visit: Visit) -> Response:
+    """All that a job has written, piece by piece from its node, as a file to be saved. Raises Trouble."""
+    job, stream, probes = await _named(visit), _stream(visit), visit.site.probes
+    visit.user()
+    if not (await _private(visit, job)).may_read:
+        raise Trouble(403, "A job's output is for its owner and operators")
+    if not _has_output(job):
+        raise Trouble(404, "This job has no output")
+    try:
+        first = await probes.piece(job, stream, 0)
+    except NotToBeHad as error:
+        raise Trouble(404, "The output is not to be had", str(error)) from None
+
+    async def pieces() -> AsyncIterator[bytes]:
+        piece, offset = first, 0
+        while piece:
+            yield piece
+            offset += len(piece)
+            piece = await probes.piece(job, stream, offset)
+
+    saved_as = f'attachment; filename="job-{label(job)}.{stream.removeprefix("std")}"'
+    return StreamingResponse(pieces(), media_type="text/plain", headers={"Content-Disposition": saved_as})
+
+
+async def _named(visit: Visit) -> Job:
+    """The job of the address: the controller's, else for who has logged in the accounts'. One that is kept from the
+    visitor is like one that is not there. Raises Trouble."""
+    context, asker, gathered = visit.context, visit.asker, visit.gathered
+    found: list[Job] = []
+    if named := re.fullmatch(rows.JOB_NAME, visit.request.path_params["job"]):
+        job_id, task_id = int(named[1]), int(named[2]) if named[2] else None
+        found = _records(context, job_id, task_id)
+        if not found and asker and "job" not in gathered:  # a page that is open keeps what only the controller had
+            gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, job_id, task_id))
+        if not found and gathered.get("past"):
+            found = [gathered["past"].job]
+    if (job := next(listed(context, found), None)) is None:
+        age_s = context.cluster.settings.min_job_age_s
+        hint = f"Private jobs, and those that ended more than {age_s} s ago, are shown to who has logged in."
+        raise Trouble(404, "There is no such job, or no longer", *[hint] * (asker is None))
+    gathered["job"] = job
+    return job
+
+
+def _records(context: Context, job_id: int, task_id: int | None) -> list[Job]:
+    if task_id is None:
+        return [context.cluster.jobs[job_id]] if job_id in context.cluster.jobs else []
+    return [job for job in records_of(context.cluster, job_id) if rows.is_meant(job, job_id, task_id)]
+
+
+async def _private(visit: Visit, job: Job) -> Private:
+    known, asker, now_s = visit.gathered.get("private"), visit.asker, time.monotonic()
+    if visit.gathered.get("past"):
+        context = visit.context
+        may_read = job.spec.user_id == context.uid or is_operator(context.cluster, context.uid)
+        known = visit.gathered["private"] = Private(job.id, may_read, None, now_s)
+    elif known is None or known.job_id != job.id or now_s > known.asked_s + ASKED_AGAIN_S:
+        may_read, script = await asker.in_turn(lambda: _script(asker, job)) if asker else (False, None)
+        known = visit.gathered["private"] = Private(job.id, may_read, script, now_s)
+    return known
+
+
+def _script(asker: Asker, job: Job) -> tuple[bool, str | None]:
+    try:
+        asked = JobIdRequest(step_id=StepId(job_id=job.id))
+        return True, asker.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, asked).data
+    except TurnedDown as refusal:
+        return refusal.number == Errno.ESLURM_JOB_SCRIPT_MISSING, None
+
+
+def _has_output(job: Job) -> bool:
+    return job.is_batch and job.batch_host is not None and job.state is not JobState.PENDING
+
+
+def _stream(visit: Visit) -> str:
+    return "stderr" if visit.query.get("stream") == "stderr" else "stdout"
+
+
+def _ending(job: Job) -> str:
+    """How its script has ended."""
+    if not job.state.is_finished or not job.node_names or not 0 <= job.exit_status <= 0xFFFF:
+        return ""
+    if number := job.exit_status & 0x7F:
+        return f"signal {number} ({signal.strsignal(number) if number < signal.NSIG else 'unknown'})"
+    return f"exit status {os.WEXITSTATUS(job.exit_status)}"

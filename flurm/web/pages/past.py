@@ -1,0 +1,104 @@
+"""Jobs that the controller has forgotten, from whoever keeps the accounts: asked for as sacct does, in the visitor's
+name. They come as records like any job's, with what the history has of them."""
+
+from __future__ import annotations
+
+from typing import Any, NamedTuple
+
+import msgspec
+
+from flurm.accounting.tres import amounts
+from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
+from flurm.core.records.registry import CPU, MEMORY, NODE
+from flurm.net.persistent import connect
+from flurm.net.rpc import Unreachable
+from flurm.web.asking import Asker, TurnedDown
+from flurm.web.pages.visit import Trouble
+from protocol.constants import JOB_STATE_BASE, NO_VAL, DbdMessageType
+from protocol.dbd_constants import JobCondFlag
+from protocol.hostlist import HostlistError, expand
+from protocol.messages import DbJob, DbJobCond, SelectedStep, StepId
+
+__all__ = ["Past", "ended_since", "remembered"]
+
+
+class Past(NamedTuple):
+    """A job that has ended; the CPU time of its steps, and the most memory that one of them has held."""
+
+    job: Job
+    cpu_s: float = 0.0
+    peak_mib: float = 0.0
+
+
+def remembered(asker: Asker, job_id: int, task_id: int | None) -> Past | None:
+    """The last job of this name; None where the accounts tell him of none. Waits; raises Trouble."""
+    if job_id >= NO_VAL:
+        return None
+    named = SelectedStep(StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
+    found = [
+        each for each in _asked(asker, JobCondFlag(0), step_list=[named]) if task_id is not None or each.jobid == job_id
+    ]
+    if (told := max(found, key=lambda each: each.submit, default=None)) is None:
+        return None
+    cpu_s = sum(step.tot_cpu_sec + step.tot_cpu_usec / 1e6 for step in told.steps)
+    peak = max((amounts(step.stats.tres_usage_in_tot).get(MEMORY, 0) for step in told.steps), default=0)
+    return Past(_as_job(told, asker.system.env.published.cluster), cpu_s, max(0, peak) / (1 << 20))
+
+
+def ended_since(asker: Asker, since_s: int) -> list[Job]:
+    """His own, the last first. Waits; raises Trouble."""
+    found = _asked(asker, JobCondFlag.NO_STEP, userid_list=[str(asker.uid)], usage_start=since_s)
+    cluster = asker.system.env.published.cluster
+    return [_as_job(each, cluster) for each in sorted(found, key=lambda each: (-each.end, -each.jobid))]
+
+
+def _asked(asker: Asker, flags: JobCondFlag, **wanted: Any) -> list[DbJob]:
+    env = asker.system.env
+    if keeper_of(env.config) == "nobody":
+        return []
+    name, signer = (
+        env.config.cluster_name.lower(),
+        msgspec.structs.replace(env.authority.signer, uid=asker.uid, gid=asker.gid),
+    )
+    try:
+        with connect(daemon_addresses(env.config), name, signer) as connection:
+            cond = DbJobCond(cluster_list=[name], flags=flags | JobCondFlag.NO_TRUNC, **wanted)
+            found = connection.ask(DbdMessageType.DBD_GET_JOBS_COND, cond).items or []
+    except Unreachable:
+        raise Trouble(503, "The accounts do not answer", "They have the jobs that ended some time ago.") from None
+    except TurnedDown as refusal:
+        raise Trouble(503, "The accounts cannot be read", str(refusal)) from None
+    return [each for each in found if JobState.SUSPENDED < each.state & JOB_STATE_BASE <= max(JobState)]
+
+
+def _as_job(told: DbJob, cluster: Cluster) -> Job:
+    had = amounts(told.tres_alloc_str or told.tres_req_str)
+    nodes, gpu = max(1, had.get(NODE, 1)), cluster.registry.tres.get("gres/gpu")
+    spec = JobSpec(
+        user_id=told.uid, group_id=told.gid, user_name=told.user, account=told.account, features=told.constraints,
+        reservation=told.resv_name, min_cpus=had.get(CPU, 1), min_nodes=nodes, requeue=False,
+        memory_per_node_mib=had[MEMORY] // nodes if had.get(MEMORY) else None,
+        tres_per_job=f"gres:gpu:{had[gpu.id]}" if gpu and had.get(gpu.id) else None,
+    )  # fmt: skip
+    script = Script(
+        told.jobname or "", submit_line=told.submit_line, work_dir=told.work_dir, std_out=told.std_out,
+        std_err=told.std_err,
+    )  # fmt: skip
+    names = _names(told)
+    return Job(
+        told.jobid, spec, script, JobState(told.state & JOB_STATE_BASE), priority=told.priority,
+        array=ArrayTask(told.array_job_id, told.array_task_id) if told.array_task_id != NO_VAL else None,
+        partition=told.partition or "", time_limit_min=None if told.timelimit == NO_VAL else told.timelimit,
+        submit_s=told.submit, start_s=told.start if names else 0, end_s=told.end, node_names=names,
+        exit_status=told.exitcode, restarts=told.restart_cnt,
+    )  # fmt: skip
+
+
+def _names(told: DbJob) -> tuple[str, ...]:
+    try:
+        return tuple(expand(told.nodes)) if told.nodes and told.tres_alloc_str else ()
+    except HostlistError:
+        return ()

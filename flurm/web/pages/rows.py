@@ -1,0 +1,108 @@
+"""What the pages tell of a job, from its record."""
+
+from __future__ import annotations
+
+from flurm.bridge.context import Context
+from flurm.bridge.shown.jobs import requested_cpus, requested_memory_mib, time_limit_min
+from flurm.bridge.users import user_name
+from flurm.client.states import job_state
+from flurm.core.jobs.arrays import label, tasks_of
+from flurm.core.jobs.control import may_touch
+from flurm.core.jobs.targets import describe
+from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.names import compress
+from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.gres import GPU
+from flurm.core.records.jobs import Job
+
+__all__ = ["JOB_NAME", "Row", "cpus_of", "gpus_of", "is_meant", "state_number", "used_s", "user_of"]
+
+JOB_NAME = r"([0-9]{1,10})(?:_([0-9]{1,7}))?"
+"""A job, or a task of an array."""
+_TONES = {
+    JobState.PENDING: "waits",
+    JobState.SUSPENDED: "waits",
+    JobState.RUNNING: "runs",
+    JobState.COMPLETED: "good",
+    JobState.CANCELLED: "calm",
+}
+
+
+class Row:
+    """A job for a template."""
+
+    def __init__(self, job: Job, context: Context) -> None:
+        cluster = context.cluster
+        self.job, self.label, self.user = job, label(job), user_of(job)
+        self.url = f"/jobs/{self.label if job.array and job.array.task_id is not None else job.id}"
+        self.state = job_state(state_number(job)).lower().replace("_", " ")
+        self.tone = _TONES.get(job.state, "bad")
+        self.is_running = job.state is JobState.RUNNING
+        self.partitions = job.possible_partitions
+        self.used_s = used_s(job, context.now_s)
+        self.limit_min = time_limit_min(job, cluster.partitions.get(job.partition))
+        self.cpus, self.gpus = cpus_of(job), gpus_of(job)
+        self.nodes = compress(job.node_names) if job.state is not JobState.PENDING else ""
+        self.reason = job.reason_text or (str(job.reason) if job.reason is not Reason.NONE else "")
+        self.actions = _actions(job) if may_touch(cluster, job, context.uid) else []
+        """Which buttons make sense; whether they work, the controller decides."""
+        self._cluster = cluster
+
+    @property
+    def target(self) -> str:
+        """What names this record in a request, and no other task of its array."""
+        array = self.job.array
+        return f"{array.job_id}_{describe(tasks_of(self.job))}" if array and tasks_of(self.job) else str(self.job.id)
+
+    @property
+    def memory_mib(self) -> int:
+        """What it has, or asks for."""
+        job = self.job
+        return job.allocation.held.memory_mib if job.allocation else requested_memory_mib(self._cluster, job, {})
+
+
+def user_of(job: Job) -> str:
+    """Its owner's name, or his number."""
+    return job.spec.user_name or user_name(job.spec.user_id) or str(job.spec.user_id)
+
+
+def state_number(job: Job) -> int:
+    """State and flags, as clients get them."""
+    return int(job.state) | int(job.flags)
+
+
+def used_s(job: Job, now_s: int) -> int:
+    """How long it has run, without the time that it was suspended."""
+    if job.state is JobState.PENDING or not job.start_s:
+        return 0
+    if job.state is JobState.SUSPENDED:
+        return job.pause.ran_s
+    end_s = now_s if job.state is JobState.RUNNING else job.end_s
+    return max(0, end_s - (job.pause.since_s or job.start_s) + job.pause.ran_s)
+
+
+def cpus_of(job: Job) -> int:
+    """What it has, or asks for."""
+    return sum(share.held.cpus for share in job.allocation.shares) if job.allocation else requested_cpus(job)
+
+
+def gpus_of(job: Job) -> int:
+    """What it has, or asks for at least."""
+    if job.allocation:
+        return sum(grant.count for grant in job.allocation.gres if grant.name == GPU)
+    spec = job.spec
+    asks = (ask for ask in valid_asks_of(spec) if ask.name == GPU)
+    return sum(ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1) for ask in asks)
+
+
+def is_meant(job: Job, job_id: int, task_id: int | None) -> bool:
+    """Whether a record is that job, of that array, or has that task of it."""
+    is_of_array = job.array is not None and job.array.job_id == job_id
+    return is_of_array or job.id == job_id if task_id is None else is_of_array and bool(tasks_of(job) >> task_id & 1)
+
+
+def _actions(job: Job) -> list[str]:
+    if job.state is JobState.PENDING:
+        return ["hold" if job.priority else "release", "cancel"]
+    again = ["requeue"] if job.is_batch and job.may_begin_anew and not job.is_completing else []
+    return again if job.state.is_finished else [*again, "cancel"]

@@ -1,0 +1,141 @@
+"""Submitting a script. Its #SBATCH lines are read by sbatch's own code, and the form's fields are options of it.
+
+That happens in the controller, so nothing of this process may get into the job, and no file is read for it: the job
+begins in its owner's home, with the environment that his login gives him on the node.
+"""
+
+from __future__ import annotations
+
+import shlex
+from typing import Any, NamedTuple
+
+from starlette.responses import RedirectResponse, Response
+
+from flurm.bridge.users import identity_of
+from flurm.client.errors import CommandError
+from flurm.client.options import UsageError, parse
+from flurm.client.sbatch.directives import from_script, parts_of
+from flurm.client.sbatch.environment import asked_variables, exported
+from flurm.client.sbatch.options import OPTIONS, settled
+from flurm.client.sbatch.request import Script, without_environment
+from flurm.web.asking import Asker, TurnedDown
+from flurm.web.pages import drawing
+from flurm.web.pages.answers import Form
+from flurm.web.pages.visit import Visit
+from protocol.constants import JobFlag, MessageType
+from protocol.errors import EncodeError
+from protocol.messages import JobDescription, SubmitResponse
+
+__all__ = ["FIELDS", "carry_out", "described", "view"]
+
+
+class Field(NamedTuple):
+    """Of the form: the option of sbatch that it is, what it is called, and an example."""
+
+    option: str
+    label: str
+    example: str
+
+
+FIELDS = (
+    Field("job-name", "Name", ""),
+    Field("partition", "Partition", ""),
+    Field("time", "Time limit", "1:30:00"),
+    Field("cpus-per-task", "CPUs per task", "4"),
+    Field("mem", "Memory per node", "8G"),
+    Field("gpus", "GPUs", "1"),
+    Field("account", "Account", ""),
+    Field("chdir", "Directory", ""),
+)
+NOT_FROM_HERE = (
+    "nodefile", "bbf", "export_file", "propagate", "uid", "gid", "clusters", "wrap", "wait", "test_only",
+)  # fmt: skip
+"""Options that would read a file or a limit of the controller's, or are about the command sbatch itself."""
+
+
+def view(visit: Visit) -> dict[str, Any]:
+    """The empty form."""
+    partitions = [each for each in visit.viewer.partitions(visit.context) if each.takes_jobs]
+    home = _home(visit.asker) if visit.asker else ""
+    return {"fields": FIELDS, "form": {}, "partitions": partitions, "home": home, "failure": []}
+
+
+async def carry_out(visit: Visit, form: Form) -> Response:
+    """On to the new job's page; or the form again, as it was filled in, with what was wrong."""
+    asker, status = visit.asker, 400
+
+    def submitted(asker: Asker) -> SubmitResponse:
+        job = described(form, asker, visit.context.now_s)
+        return asker.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
+
+    try:
+        if asker is not None:
+            return await _on_to_the_job(visit, await asker.in_turn(lambda: submitted(asker)))
+        status, failure = 401, "Your login has ended. Log in again in another tab, then send this once more."
+    except UsageError as error:
+        failure = str(error).partition("\n")[0]
+    except EncodeError as error:
+        failure = f"{error.field.replace('_', ' ')} is out of range"
+    except (CommandError, TurnedDown) as error:
+        failure = str(error)
+    lines = [
+        each.removeprefix("sbatch: ").removeprefix("error: ").removeprefix("fatal: ") for each in failure.split("\n")
+    ]
+    values = {"form": form, "failure": lines}
+    return await visit.work(lambda: drawing.document(visit, "submit", view(visit) | values, status))
+
+
+async def _on_to_the_job(visit: Visit, answer: SubmitResponse) -> Response:
+    """What a site's plugin has to say of a job is said once, and so gets a page."""
+    job_id = answer.job_id or answer.step.job_id
+    if not answer.job_submit_user_msg:
+        return RedirectResponse(f"/jobs/{job_id}", 303)
+    values = {"job_id": job_id, "lines": answer.job_submit_user_msg.splitlines()}
+    return await visit.work(lambda: drawing.document(visit, "submitted", values, 201))
+
+
+def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
+    """The job of a form. Raises CommandError, UsageError."""
+    text, words, home = _script(form.get("script", "")), _words(form), _home(asker)
+    typed, strays = parse("sbatch", OPTIONS, words)
+    if strays:
+        raise CommandError(f"“{strays[0]}” is no option")
+    options = settled(dict(from_script(text, "the script")), dict(typed))
+    if refused := [name for name in NOT_FROM_HERE if name in options]:
+        raise CommandError(f"--{refused[0].replace('_', '-')} is for sbatch in a shell, and cannot be had from here")
+    wanted = options.get("chdir") or "~"
+    folder = home + wanted[1:] if wanted == "~" or wanted.startswith("~/") else wanted
+    options["chdir"] = folder = folder if folder.startswith("/") else f"{home}/{folder}"
+    job = without_environment(options, Script(text, "script", []), shlex.join(["sbatch", *words]), now_s)
+    job.user_id, job.group_id, job.alloc_sid = asker.uid, asker.gid, 0
+    tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
+    variables = exported({}, options.get("export")) | asked_variables(options, job.name or "", tasks)
+    variables |= {"SLURM_GET_USER_ENV": "1", "SLURM_SUBMIT_DIR": folder}
+    job.environment = [*(f"{name}={value}" for name, value in variables.items()), *job.environment]
+    return job
+
+
+def _script(given: str) -> str:
+    """As a file would have it: browsers end lines with two characters, and a single command needs no first line."""
+    text = given.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n").lstrip()
+    if not text:
+        raise CommandError("The script is empty")
+    if "\0" in text:
+        raise CommandError("The script has a zero byte: is it a program, or saved as UTF-16?")
+    if len(parts_of(text)) > 1:
+        raise CommandError("A heterogeneous job is for sbatch in a shell, and cannot be had from here")
+    return ("" if text.startswith("#!") else "#!/bin/sh\n") + text.removesuffix("\n") + "\n"
+
+
+def _words(form: Form) -> list[str]:
+    if any("\0" in value for name, value in form.items() if name != "script"):
+        raise CommandError("A field has a zero byte")
+    try:
+        more = shlex.split(form.get("options", ""))
+    except ValueError as error:
+        raise CommandError(f"More options: {error}") from None
+    return [f"--{each.option}={value}" for each in FIELDS if (value := form.get(each.option, "").strip())] + more
+
+
+def _home(asker: Asker) -> str:
+    return identity_of(asker.uid, asker.gid).pw_dir or "/"

@@ -1,0 +1,168 @@
+"""Jobs on a real controller and node: submitted, read and changed through the pages' forms."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from starlette.datastructures import ImmutableMultiDict
+
+from flurm.client.errors import CommandError
+from flurm.client.options import Argument, UsageError
+from flurm.client.sbatch.options import OPTIONS
+from flurm.web.pages import submit
+from protocol.constants import JobState, MessageType
+from protocol.messages import TokenRequest
+from tests.faults.daemons import BASE_STATE, Daemons
+from tests.web.stage import PATIENCE_S, Visitor
+
+ME = pwd.getpwuid(os.getuid())
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    os.environ["OF_THE_CONTROLLER"] = "secret"
+    try:
+        with Daemons(min_job_age=3600) as cluster:
+            cluster.await_node()
+            yield cluster
+    finally:
+        del os.environ["OF_THE_CONTROLLER"]
+
+
+def logged_in(cluster, name: str) -> Visitor:
+    token = cluster.client.ask(MessageType.REQUEST_AUTH_TOKEN, TokenRequest(3600, name)).token
+    return Visitor(cluster.http_port, token)
+
+
+@pytest.fixture(scope="module")
+def me(cluster):
+    return logged_in(cluster, ME.pw_name)
+
+
+def submitted(visitor: Visitor, folder: Path, script: str, **fields: str) -> int:
+    answer = visitor.post("/submit", {"script": script, "chdir": str(folder), "mem": "50M", **fields})
+    assert answer.status == 303, answer.text
+    return int(answer.headers["Location"].removeprefix("/jobs/"))
+
+
+def page_with(cluster, visitor: Visitor, path: str, pattern: str) -> str:
+    def shown():
+        seen[:] = [visitor.get(path).text]
+        return re.search(pattern, seen[0])
+
+    seen = []
+    with contextlib.suppress(AssertionError):
+        cluster.await_that(pattern, shown, PATIENCE_S)
+    assert re.search(pattern, seen[0]), seen[0]
+    return seen[0]
+
+
+def test_a_script_runs_as_its_lines_and_the_fields_say_and_with_nothing_of_the_controllers(cluster, me, tmp_path):
+    script = "\ufeff#!/bin/sh\r\n#SBATCH -J lines -t 7 -c 2\r\n"
+    script += 'echo "<b>$SLURM_CPUS_PER_TASK,$HOME,$A,$OF_THE_CONTROLLER."\r\nexit 3'
+    job_id = submitted(me, tmp_path, script, time="9", options="--export=ALL,A=b --comment 'two words'")
+    shown = page_with(cluster, me, f"/jobs/{job_id}", re.escape(f"<b>2,{ME.pw_dir},b,."))
+    assert f"{tmp_path}/slurm-{job_id}.out" in shown and "#SBATCH -J lines" in shown
+    page_with(cluster, me, f"/jobs/{job_id}", "It has ended with exit status 3")
+    job = cluster.client.jobs()[job_id]
+    assert (job.name, job.time_limit, job.comment, job.user_id) == ("lines", 9, "two words", ME.pw_uid)
+
+
+def test_script_paths_and_output_are_for_the_owner_and_operators(cluster, me, tmp_path):
+    job_id = submitted(me, tmp_path, "echo $((6 * 7007)) # confidential")
+    page_with(cluster, me, f"/jobs/{job_id}", "42042")
+    saved = me.get(f"/jobs/{job_id}/output")
+    assert saved.html.endswith("42042\n") and saved.headers["Content-Disposition"].startswith("attachment")
+    for other, refusal in ((Visitor(cluster.http_port), 401), (logged_in(cluster, "nobody"), 403)):
+        with other.events(f"/jobs/{job_id}") as events:
+            shown = other.get(f"/jobs/{job_id}").html + str([next(events), next(events)])
+        assert "to the job's owner and to operators" in shown
+        assert not re.search(f"confidential|42042|{tmp_path.name}", shown)
+        assert other.get(f"/jobs/{job_id}/output").status == refusal
+    others = submitted(logged_in(cluster, "nobody"), tmp_path, "true # of nobody", options="--hold")
+    assert "of nobody" in me.get(f"/jobs/{others}").text and cluster.client.jobs()[others].user_name in (None, "nobody")
+
+
+def test_output_and_usage_come_while_a_job_runs_and_it_is_requeued_and_cancelled(cluster, me, tmp_path):
+    os.mkfifo(tmp_path / "go")
+    script = "#!/bin/sh\n#SBATCH -e errors\necho one; echo wrong >&2; cat go; exec sleep 600"
+    job_id = submitted(me, tmp_path, script)
+    with me.events(f"/jobs/{job_id}") as events:
+        next(parts for kind, parts in events if kind == "parts" and "one</pre>" in parts.get("output", ""))
+        (tmp_path / "go").write_text("two\n")
+        next(parts for _, parts in events if "one\ntwo</pre>" in parts.get("output", ""))
+    page_with(cluster, me, f"/jobs/{job_id}", r"Memory [\d.]+ MiB of 50 MiB")
+    page_with(cluster, me, f"/jobs/{job_id}?stream=stderr", r"errors Save it .*wrong")
+    node = cluster.client.jobs()[job_id].batch_host
+    assert str(job_id) in page_with(cluster, me, f"/nodes/{node}", "Load average")
+    assert me.post("/jobs", {"action": "requeue", "job": job_id}).status == 303
+    page_with(cluster, me, f"/jobs/{job_id}", "pending .* Restarts 1")
+    assert me.post("/jobs", {"action": "cancel", "job": job_id}).status == 303
+    assert cluster.await_end({job_id})[job_id].job_state & BASE_STATE == JobState.CANCELLED
+
+
+def test_who_may_holds_releases_and_cancels_and_who_may_not_is_told_so(cluster, me, tmp_path):
+    owner, other = logged_in(cluster, "nobody"), logged_in(cluster, "daemon")
+    job_id = submitted(owner, tmp_path, "true", options="--begin=now+1day --array=1-3")
+    listed = owner.get(f"/?q={job_id}&user=nobody").html
+    assert f'name="job" value="{job_id}_1-3"' in listed and 'name="job"' not in other.get("/?user=nobody").html
+    for action in ("hold", "release", "requeue", "cancel"):
+        refused = other.post("/jobs", {"action": action, "job": f"{job_id}_1-3"})
+        assert (refused.status, f"does not {action}" in refused.text) == (409, True)
+        assert Visitor(cluster.http_port).post("/jobs", {"action": action, "job": job_id}).status == 401
+    answer = owner.post("/jobs", {"action": "hold", "job": f"{job_id}_1-3", "back": "/?user=nobody"})
+    assert (answer.headers["Location"], cluster.client.jobs()[job_id].priority) == ("/?user=nobody", 0)
+    owner.post("/jobs", {"action": "release", "job": f"{job_id}_1-3"})
+    assert cluster.client.jobs()[job_id].priority > 0
+    partly = owner.post("/jobs", {"action": "cancel", "job": ["99999", "x\0", f"{job_id}_1-3"]})
+    assert "Job 99999: Invalid job id specified." in partly.text and "All others were done" in partly.text
+    assert cluster.client.jobs()[job_id].job_state & BASE_STATE == JobState.CANCELLED
+
+
+@pytest.mark.parametrize(
+    ("fields", "said"),
+    [
+        ({"script": " \n"}, "The script is empty"),
+        ({"script": "#\0!\0"}, "zero byte"),
+        ({"script": "#SBATCH –time=1\ntrue"}, "Invalid directive found in batch script: –time=1"),
+        ({"script": "#!/bin/sh\n#SBATCH -n1\n#SBATCH hetjob\ntrue"}, "heterogeneous"),
+        ({"time": "soon"}, "Invalid --time"),
+        ({"partition": "none"}, "invalid partition specified: none"),
+        ({"options": "--colour"}, "unrecognized option '--colour'"),
+        ({"options": "--comment 'open"}, "No closing quotation"),
+        ({"options": "train.sh"}, "“train.sh” is no option"),
+        ({"options": "--uid=0"}, "--uid is for sbatch in a shell"),
+        ({"options": "-w n[1-999999999999]"}, "nodelist"),
+    ],
+)
+def test_what_is_refused_is_said_and_nothing_typed_is_lost(cluster, me, fields, said):
+    before = cluster.client.jobs().keys()
+    answer = me.post("/submit", {"script": "echo '</textarea>'", "job-name": "typed"} | fields)
+    assert answer.status == 400 and said in answer.text
+    assert 'value="typed"' in answer.html and answer.html.count("</textarea>") == 1
+    assert cluster.client.jobs().keys() <= before
+
+
+def test_no_option_has_the_controller_read_a_file(tmp_path):
+    (secret := tmp_path / "secret").write_text("A=classified")
+    asker = SimpleNamespace(uid=ME.pw_uid, gid=ME.pw_gid)
+    for option in (each for each in OPTIONS if each.argument is not Argument.NONE):
+        form = ImmutableMultiDict(script="true", options=f"--{option.longs[0]}={secret}")
+        try:
+            told = repr(submit.described(form, asker, 0))
+        except (CommandError, UsageError) as error:
+            told = str(error)
+        assert "classified" not in told, option
+
+
+@pytest.mark.parametrize(("typed", "below"), [("", ""), ("~/runs", "/runs"), ("runs", "/runs")])
+def test_a_job_begins_in_its_owners_home(typed, below):
+    with contextlib.chdir("/"):
+        job = submit.described(ImmutableMultiDict(script="true", chdir=typed), SimpleNamespace(uid=ME.pw_uid, gid=1), 0)
+    assert (job.work_dir, job.script) == (ME.pw_dir + below, "#!/bin/sh\ntrue\n")

@@ -1,0 +1,78 @@
+"""Streams: what changes is sent, and no browser holds anybody up."""
+
+from __future__ import annotations
+
+import contextlib
+import socket
+import time
+
+from flurm.web.pages import live
+from tests.application.controllers import until
+from tests.web.stage import PATIENCE_S, Visitor, site_of, token_of, with_many_jobs
+
+
+def part_with(events, part: str, text: str) -> dict:
+    return next(parts for kind, parts in events if kind == "parts" and text in parts.get(part, ""))
+
+
+def test_a_new_job_comes_by_itself_and_what_is_the_same_does_not_come_again(own_stage):
+    own_stage.show(site := site_of())
+    with Visitor(own_stage.port).events("/?q=late") as events:
+        assert "health" in part_with(events, "main", "No job fits")
+        site.submit(name="latecomer")
+        own_stage.show(site)
+        assert set(part_with(events, "main", "latecomer")) == {"title", "main"}
+
+
+def test_the_page_of_a_job_that_is_forgotten_stays_as_it_was(own_stage):
+    site = site_of()
+    site.submit()
+    own_stage.show(site)
+    with Visitor(own_stage.port).events("/jobs/1") as events:
+        part_with(events, "main", "pending")
+        own_stage.show(site_of())
+        assert [kind for kind, _ in events][-1] == "gone"
+
+
+def test_a_stream_ends_with_its_login(own_stage):
+    own_stage.show(site_of())
+    visitor = Visitor(own_stage.port, token_of(own_stage.env, "nobody"))
+    with visitor.events("/tree") as events:
+        assert next(events) == ("user", "nobody")
+        own_stage.env.clock = type("Tomorrow", (), {"time": staticmethod(lambda: time.time() + 86400)})
+        assert list(events)[-1] == ("user", "")
+
+
+def test_streams_end_when_their_server_is_to(own_stage):
+    own_stage.show(site_of())
+    with Visitor(own_stage.port).events("/") as events:
+        part_with(events, "main", "No jobs")
+        own_stage.servers.retire()  # which waits for every answer's end
+        assert {kind for kind, _ in events} <= {"parts"}
+
+
+def test_one_too_many_is_sent_the_page_once(own_stage, monkeypatch):
+    monkeypatch.setattr(live, "MOST_STREAMS", 1)
+    own_stage.show(site_of())
+    with Visitor(own_stage.port).events("/") as first:
+        part_with(first, "main", "No jobs")
+        with Visitor(own_stage.port).events("/") as second:
+            assert [kind for kind, _ in second] == ["user", "parts"]
+
+
+def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, monkeypatch):
+    monkeypatch.setattr(live, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(live, "SHARE", 1)
+    drawn = live.drawing.parts
+
+    def large_at_first(visit, name):
+        return drawn(visit, name) | {"more": f"{time.time()}{' ' * (8 << 20)}" if name == "tree" else ""}
+
+    monkeypatch.setattr(live.drawing, "parts", large_at_first)
+    own_stage.show(with_many_jobs(site_of("PartitionName=batch Nodes=ALL"), 3))
+    server = own_stage.servers._servers[0].server
+    with contextlib.closing(socket.create_connection(("127.0.0.1", own_stage.port), PATIENCE_S)) as slow:
+        slow.sendall(b"GET /tree HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n")
+        assert slow.recv(12) == b"HTTP/1.1 200"
+        assert len(Visitor(own_stage.port).get("/").jobs) == 3
+        until(lambda: not server.server_state.tasks, PATIENCE_S)

@@ -1,0 +1,159 @@
+"""Who gets in, for how long, and from where a form may come."""
+
+from __future__ import annotations
+
+import os
+import pwd
+import time
+
+import msgspec
+import pytest
+
+from flurm.cli.main import main
+from flurm.web.page import FORMS
+from flurm.web.pages import sessions
+from protocol.auth import TokenKey, make_user_token
+from tests.web.stage import Visitor, site_of, token_of
+
+OWN_NAME = pwd.getpwuid(os.getuid()).pw_name
+
+
+def user_of(visitor: Visitor) -> str:
+    return visitor.get("/").html.partition('data-user="')[2].partition('"')[0]
+
+
+@pytest.fixture
+def visitor(controller):
+    return Visitor(controller.config.http_port)
+
+
+@pytest.fixture
+def login(controller, capsys, monkeypatch):
+    monkeypatch.setenv("FLURM_CONF", controller.config.source)
+
+    def run(*words):
+        return main(["login", *words]), *capsys.readouterr()
+
+    return run
+
+
+def test_flurm_login_prints_a_link_that_lets_its_user_in_until_he_logs_out(controller, visitor, login):
+    status, link, said = login()
+    assert (status, link.partition("#")[0]) == (0, f"http://localhost:{visitor.port}/login")
+    assert "12:00:00" in said
+    answer = visitor.post("/login", {"token": link, "back": "/nodes?state=idle"})
+    assert (answer.headers["Location"], user_of(visitor)) == ("/nodes?state=idle", OWN_NAME)
+    assert "HttpOnly" in answer.headers["Set-Cookie"] and link.partition("#")[2].strip() not in visitor.cookie
+    visitor.post("/logout", {})
+    assert user_of(visitor) == ""
+
+
+def test_flurm_login_takes_a_time_and_another_address(visitor, login):
+    _, link, _ = login("--minutes", "5", "--url", "https://hpc.example.org/")
+    assert link.startswith("https://hpc.example.org/login#")
+    cookie = visitor.post("/login", {"token": link}).headers["Set-Cookie"]
+    assert 0 < int(cookie.partition("Max-Age=")[2].partition(";")[0]) <= 301
+
+
+def test_a_cluster_without_tokens_says_what_it_lacks(controller, visitor, login, monkeypatch):
+    monkeypatch.setattr(controller.system.env.authority, "jwt_key", None)
+    status, _, said = login()
+    assert status == 1 and "AuthAltTypes=auth/jwt" in said
+    assert "AuthAltTypes=auth/jwt" in visitor.get("/login").text
+
+
+def test_no_token_that_is_old_forged_or_nobodys_lets_in(controller, visitor):
+    env = controller.system.env
+    tokens = {
+        "expired": token_of(env, "root", made_s=time.time() - 4000),
+        "not made with this cluster's key": make_user_token(TokenKey(b"other"), "root", time.time()),
+        "does not know": token_of(env, "no-such-user"),
+        "not a token": "ü\0",
+        "no token was given": " ",
+    }
+    for why, token in tokens.items():
+        answer = visitor.post("/login", {"token": token})
+        assert (answer.status, why in answer.text, visitor.cookie) == (403, True, "")
+
+
+def test_a_login_ends_with_its_token(own_stage):
+    own_stage.show(site_of())
+    visitor = Visitor(own_stage.port, "SLURM_JWT=" + token_of(own_stage.env, "nobody"))
+    assert user_of(visitor) == "nobody"
+    own_stage.env.clock = type("Later", (), {"time": staticmethod(lambda: time.time() + 3601)})
+    assert user_of(visitor) == ""
+    assert visitor.post("/jobs", {"action": "cancel", "job": "1"}).status == 401
+    assert "echo kept" in visitor.post("/submit", {"script": "echo kept"}).text
+
+
+def test_a_cookie_is_worth_nothing_to_another_user_of_the_host_nor_when_changed(controller, monkeypatch):
+    visitor = Visitor(controller.config.http_port, token_of(controller.system.env, "nobody"))
+    with monkeypatch.context() as patched:
+        patched.setattr(sessions, "local_user_between", lambda *_: os.getuid() + 1)
+        assert user_of(visitor) == ""
+    assert user_of(visitor) == "nobody"
+    for changed in (visitor.cookie[:-8], visitor.cookie[:14], visitor.cookie[:12] + "%é"):
+        visitor.cookie = changed
+        assert user_of(visitor) == ""
+
+
+@pytest.mark.parametrize(
+    "back", ["//example.org", "/\\example.org", "https://example.org", "/\t/example.org", "/\r\nA: b"]
+)
+def test_a_login_leads_to_no_other_site(controller, visitor, back):
+    form = {"token": token_of(controller.system.env, "nobody"), "back": back}
+    assert visitor.post("/login", form).headers["Location"] == "/"
+
+
+@pytest.mark.parametrize(
+    "headers",
+    [
+        {},
+        {"Origin": "null"},
+        {"Origin": "http://127.0.0.1:1"},
+        {"Origin": "http://["},
+        {"Origin": "http://example.org", "Sec-Fetch-Site": "cross-site"},
+        {"Sec-Fetch-Site": "same-site"},
+    ],
+)
+def test_a_form_from_another_origin_changes_nothing_though_it_has_the_cookie(controller, headers):
+    visitor = Visitor(controller.config.http_port, token := token_of(controller.system.env, OWN_NAME))
+    form = {"script": "true", "action": "cancel", "job": "1", "token": token}
+    assert {visitor.post(path, form, headers).status for path in FORMS} == {403}
+    assert not controller.system.env.published.cluster.jobs and user_of(visitor) == OWN_NAME
+
+
+def test_a_form_that_is_too_large_or_no_form_is_refused(visitor):
+    assert visitor.post("/login", b"token=" + b"x" * 33_000).status == 413
+    assert [visitor.post("/login", body).status for body in (b"\xff", b"a=%ff", b"a=1&" * 2000)] == [400] * 3
+
+
+@pytest.fixture
+def as_a_person(monkeypatch):
+    """Whoever runs the tests, root too."""
+    monkeypatch.setattr(sessions, "OF_SERVICES", ())
+
+
+def test_the_local_user_needs_no_token(visitor, as_a_person):
+    assert user_of(visitor) == "" and f"Go on as {OWN_NAME}" in visitor.get("/login").text
+    assert visitor.post("/login", {"local": "yes"}).status == 303
+    assert user_of(visitor) == OWN_NAME
+
+
+@pytest.mark.parametrize(
+    "headers", [{"Host": "rebound.example.org"}, {"Host": "localhost.example.org"}, {"X-Forwarded-For": "192.0.2.1"}]
+)
+def test_nobody_is_local_who_comes_by_another_name_or_a_proxy(visitor, as_a_person, headers):
+    assert visitor.post("/login", {"local": "yes"}, headers | {"Sec-Fetch-Site": "same-origin"}).status == 403
+
+
+@pytest.mark.parametrize("name", ["root", "daemon", "nobody"])
+def test_root_and_services_lend_their_names_to_nobody(visitor, monkeypatch, name):
+    monkeypatch.setattr(sessions, "local_user_between", lambda *_: pwd.getpwnam(name).pw_uid)
+    assert visitor.post("/login", {"local": "yes"}).status == 403
+
+
+def test_a_site_can_do_without_local_logins(controller, visitor, as_a_person, monkeypatch):
+    env = controller.system.env
+    monkeypatch.setattr(env, "config", msgspec.structs.replace(env.config, http_local_login=False))
+    assert visitor.post("/login", {"local": "yes"}).status == 403

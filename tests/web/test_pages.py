@@ -1,0 +1,239 @@
+"""What the pages show of a made-up cluster, to whom, and in which order."""
+
+from __future__ import annotations
+
+import pwd
+import re
+import time
+
+import pytest
+
+from flurm.bridge import rights
+from flurm.bridge.context import Context
+from flurm.bridge.shown.jobs import in_listing_order, job_info
+from flurm.client.jobs import job_id_text
+from flurm.client.squeue.fields import View
+from flurm.client.squeue.order import latest_first, sort_jobs
+from flurm.core import commands as c
+from flurm.core.records.reservations import Wish
+from flurm.web.page import PAGES
+from flurm.web.pages import queue, words
+from protocol.versions import NEWEST
+from tests.application.controllers import until
+from tests.web.stage import PATIENCE_S, Visitor, campus, site_of, token_of, with_many_jobs
+
+NOBODY = pwd.getpwnam("nobody").pw_uid
+MARKUP = "<img src=x onerror='x'>\"\u202e\x1b"
+
+
+@pytest.fixture(scope="module")
+def busy():
+    return campus()
+
+
+@pytest.fixture
+def stranger(stage, busy):
+    stage.show(busy)
+    return Visitor(stage.port)
+
+
+def everything(visitor: Visitor, *more: str) -> str:
+    """All pages; the timetable once it is that of the cluster that is shown."""
+    answers = [visitor.get(path) for path in (*(each for each in PAGES if "{" not in each), "/?state=all", *more)]
+    assert {answer.status for answer in answers} <= {200, 404}
+    return "".join(answer.html for answer in answers)
+
+
+def test_jobs_are_in_the_order_of_squeue(stranger, busy):
+    cluster = busy.cluster
+    told = [job_info(cluster, cluster.jobs[each], NEWEST, 0, str) for each in in_listing_order(cluster)]
+    view = View(time.time())
+    assert stranger.get("/").jobs == [job_id_text(job) for job in sort_jobs(latest_first(told, view), "P,t,-p", view)]
+
+
+@pytest.mark.parametrize(
+    ("query", "fits"),
+    [
+        ("user=u3,1001", lambda job: job.spec.user_id in (1001, 1003)),
+        ("account=ml", lambda job: job.spec.account == "ml"),
+        ("partition=gpu&state=running", lambda job: job.partition == "gpu" and job.node_names),
+        ("state=PD,failed", lambda job: job.is_pending),
+        ("q=OCEAN", lambda job: job.script.name.startswith("ocean")),
+        ("q=61_7", lambda job: job.script.name == "sweep"),
+        ("node=gpu2", lambda job: "gpu2" in job.node_names),
+    ],
+)
+def test_the_address_filters(stranger, busy, query, fits):
+    expected = sorted(job.id for job in busy.cluster.jobs.values() if fits(job))
+    assert sorted(int(label.partition("_")[0]) for label in stranger.get(f"/?{query}").jobs) == expected != []
+
+
+def test_the_address_sorts_either_way(stranger, busy):
+    by_name = sorted(busy.cluster.jobs.values(), key=lambda job: (job.script.name, job.id))
+    assert [int(each.partition("_")[0]) for each in stranger.get("/?sort=name").jobs] == [job.id for job in by_name]
+    for column in queue.ORDERS:
+        assert stranger.get(f"/?sort={column}").jobs == stranger.get(f"/?sort=-{column}").jobs[::-1]
+
+
+def test_a_long_queue_comes_in_pages_that_have_each_job_once(stage, monkeypatch):
+    monkeypatch.setattr(queue, "PIECE", 50)
+    site = with_many_jobs(site_of("PartitionName=batch Nodes=ALL"), 431)
+    stage.show(site)
+    pages = [Visitor(stage.port).get(f"/?page={number}") for number in (1, 2, 99)]
+    assert [re.search(r"\S+ of 431", page.text)[0] for page in pages] == [
+        "200 of 431",
+        "201–400 of 431",
+        "401–431 of 431",
+    ]
+    by_priority = sorted(site.cluster.jobs.values(), key=lambda job: (-job.priority, job.id))
+    assert [int(each) for page in pages for each in page.jobs] == [job.id for job in by_priority]
+    assert words.number(2031) == "2,031"
+
+
+@pytest.mark.parametrize(
+    ("path", "status", "said"),
+    [
+        ("/?state=sleepy", 400, "There is no state “sleepy”"),
+        ("/?sort=colour", 400, "cannot be sorted by “colour”"),
+        (f"/?page={'9' * 5000}&q={'9' * 5000}", 200, "No job fits"),
+        ("/?page=%C2%B2&user=%ff%00", 200, "No job fits"),
+        ("/jobs/999", 404, "no such job"),
+        ("/jobs/61_9999999", 404, "no such job"),
+        (f"/jobs/{'9' * 5000}", 404, "no such job"),
+        ("/nodes/cpu99", 404, "no such node"),
+        ("/nodes?partition=none&page=-1", 200, "No nodes here"),
+        ("/timetable?hours=1e9", 200, "Timetable"),
+        ("/static/page.py", 404, "no such file"),
+    ],
+)
+def test_an_address_that_means_nothing_is_answered_in_words(stranger, path, status, said):
+    answer = stranger.get(path)
+    assert (answer.status, said in answer.text) == (status, True)
+
+
+def test_a_job_tells_what_it_has_or_why_it_waits(stranger, busy):
+    jobs = busy.cluster.jobs.values()
+    first = max((job for job in jobs if job.is_pending and job.partition == "batch"), key=lambda job: job.priority)
+    assert f"Job {first.id} is next in partition batch" in stranger.get(f"/jobs/{first.id}").text
+    assert "Job 61_[0-99] is held by the user" in stranger.get("/jobs/61_7").text
+    training = next(job for job in jobs if job.partition == "gpu" and job.allocation)
+    held = f"Nodes {training.batch_host} CPUs 8 Memory 64 GiB GPUs {len(training.allocation.gres)}"
+    assert held in stranger.get(f"/jobs/{training.id}").text
+
+
+def test_the_map_has_load_gpus_and_reasons_and_many_nodes_become_squares(stranger, stage):
+    shown = stranger.get("/nodes").text
+    assert re.search(r"gpu1 mixed CPUs \d+/32 Memory \d+ % a100 4/4", shown)
+    assert re.search(r"cpu07 drained .* DIMM 3 reports errors", shown)
+    assert re.findall(r"<b>([a-z]\w+)</b>", stranger.get("/nodes?state=down").html) == ["cpu15"]
+    assert len(re.findall(r"<b>gpu\d</b>", stranger.get("/nodes?q=a100").html)) == 6
+    stage.show(site_of("NodeName=m[1-250] CPUs=4"))
+    assert stranger.get("/nodes").html.count('class="square good idle" data-line') == 252
+
+
+def test_partitions_reservations_and_accounts_add_up(stranger, busy):
+    runs = [job for job in busy.cluster.jobs.values() if job.spec.account == "ml" and job.allocation]
+    waits = sum(job.spec.account == "ml" and job.is_pending for job in busy.cluster.jobs.values())
+    gpus = sum(len(job.allocation.gres) for job in runs)
+    assert f"GPUs in use {gpus} of 24 Jobs {len(runs)} running , {waits} pending" in stranger.get("/partitions").text
+    assert f"ml {len(runs)} {waits} {gpus} {8 * len(runs)}" in stranger.get("/usage").text
+    assert re.search(r"course to come From .* Nodes gpu\[5-6\] Users u3", stranger.get("/reservations").text)
+    assert "flurm_core_sup rest_for_one" in stranger.get("/tree").text
+
+
+def test_the_timetable_has_a_job_begin_where_the_one_before_it_ends(own_stage):
+    site = site_of()
+    first = site.start(name="first", num_tasks=4, time_limit_min=30)
+    site.submit(name="second", num_tasks=4, time_limit_min=15)
+    own_stage.show(site)
+    shown = planned(Visitor(own_stage.port), "/timetable?hours=6")
+    (second_left, _), (_, first_right) = re.findall(
+        r'<i class="(?:runs|waits)" style="left:(.*)%;right:(.*)%', shown.html
+    )
+    assert float(second_left) == pytest.approx(100 - float(first_right), abs=0.11)
+    assert time.strftime("%H:%M", time.localtime(site.job(first).end_s)) in shown.text.partition("second")[2]
+
+
+def planned(visitor: Visitor, path: str = "/timetable"):
+    return until(lambda: "worked out" not in (answer := visitor.get(path)).text and answer, PATIENCE_S)
+
+
+def secretive(*lines: str):
+    site = site_of(
+        "NodeName=attic CPUs=2 RealMemory=9",
+        "PartitionName=cellar Nodes=attic Hidden=YES",
+        "PartitionName=vault Nodes=attic AllowGroups=no-such-group", *lines,
+    )  # fmt: skip
+    debug = site.cluster.partitions["debug"]
+    open_ones = debug.with_(nodes="n[1-2]", node_mask=site.cluster.mask_of(["n1", "n2"]))
+    site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("debug", open_ones))
+    site.start(name="zebra", user=4711, user_name="keeper", account="zoo", time_limit_min=30)
+    site.start(name="okapi", memory_per_node_mib=1, user=4712, partition="cellar", time_limit_min=30)
+    site.start(name="wombat", memory_per_node_mib=1, user=NOBODY, partition="cellar", time_limit_min=30)
+    wish = Wish(
+        site.now_s + 7200, duration_s=600, nodes="n1,attic", lists={"users": ("keeper",)}, uids={"keeper": 4711}
+    )
+    site.do(c.Reserve(0, "feeding", wish, is_new=True, now_s=site.now_s))
+    return site
+
+
+WORDS = ("zebra", "keeper", "zoo", "feeding", "debug", "n1", "okapi", "wombat", "cellar", "vault", "attic")
+
+
+@pytest.mark.parametrize(
+    ("private", "user", "seen"),
+    [
+        ("", None, "zebra keeper zoo feeding debug n1"),
+        ("jobs,reservations,nodes,partitions,usage", None, ""),
+        ("jobs,reservations", "nobody", "debug n1 wombat cellar attic"),  # the last two as those of his own job
+        ("jobs,reservations,nodes,partitions,usage", "root", " ".join(WORDS)),
+    ],
+)
+def test_no_page_tells_what_is_private_or_hidden(own_stage, private, user, seen):
+    own_stage.show(secretive(*[f"PrivateData={private}"] * bool(private)))
+    visitor = Visitor(own_stage.port, user and token_of(own_stage.env, user))
+    shown = planned(visitor).html + everything(visitor, "/jobs/1", "/jobs/2", "/jobs/3", "/?q=2&state=all")
+    assert [word for word in WORDS if re.search(rf"\b{word}\b", shown)] == seen.split()
+    assert visitor.get("/nodes/attic").status == (200 if user == "root" else 404)
+
+
+def test_usage_that_is_private_is_not_added_up_from_the_queue(stage):
+    stage.show(secretive("PrivateData=usage"))
+    assert "zoo" not in Visitor(stage.port).get("/usage").text
+
+
+def test_a_job_is_of_a_kind_with_those_that_rights_treat_alike():
+    site = secretive("PrivateData=jobs")
+    for partition in ("debug", "cellar", "debug,cellar", "cellar,debug") * 2:
+        site.submit(user=4711, partition=partition)
+    for uid in (0, 4711, 4712, 9):
+        context = Context(site.cluster, NEWEST, uid, uid, site.now_s, site.config)
+        own = {job.id for job in site.cluster.jobs.values() if job.spec.user_id == uid}
+        listed = {job.id for job in rights.listed_jobs(context, site.cluster.jobs.values())}
+        assert {job.id for kind in queue.Kinds().seen(context) for job in kind.jobs} == listed | own
+
+
+def test_what_users_write_stays_text_on_every_page(own_stage):
+    site = site_of()
+    texts = dict.fromkeys(("name", "comment", "account", "user_name"), MARKUP)
+    site.start(**texts, time_limit_min=30)
+    site.do(c.UpdateNode(0, "n2", "drain", MARKUP, now_s=site.now_s))
+    wish = Wish(
+        site.now_s + 7200, duration_s=60, nodes="n1", lists={"users": ("0",)}, uids={"0": 0}, plain={"comment": MARKUP}
+    )
+    site.do(c.Reserve(0, "r", wish, is_new=True, now_s=site.now_s))
+    own_stage.show(site)
+    visitor, typed = Visitor(own_stage.port), "%22%3E%3Cimg%20src=x%3E"
+    asked = [f"/?{name}={typed}" for name in ("q", "user", "account", "partition", "node")]
+    shown = planned(visitor).html + everything(visitor, "/jobs/1", "/nodes/n2", f"/login?back=/{typed}", *asked)
+    with visitor.events("/jobs/1") as events:
+        shown += "".join(next(parts for kind, parts in events if kind == "parts").values())
+    assert shown.count("&lt;img src=x onerror=&#39;x&#39;&gt;&#34;??") > 15
+    assert not re.search("<img src=x|\u202e|\x1b", shown)
+
+
+def test_style_and_script_are_the_controllers_own_and_may_be_kept(stranger):
+    named = re.findall(r'(?:src|<link[^>]* href)="([^"]*)"', everything(stranger))
+    assert all(each.startswith("/static/") for each in named) and len(set(named)) == 3
+    assert {stranger.get(each).headers["Cache-Control"] for each in set(named)} == {"max-age=31536000, immutable"}
+    assert stranger.get("/static/page.js?v=older").headers["Cache-Control"] == "no-store"
