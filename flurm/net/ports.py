@@ -5,11 +5,17 @@ from __future__ import annotations
 import contextlib
 import errno
 import socket
+import struct
 import sys
 from collections.abc import Sequence
 from pathlib import Path
 
 __all__ = ["first_free", "local_user_between", "local_user_of"]
+
+
+_NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
+_STATE_AND_UID = struct.Struct("=4xH11xB62xI")
+"""Of the answer: its type, and from an inet_diag_msg these two."""
 
 
 def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
@@ -31,9 +37,24 @@ def local_user_of(connection: socket.socket) -> int | None:
 
 def local_user_between(theirs: tuple[str, int], ours: tuple[str, int]) -> int | None:
     """The same of the connection between two addresses."""
+    with contextlib.suppress(OSError, AttributeError):
+        return _asked_of_the_kernel(theirs, ours)
     with contextlib.suppress(OSError):
         ends = (theirs, ours)
         wanted = [f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}" for host, port in ends]
         rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
         return next((int(row[7]) for row in rows if row[1:4] == [*wanted, "01"]), None)
     return None
+
+
+def _asked_of_the_kernel(theirs: tuple[str, int], ours: tuple[str, int]) -> int | None:
+    """By sock_diag(7), where there is that: the table takes long to read, and may skip a row while others change."""
+    ends = struct.pack("!HH16s16s", theirs[1], ours[1], socket.inet_aton(theirs[0]), socket.inet_aton(ours[0]))
+    asked = struct.pack("=BBxxI36sI8s", socket.AF_INET, socket.IPPROTO_TCP, 1 << _ESTABLISHED, ends, 0, b"\xff" * 8)
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
+        kernel.send(struct.pack("=IHHII", 16 + len(asked), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + asked)
+        answer = kernel.recv(1 << 12, socket.MSG_DONTWAIT)
+    kind, state, uid = _STATE_AND_UID.unpack_from(answer.ljust(_STATE_AND_UID.size, b"\0"))
+    if kind != _SOCK_DIAG_BY_FAMILY:  # no such connection, or a kernel without the module: it says the same of both
+        raise OSError(errno.ENOENT, "not told")
+    return uid if state == _ESTABLISHED else None

@@ -36,6 +36,7 @@ STRANGER = 0xFFFFFFFF
 
 _FIGURES = ("plugin", "queue", "started")
 """What a span says of no user, job or node."""
+_OF_NODES = ("nodes", "unconfined")
 _FAILURES = {
     "snapshot_failure": "the last snapshot failed; flurm status and the log say why",
     "scheduler_failure": "the scheduler plugin fails; flurm status and the log say why",
@@ -101,7 +102,7 @@ class Viewer:
         """What the health checker says: to strangers what failed on the disk, but not with which file."""
         if self.is_administrator:
             return health
-        told = {name: value for name, value in health.items() if name != "nodes" or self.sees_nodes()}
+        told = {name: value for name, value in health.items() if name not in _OF_NODES or self.sees_nodes()}
         if "failing" in told:
             told["failing"] = dict.fromkeys(told["failing"], "flurm status and the log say why")
         return told | {name: text for name, text in _FAILURES.items() if name in told}

@@ -20,6 +20,8 @@ from types import SimpleNamespace
 from typing import NamedTuple
 from urllib.parse import urlencode
 
+import msgspec
+
 from actors.net.http_servers import Connection, Servers, serve
 from actors.published import Published
 from flurm.core import commands as c
@@ -50,7 +52,9 @@ class Stage:
         self.servers = self.env.published.http_servers = Servers([serve(app.create(system), listening, Connection)])
 
     def show(self, site: Site) -> None:
-        self.env.config, self.env.published.cluster = site.config, site.cluster
+        """Its nodes and its accounts are nowhere, so they are not asked."""
+        self.env.config = msgspec.structs.replace(site.config, accounting_storage_type="accounting_storage/none")
+        self.env.published.cluster = site.cluster
         self.env.published.verdicts = getattr(site, "verdicts", {})
 
 
@@ -69,8 +73,8 @@ def campus(more_nodes: int = 0) -> Site:
     """A small institute on a busy day."""
     site = site_of(
         "ClusterName=aurora", "GresTypes=gpu", "SelectType=select/cons_tres", "SelectTypeParameters=CR_Core_Memory",
-        f"NodeName=cpu[01-{20 + more_nodes}] CPUs=64 RealMemory=262144 Features=epyc",
         "NodeName=gpu[1-6] CPUs=32 RealMemory=524288 Gres=gpu:a100:4",
+        f"NodeName=cpu[01-{20 + more_nodes}] CPUs=64 RealMemory=262144 Features=epyc",
         f"PartitionName=batch Nodes=cpu[01-{20 + more_nodes}] MaxTime=2-0 DefMemPerCPU=2048",
         "PartitionName=gpu Nodes=gpu[1-6] MaxTime=1-0 DefMemPerCPU=8192",
     )  # fmt: skip
@@ -146,14 +150,14 @@ class Answer(NamedTuple):
 class Visitor:
     """Keeps his cookie, and says where his forms come from."""
 
-    def __init__(self, port: int, token: str | None = None) -> None:
-        self.port, self.cookie = port, ""
-        self.origin = f"http://127.0.0.1:{port}"
+    def __init__(self, port: int, token: str | None = None, host: str = "127.0.0.1") -> None:
+        self.host, self.port, self.cookie = host, port, ""
+        self.origin = f"http://{host}:{port}"
         if token:
             assert self.post("/login", {"token": token}).status == 303
 
     def connect(self) -> http.client.HTTPConnection:
-        return http.client.HTTPConnection("127.0.0.1", self.port, timeout=PATIENCE_S)
+        return http.client.HTTPConnection(self.host, self.port, timeout=PATIENCE_S)
 
     def get(self, path: str, **headers: str) -> Answer:
         return self._ask("GET", path, None, headers)

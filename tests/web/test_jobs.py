@@ -6,6 +6,7 @@ import contextlib
 import os
 import pwd
 import re
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -18,8 +19,10 @@ from flurm.client.sbatch.options import OPTIONS
 from flurm.web.pages import submit
 from protocol.constants import JobState, MessageType
 from protocol.messages import TokenRequest
+from tests.application.controllers import running
 from tests.faults.daemons import BASE_STATE, Daemons
-from tests.web.stage import PATIENCE_S, Visitor
+from tests.thorough import thorough_only
+from tests.web.stage import PATIENCE_S, Visitor, token_of
 
 ME = pwd.getpwuid(os.getuid())
 
@@ -166,3 +169,25 @@ def test_a_job_begins_in_its_owners_home(typed, below):
     with contextlib.chdir("/"):
         job = submit.described(ImmutableMultiDict(script="true", chdir=typed), SimpleNamespace(uid=ME.pw_uid, gid=1), 0)
     assert (job.work_dir, job.script) == (ME.pw_dir + below, "#!/bin/sh\ntrue\n")
+
+
+@thorough_only
+def test_what_a_step_of_srun_uses_counts_for_its_job(cluster, me, tmp_path):
+    busy = "held = bytes(1) * (80 << 20)\nwhile True: pass"
+    script = f"{sys.executable} -m flurm.cli.main srun -J busy {sys.executable} -c '{busy}'"
+    job_id = submitted(me, tmp_path, script, mem="400M", options=f"--export=ALL,FLURM_CONF={cluster.config}")
+    page_with(cluster, me, f"/jobs/{job_id}", rf"Memory 1\d\d MiB of 400 MiB .* {job_id}\.0 busy")
+    assert me.post("/jobs", {"action": "cancel", "job": job_id}).status == 303
+
+
+@thorough_only
+def test_what_a_sites_plugin_says_of_a_job_is_shown(tmp_path):
+    (plugin := tmp_path / "job_submit.lua").write_text(
+        "function slurm_job_submit() slurm.log_user('<mind> your quota') return slurm.SUCCESS end\n"
+        "function slurm_job_modify() return slurm.SUCCESS end\n"
+    )
+    plugin.chmod(0o644)
+    with running(tmp_path, job_submit_plugins="lua") as controller:
+        visitor = Visitor(controller.config.http_port, token_of(controller.system.env, ME.pw_name))
+        answer = visitor.post("/submit", {"script": "true", "options": "--hold"})
+    assert answer.status == 201 and "Job 1 is submitted <mind> your quota" in answer.text

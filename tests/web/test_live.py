@@ -2,11 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import socket
 import time
+from functools import partial
+from types import SimpleNamespace
 
-from flurm.web.pages import live
+import anyio
+import pytest
+
+from flurm.web.pages import drawer, live
+from flurm.web.viewer import STRANGER
 from tests.application.controllers import until
 from tests.web.stage import PATIENCE_S, Visitor, site_of, token_of, with_many_jobs
 
@@ -65,10 +72,10 @@ def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, 
     monkeypatch.setattr(live, "SHARE", 1)
     drawn = live.drawing.parts
 
-    def large_at_first(visit, name):
+    def with_a_large_tree(visit, name):
         return drawn(visit, name) | {"more": f"{time.time()}{' ' * (8 << 20)}" if name == "tree" else ""}
 
-    monkeypatch.setattr(live.drawing, "parts", large_at_first)
+    monkeypatch.setattr(live.drawing, "parts", with_a_large_tree)
     own_stage.show(with_many_jobs(site_of("PartitionName=batch Nodes=ALL"), 3))
     server = own_stage.servers._servers[0].server
     with contextlib.closing(socket.create_connection(("127.0.0.1", own_stage.port), PATIENCE_S)) as slow:
@@ -76,3 +83,26 @@ def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, 
         assert slow.recv(12) == b"HTTP/1.1 200"
         assert len(Visitor(own_stage.port).get("/").jobs) == 3
         until(lambda: not server.server_state.tasks, PATIENCE_S)
+
+
+def test_a_user_waits_for_one_page_of_all_the_strangers_and_the_drawer_rests(monkeypatch):
+    clock, made = SimpleNamespace(now_s=0.0, worked_s=0.0), []
+
+    async def rest(seconds):
+        clock.now_s += seconds
+
+    def draw(uid):
+        made.append(uid)
+        clock.now_s, clock.worked_s = clock.now_s + 1, clock.worked_s + 1
+
+    async def crowd():
+        one = drawer.Drawer()
+        await asyncio.gather(*(one.do(uid, partial(draw, uid)) for uid in [STRANGER] * 100 + [1001]))
+
+    monkeypatch.setattr(
+        drawer, "time", SimpleNamespace(monotonic=lambda: clock.now_s, thread_time=lambda: clock.worked_s)
+    )
+    monkeypatch.setattr(drawer, "anyio", SimpleNamespace(**vars(anyio) | {"sleep": rest}))
+    asyncio.run(crowd())
+    assert made.index(1001) == 1
+    assert clock.now_s == pytest.approx((clock.worked_s - drawer.BURST_S) / drawer.SHARE, abs=5)

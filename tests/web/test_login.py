@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import os
 import pwd
+import socket
 import time
 
 import msgspec
 import pytest
 
 from flurm.cli.main import main
+from flurm.net.ports import local_user_between
 from flurm.web.page import FORMS
 from flurm.web.pages import sessions
 from protocol.auth import TokenKey, make_user_token
+from tests.application.controllers import until
+from tests.application.three import Three
+from tests.thorough import thorough_only
 from tests.web.stage import Visitor, site_of, token_of
 
 OWN_NAME = pwd.getpwuid(os.getuid()).pw_name
@@ -157,3 +162,28 @@ def test_a_site_can_do_without_local_logins(controller, visitor, as_a_person, mo
     env = controller.system.env
     monkeypatch.setattr(env, "config", msgspec.structs.replace(env.config, http_local_login=False))
     assert visitor.post("/login", {"local": "yes"}).status == 403
+
+
+@pytest.mark.parametrize("by_netlink", [True, False])
+def test_the_kernel_tells_whose_a_connection_is_and_of_no_other(monkeypatch, by_netlink):
+    uid = pwd.getpwnam("nobody").pw_uid if os.getuid() == 0 else os.getuid()
+    if not by_netlink:
+        monkeypatch.delattr(socket, "AF_NETLINK")
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as theirs:
+        os.fchown(theirs.fileno(), uid, -1)
+        theirs.connect(ours := server.getsockname())
+        assert until(lambda: {local_user_between(theirs.getsockname(), ours)} - {None}) == {uid}
+        assert local_user_between(ours, ("127.0.0.1", 1)) is None, "who listens has not connected"
+
+
+@thorough_only
+def test_a_login_holds_on_every_controller_and_one_that_does_not_lead_takes_a_job(tmp_path):
+    with Three(tmp_path) as three:
+        token = token_of(three.controllers["c1"].system.env, OWN_NAME)
+        first, other = Visitor(three.http_port, token), Visitor(three.http_port, host=three.hosts["c2"])
+        other.cookie = first.cookie
+        answer = other.post("/submit", {"script": "true", "job-name": "passed-on", "options": "--hold"})
+        assert (path := answer.headers["Location"]), answer.text
+        assert "passed-on" in other.get(path).text
+        assert other.post("/jobs", {"action": "cancel", "job": path.rpartition("/")[2]}).status == 303
+        assert "cancelled" in first.get(path).text

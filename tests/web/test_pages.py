@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import pwd
 import re
+import shutil
 import time
 
 import pytest
 
+from flurm import web
 from flurm.bridge import rights
 from flurm.bridge.context import Context
 from flurm.bridge.shown.jobs import in_listing_order, job_info
@@ -38,7 +40,6 @@ def stranger(stage, busy):
 
 
 def everything(visitor: Visitor, *more: str) -> str:
-    """All pages; the timetable once it is that of the cluster that is shown."""
     answers = [visitor.get(path) for path in (*(each for each in PAGES if "{" not in each), "/?state=all", *more)]
     assert {answer.status for answer in answers} <= {200, 404}
     return "".join(answer.html for answer in answers)
@@ -237,3 +238,13 @@ def test_style_and_script_are_the_controllers_own_and_may_be_kept(stranger):
     assert all(each.startswith("/static/") for each in named) and len(set(named)) == 3
     assert {stranger.get(each).headers["Cache-Control"] for each in set(named)} == {"max-age=31536000, immutable"}
     assert stranger.get("/static/page.js?v=older").headers["Cache-Control"] == "no-store"
+
+
+def test_the_look_is_that_of_the_release_that_runs(stranger, tmp_path, monkeypatch):
+    before = stranger.get("/tree").html
+    shutil.copytree(web.__path__[0], newer := tmp_path / "web")
+    (newer / "templates" / "tree.html").write_text("a newer tree")
+    with monkeypatch.context() as upgraded:
+        upgraded.setattr(web, "__path__", [str(newer), *web.__path__])
+        assert stranger.get("/tree").html == "a newer tree"
+    assert "Supervision tree" in before and "Supervision tree" in stranger.get("/tree").html

@@ -8,15 +8,18 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.accounting.measured import to_wire
 from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.registry import CPU, MEMORY
+from flurm.core.records.used import Gauge, Used
 from flurm.net import rpc
 from flurm.node.outputs import PIECE
-from flurm.web.pages import probes
+from flurm.web.pages import meter, probes
 from flurm.web.pages.meter import Sample, thinned
 from flurm.web.pages.probes import TAIL, Probes, as_on_a_terminal
 from protocol.auth import NoneSigner
 from protocol.job_output import OutputPiece
-from protocol.messages import ForwardData
+from protocol.messages import ForwardData, StepStat
 from tests.core.world import ALICE, World
 
 LINE = 16
@@ -113,3 +116,30 @@ def test_output_reads_as_on_a_terminal():
 def test_samples_that_become_one_keep_the_work_done_and_the_peak():
     samples = [Sample(0, 100, 1, 5), Sample(100, 101, 4, 9), Sample(101, 104, 0, 2)]
     assert thinned(samples) == [samples[0], Sample(100, 104, 1, 9)]
+
+
+def test_cpu_time_becomes_cpus_that_are_busy_from_the_jobs_start_until_its_end(monkeypatch):
+    world = World()
+    job = world.job(world.start())
+    env, clock = SimpleNamespace(published=world), SimpleNamespace(time=lambda: world.now_s)
+    cpu_ms = iter([50_000, 54_000])
+
+    async def ask(node, msg_type, step, owners_job):
+        gauges = [Gauge(*each, (0, 0, 0), (0, 0, 0)) for each in ((CPU, "in", next(cpu_ms)), (MEMORY, "in", 3 << 20))]
+        return StepStat(jobacct=to_wire(Used(gauges=tuple(gauges))))
+
+    async def pause(seconds):
+        world.now_s += int(seconds)
+        if world.now_s > job.start_s + 102:
+            world.end(job.id)
+
+    async def story():
+        measuring = meter.Meter(env, SimpleNamespace(ask=ask))
+        measuring.watch(job)
+        await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
+        return measuring.samples(job)
+
+    monkeypatch.setattr(meter, "time", clock)
+    monkeypatch.setattr(meter, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": pause}))
+    world.now_s += 100
+    assert asyncio.run(story()) == [Sample(1000, 1100, 0.5, 3), Sample(1100, 1102, 2, 3)]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import importlib
-from functools import cache
+from functools import lru_cache
 from pathlib import Path
 from types import ModuleType
 from typing import Any
@@ -13,14 +13,13 @@ import jinja2
 from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, Response
 
-from flurm import __version__
+from flurm import __version__, web
 from flurm.console.visible import visible
 from flurm.web.pages import words
 from flurm.web.pages.visit import Trouble, Visit
 
 __all__ = ["document", "gather", "is_restless", "parts", "static_file", "user_of", "values_of"]
 
-FOLDER = Path(__file__).parent.parent
 PARTS = ("title", "health", "main", "output", "more")
 """Blocks of the templates that are kept current, each within the element of that id."""
 MEDIA_TYPES = {".css": "text/css", ".js": "text/javascript", ".svg": "image/svg+xml"}
@@ -44,13 +43,13 @@ def is_restless(name: str) -> bool:
 
 def document(visit: Visit, name: str, values: dict[str, Any], status: int = 200) -> Response:
     """A whole page."""
-    text = _templates(FOLDER).get_template(f"{name}.html").render(_common(visit, name) | values)
+    text = _templates(_folder()).get_template(f"{name}.html").render(_common(visit, name) | values)
     return HTMLResponse(text.encode(errors="replace"), status)
 
 
 def parts(visit: Visit, name: str) -> dict[str, str]:
     """The HTML of a page's parts, by their ids. Raises Trouble."""
-    templates, values = _templates(FOLDER), _common(visit, name) | values_of(visit, name)
+    templates, values = _templates(_folder()), _common(visit, name) | values_of(visit, name)
     template = templates.get_template(f"{name}.html")
     blocks, context = templates.get_template("base.html").blocks | template.blocks, template.new_context(values)
     return {part: "".join(blocks[part](context)) for part in PARTS}
@@ -64,10 +63,15 @@ def user_of(visit: Visit) -> str:
 async def static_file(visit: Visit) -> Response:
     """Style, script and icon. Pages name them with their digest, so browsers may keep them."""
     name = visit.request.path_params["name"]
-    if (content := _static(FOLDER).get(name)) is None:
+    if (content := _static(_folder()).get(name)) is None:
         raise Trouble(404, "There is no such file")
     kept = {"Cache-Control": "max-age=31536000, immutable"} if visit.query.get("v") == _digest(content) else {}
     return Response(content, media_type=MEDIA_TYPES[Path(name).suffix], headers=kept)
+
+
+def _folder() -> Path:
+    """That of the release that runs, which may change while this module stays."""
+    return Path(web.__path__[0])
 
 
 def _module(name: str) -> ModuleType:
@@ -90,7 +94,7 @@ def _common(visit: Visit, name: str) -> dict[str, Any]:
     }
 
 
-@cache
+@lru_cache(1)
 def _templates(folder: Path) -> jinja2.Environment:
     made = jinja2.Environment(
         loader=jinja2.FileSystemLoader(folder / "templates"), autoescape=True, undefined=jinja2.StrictUndefined,
@@ -109,7 +113,7 @@ def _harmless(value: object) -> object:
     return "" if value is None else value
 
 
-@cache
+@lru_cache(1)
 def _static(folder: Path) -> dict[str, bytes]:
     return {path.name: path.read_bytes() for path in (folder / "static").iterdir() if path.suffix in MEDIA_TYPES}
 

@@ -45,6 +45,8 @@ WAITED_S = 0.5
 PATIENCE_S = 10.0
 OF_ONE_NODE, OF_ALL = 2, 64
 """Questions at a time."""
+MOST_QUESTIONS = 60
+"""For the end of one file."""
 MOST_KEPT = 256
 _SEQUENCES = re.compile(r"\x1b(?:\[[0-?]*[ -/]*[@-~]|\][^\x07\x1b\n]*(?:\x07|\x1b\\)?|[()][0-9A-Z]|[@-_])")
 _IN_WORDS = {
@@ -75,12 +77,35 @@ class _Kept:
     task: asyncio.Task[None] | None = None
 
 
+class _Recent:
+    """The last answers to some questions; a new one is fetched when one is wanted that is no longer fresh."""
+
+    def __init__(self) -> None:
+        self._kept: OrderedDict[Hashable, _Kept] = OrderedDict()
+
+    async def get(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], fresh_s: float) -> Any:
+        kept = self._kept.setdefault(key, _Kept())
+        self._kept.move_to_end(key)
+        if len(self._kept) > MOST_KEPT and (oldest := self._kept.popitem(last=False)[1].task) is not None:
+            oldest.cancel()
+
+        async def renew() -> None:
+            kept.good_until_s = time.monotonic() + fresh_s
+            kept.value = await fetch(kept.value)
+
+        if (kept.task is None or kept.task.done()) and time.monotonic() >= kept.good_until_s:
+            kept.task = asyncio.create_task(renew())
+        if kept.task is not None:
+            await asyncio.wait([kept.task], timeout=WAITED_S)
+        return kept.value
+
+
 class Probes:
     """For the coroutines of one event loop."""
 
     def __init__(self, env: ControllerEnvironment) -> None:
         self._env = env
-        self._kept: OrderedDict[Hashable, _Kept] = OrderedDict()
+        self._tails, self._loads = _Recent(), _Recent()
         self._threads = anyio.CapacityLimiter(OF_ALL)
         self._turns: WeakValueDictionary[str, anyio.Semaphore] = WeakValueDictionary()
 
@@ -95,7 +120,7 @@ class Probes:
                 return (before or Tail())._replace(failure=str(error))
 
         key = job.id, job.submit_s, job.restarts, stream, is_over
-        found = await self._recent(key, fetch, OF_THE_PAST_S if is_over else FRESH_S)
+        found = await self._tails.get(key, fetch, OF_THE_PAST_S if is_over else FRESH_S)
         return found or Tail(failure=f"Asking {job.batch_host} …")
 
     async def load(self, node: Node) -> Any:
@@ -107,7 +132,7 @@ class Probes:
             except NotToBeHad:
                 return None
 
-        return await self._recent(node.name, fetch, LOAD_FRESH_S)
+        return await self._loads.get(node.name, fetch, LOAD_FRESH_S)
 
     async def piece(self, job: Job, stream: str, offset: int) -> bytes:
         """Up to PIECE bytes of a job's output. Raises NotToBeHad."""
@@ -152,16 +177,19 @@ class Probes:
         """A node tells no file's size. A piece that is not full ends where the file does: it is looked for from where
         that was last, in leaps that grow until one is too long, and then by halves."""
         low, high, offset, leap = 0, None, max(0, size - TAIL), PIECE
-        while True:
+        for _ in range(MOST_QUESTIONS):
             answer = await self._read(job, stream, offset)
             if len(answer.data) == PIECE:
                 low = offset + PIECE - TAIL
+                high = None if high is not None and low >= high else high  # it has grown meanwhile
             elif answer.data or offset <= low:
                 break
             else:
                 high = offset
             offset = low + leap - PIECE if high is None else low if high - low < PIECE else (low + high) // 2
             leap *= 8
+        else:
+            raise NotToBeHad("The file grows faster than it can be read.")
         size = offset + len(answer.data)
         data = answer.data if not offset or len(answer.data) >= TAIL else await self._last(job, stream, size)
         lines = as_on_a_terminal(data[-TAIL:].decode(errors="replace"))
@@ -171,22 +199,6 @@ class Probes:
 
     async def _last(self, job: Job, stream: str, size: int) -> bytes:
         return (await self.piece(job, stream, max(0, size - TAIL)))[: min(size, TAIL)]
-
-    async def _recent(self, key: Hashable, fetch: Callable[[Any], Awaitable[Any]], fresh_s: float) -> Any:
-        kept = self._kept.setdefault(key, _Kept())
-        self._kept.move_to_end(key)
-        if len(self._kept) > MOST_KEPT and (oldest := self._kept.popitem(last=False)[1].task) is not None:
-            oldest.cancel()
-
-        async def renew() -> None:
-            kept.good_until_s = time.monotonic() + fresh_s
-            kept.value = await fetch(kept.value)
-
-        if (kept.task is None or kept.task.done()) and time.monotonic() >= kept.good_until_s:
-            kept.task = asyncio.create_task(renew())
-        if kept.task is not None:
-            await asyncio.wait([kept.task], timeout=WAITED_S)
-        return kept.value
 
 
 def as_on_a_terminal(text: str) -> list[str]:

@@ -9,6 +9,7 @@ from __future__ import annotations
 import shlex
 from typing import Any, NamedTuple
 
+import anyio
 from starlette.responses import RedirectResponse, Response
 
 from flurm.bridge.users import identity_of
@@ -47,6 +48,7 @@ FIELDS = (
     Field("account", "Account", ""),
     Field("chdir", "Directory", ""),
 )
+HEARD_S = 5.0
 NOT_FROM_HERE = (
     "nodefile", "bbf", "export_file", "propagate", "uid", "gid", "clusters", "wrap", "wait", "test_only",
 )  # fmt: skip
@@ -88,6 +90,9 @@ async def carry_out(visit: Visit, form: Form) -> Response:
 async def _on_to_the_job(visit: Visit, answer: SubmitResponse) -> Response:
     """What a site's plugin has to say of a job is said once, and so gets a page."""
     job_id = answer.job_id or answer.step.job_id
+    with anyio.move_on_after(HEARD_S):  # a controller that does not lead hears of the job a moment later
+        while job_id not in visit.viewer.context.cluster.jobs:
+            await anyio.sleep(0.01)
     if not answer.job_submit_user_msg:
         return RedirectResponse(f"/jobs/{job_id}", 303)
     values = {"job_id": job_id, "lines": answer.job_submit_user_msg.splitlines()}

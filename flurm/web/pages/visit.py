@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import quote, urlencode
 
-import anyio.to_thread
 from starlette.requests import Request
 
 from flurm.web.asking import Asker
@@ -49,15 +47,9 @@ class Visit:
 
     async def work(self, make: Callable[[], _T]) -> _T:
         """What a function gives that computes and does not wait."""
-
-        def timed() -> _T:
-            began_s = time.thread_time()
-            try:
-                return make()
-            finally:
-                self.cost_s += time.thread_time() - began_s
-
-        return await anyio.to_thread.run_sync(timed, limiter=self.site.drawers)
+        made, cost_s = await self.site.drawer.do(self.context.uid, make)
+        self.cost_s += cost_s
+        return made
 
     def user(self) -> Asker:
         """Who has logged in. Raises Trouble."""

@@ -1,0 +1,68 @@
+"""Takes the pictures of docs/web.md anew: `python -m tests.web.pictures`. Needs Chromium and pngquant."""
+
+from __future__ import annotations
+
+import subprocess
+import tempfile
+from pathlib import Path
+
+from tests.application.controllers import running
+from tests.faults.daemons import Daemons
+from tests.web.browser import chromium, tab
+from tests.web.stage import Stage, campus, token_of
+
+DOCS = Path(__file__).parents[2] / "docs"
+OF_THE_CAMPUS = (
+    ("desk", "light", "/?sort=-submitted"),
+    ("tablet", "light", "/timetable"),
+    ("tablet", "dark", "/nodes?q=pu"),
+    ("phone", "dark", "/?sort=-submitted"),
+)
+OF_A_JOB = (("desk", "dark"), ("phone", "light"))
+SCRIPT = """\
+#!/usr/bin/env python3
+#SBATCH --job-name=train --cpus-per-task=2 --mem=512M --time=10
+import time
+held = []
+for epoch in range(1, 600):
+    held.append(bytes(1) * (9 << 20) if epoch < 32 else b"")
+    until = time.time() + (0.2 if epoch % 12 < 3 else 0.9)
+    while time.time() < until:
+        pass
+    time.sleep(0.3)
+    print(f"epoch {epoch:3}  loss {2.3 * epoch**-0.6:.4f}  accuracy {1 - 0.8 * epoch**-0.7:.3f}", flush=True)
+"""
+
+
+def take(browser, port: int, token: str, size: str, scheme: str, path: str) -> None:
+    with tab(browser, port, size, color_scheme=scheme) as page:
+        page.goto(f"/login?back={path}#{token}", wait_until="commit")
+        page.wait_for_selector("#live.good")
+        (DOCS / f"web-{size}-{scheme}.png").write_bytes(
+            subprocess.run(
+                ["pngquant", "--nofs", "--speed=1", "64"], input=page.screenshot(), capture_output=True, check=True
+            ).stdout
+        )
+
+
+def main() -> None:
+    with chromium() as browser, tempfile.TemporaryDirectory(prefix="run-") as folder:
+        with running(Path(folder)) as controller:
+            stage = Stage(controller)
+            stage.show(campus())
+            for size, scheme, path in OF_THE_CAMPUS:
+                take(browser, stage.port, token_of(stage.env, "root"), size, scheme, path)
+            stage.servers.stop()
+        with Daemons(cluster_name="aurora") as cluster, tab(browser, cluster.http_port) as page:
+            token = cluster.run("login").stdout.strip().partition("#")[2]
+            page.goto(f"/login?back=/submit#{token}", wait_until="commit")
+            page.get_by_label("Script", exact=True).fill(SCRIPT)
+            page.get_by_label("Directory").fill(folder)
+            page.get_by_role("button", name="Submit").click()
+            page.locator("#tail", has_text="epoch  40").wait_for(timeout=120_000)
+            for size, scheme in OF_A_JOB:
+                take(browser, cluster.http_port, token, size, scheme, "/jobs/1")
+
+
+if __name__ == "__main__":
+    main()
