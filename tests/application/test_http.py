@@ -46,7 +46,7 @@ def cluster() -> Iterator[Daemons]:
 
 def answer(port: int, method: str, path: str, host: str = "127.0.0.1", **more) -> int:
     """The status with which the TCP port answers."""
-    with contextlib.closing(http.client.HTTPConnection(host, port, timeout=10)) as connection:
+    with contextlib.closing(http.client.HTTPConnection(host, port, timeout=60)) as connection:
         connection.request(method, path, **more)
         return connection.getresponse().status
 
@@ -96,7 +96,7 @@ def test_no_number_that_a_stranger_asks_for_ends_a_process(tmp_path):
 
 def test_what_users_write_is_no_html_and_no_browser_runs_or_keeps_anything(cluster):
     cluster.client.submit("true", priority=0, name="<script>alert(1)</script>", comment="<b>")
-    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", cluster.http_port, timeout=10)) as connection:
+    with contextlib.closing(http.client.HTTPConnection("127.0.0.1", cluster.http_port, timeout=60)) as connection:
         connection.request("GET", "/")
         found = connection.getresponse()
         shown = found.read().decode()

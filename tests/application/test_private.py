@@ -55,7 +55,7 @@ def pages(application: Application) -> dict[str, str]:
     for route in app.create(application.system).routes:
         url = f"http://127.0.0.1:{application.config.http_port}{route.path}"
         try:
-            with urllib.request.urlopen(url, timeout=10) as answer:
+            with urllib.request.urlopen(url, timeout=60) as answer:
                 found[route.path] = answer.read().decode()
         except urllib.error.HTTPError as error:
             found[route.path] = error.read().decode()

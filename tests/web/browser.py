@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-SIZES = {"phone": (390, 780), "tablet": (820, 760), "desk": (1280, 800)}
+SIZES = {"phone": (390, 780), "tablet": (820, 1080), "desk": (1280, 800)}
 PATIENCE_MS = 60_000
 _QUIET = ["--disable-gpu", "--disable-quic", "--disable-background-networking", "--disable-component-update"]
 

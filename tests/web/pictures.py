@@ -15,7 +15,7 @@ DOCS = Path(__file__).parents[2] / "docs"
 OF_THE_CAMPUS = (
     ("desk", "light", "/?sort=-submitted"),
     ("tablet", "light", "/timetable"),
-    ("tablet", "dark", "/nodes?q=pu"),
+    ("tablet", "dark", "/nodes"),
     ("phone", "dark", "/?sort=-submitted"),
 )
 OF_A_JOB = (("desk", "dark"), ("phone", "light"))
@@ -40,7 +40,7 @@ def take(browser, port: int, token: str, size: str, scheme: str, path: str) -> N
         page.wait_for_selector("#live.good")
         (DOCS / f"web-{size}-{scheme}.png").write_bytes(
             subprocess.run(
-                ["pngquant", "--nofs", "--speed=1", "64"], input=page.screenshot(), capture_output=True, check=True
+                ["pngquant", "--nofs", "--speed=1", "160"], input=page.screenshot(), capture_output=True, check=True
             ).stdout
         )
 

@@ -63,7 +63,7 @@ def test_a_user_submits_follows_and_cancels_without_a_reload(page, cluster, tmp_
     page.get_by_label("Memory per node").fill("lots")
     page.get_by_role("button", name="Submit").click()
     expect(page.get_by_role("alert")).to_contain_text("--mem")
-    page.get_by_label("Memory per node").fill("50M")
+    page.get_by_label("Memory per node").fill("200M")
     page.keyboard.press("Control+Enter")
 
     expect(page.locator("#tail")).to_contain_text("300")

@@ -20,7 +20,7 @@ def test_a_forgotten_job_keeps_its_page_and_its_output_for_its_owner(tmp_path):
         listed = page_with(cluster, me, "/history", "2 of 2")
         assert re.search(rf"{job_id}_5 earlier {ME.pw_name} .* failed 0:0\d / 7:00", listed)
         shown = page_with(cluster, me, f"/jobs/{job_id}_5", "42042")
-        assert all(each in shown for each in ("exit status 4", "Memory 50 MiB", "Peak memory", "CPU time"))
+        assert all(each in shown for each in ("exit status 4", "Memory 200 MiB", "Peak memory", "CPU time"))
         assert me.get(f"/jobs/{job_id}/output").html.endswith("42042\n")
         assert re.search(rf"Of late .* {ME.pw_name} ", me.get("/usage").text)
 

@@ -49,7 +49,7 @@ def me(cluster):
 
 
 def submitted(visitor: Visitor, folder: Path, script: str, **fields: str) -> int:
-    answer = visitor.post("/submit", {"script": script, "chdir": str(folder), "mem": "50M", **fields})
+    answer = visitor.post("/submit", {"script": script, "chdir": str(folder), "mem": "200M", **fields})
     assert answer.status == 303, answer.text
     return int(answer.headers["Location"].removeprefix("/jobs/"))
 
@@ -100,10 +100,10 @@ def test_output_and_usage_come_while_a_job_runs_and_it_is_requeued_and_cancelled
         next(parts for kind, parts in events if kind == "parts" and "one</pre>" in parts.get("output", ""))
         (tmp_path / "go").write_text("two\n")
         next(parts for _, parts in events if "one\ntwo</pre>" in parts.get("output", ""))
-    page_with(cluster, me, f"/jobs/{job_id}", r"Memory [\d.]+ MiB of 50 MiB")
-    page_with(cluster, me, f"/jobs/{job_id}?stream=stderr", r"errors Save it .*wrong")
+    page_with(cluster, me, f"/jobs/{job_id}", r"Memory [\d.]+ MiB of 200 MiB")
+    page_with(cluster, me, f"/jobs/{job_id}?stream=stderr", r"errors Save it wrong")
     node = cluster.client.jobs()[job_id].batch_host
-    assert str(job_id) in page_with(cluster, me, f"/nodes/{node}", "Load average")
+    page_with(cluster, me, f"/nodes/{node}", f"Load average .* {job_id} script")
     assert me.post("/jobs", {"action": "requeue", "job": job_id}).status == 303
     page_with(cluster, me, f"/jobs/{job_id}", "pending .* Restarts 1")
     assert me.post("/jobs", {"action": "cancel", "job": job_id}).status == 303

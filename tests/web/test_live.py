@@ -22,6 +22,10 @@ def part_with(events, part: str, text: str) -> dict:
     return next(parts for kind, parts in events if kind == "parts" and text in parts.get(part, ""))
 
 
+def await_no_streams(stage) -> None:
+    until(lambda: not stage.servers._servers[0].server.server_state.tasks, PATIENCE_S)
+
+
 def test_a_new_job_comes_by_itself_and_what_is_the_same_does_not_come_again(own_stage):
     own_stage.show(site := site_of())
     with Visitor(own_stage.port).events("/?q=late") as events:
@@ -29,6 +33,7 @@ def test_a_new_job_comes_by_itself_and_what_is_the_same_does_not_come_again(own_
         site.submit(name="latecomer")
         own_stage.show(site)
         assert set(part_with(events, "main", "latecomer")) == {"title", "main"}
+    await_no_streams(own_stage)
 
 
 def test_the_page_of_a_job_that_is_forgotten_stays_as_it_was(own_stage):
@@ -69,7 +74,6 @@ def test_one_too_many_is_sent_the_page_once(own_stage, monkeypatch):
 
 def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, monkeypatch):
     monkeypatch.setattr(live, "PATIENCE_S", 0.2)
-    monkeypatch.setattr(live, "SHARE", 1)
     drawn = live.drawing.parts
 
     def with_a_large_tree(visit, name):
@@ -77,12 +81,11 @@ def test_a_browser_that_does_not_read_is_dropped_and_holds_nobody_up(own_stage, 
 
     monkeypatch.setattr(live.drawing, "parts", with_a_large_tree)
     own_stage.show(with_many_jobs(site_of("PartitionName=batch Nodes=ALL"), 3))
-    server = own_stage.servers._servers[0].server
     with contextlib.closing(socket.create_connection(("127.0.0.1", own_stage.port), PATIENCE_S)) as slow:
         slow.sendall(b"GET /tree HTTP/1.1\r\nHost: x\r\nAccept: text/event-stream\r\n\r\n")
         assert slow.recv(12) == b"HTTP/1.1 200"
         assert len(Visitor(own_stage.port).get("/").jobs) == 3
-        until(lambda: not server.server_state.tasks, PATIENCE_S)
+        await_no_streams(own_stage)
 
 
 def test_a_user_waits_for_one_page_of_all_the_strangers_and_the_drawer_rests(monkeypatch):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import re
 import socket
 import time
 
@@ -37,7 +38,8 @@ def login(controller, capsys, monkeypatch):
     monkeypatch.setenv("FLURM_CONF", controller.config.source)
 
     def run(*words):
-        return main(["login", *words]), *capsys.readouterr()
+        status, (printed, said) = main(["login", *words]), capsys.readouterr()
+        return status, "".join(re.findall(r"https?://\S+/login#\S+", printed)), said  # the controller logs there too
 
     return run
 
@@ -53,7 +55,9 @@ def test_flurm_login_prints_a_link_that_lets_its_user_in_until_he_logs_out(contr
     assert user_of(visitor) == ""
 
 
-def test_flurm_login_takes_a_time_and_another_address(visitor, login):
+def test_flurm_login_takes_a_time_and_another_address(visitor, login, monkeypatch):
+    monkeypatch.setenv("FLURM_URL", "http://localhost:8000")
+    assert login()[1].startswith("http://localhost:8000/login#")
     _, link, _ = login("--minutes", "5", "--url", "https://hpc.example.org/")
     assert link.startswith("https://hpc.example.org/login#")
     cookie = visitor.post("/login", {"token": link}).headers["Set-Cookie"]

@@ -19,7 +19,7 @@ from flurm.client.squeue.order import latest_first, sort_jobs
 from flurm.core import commands as c
 from flurm.core.records.reservations import Wish
 from flurm.web.page import PAGES
-from flurm.web.pages import queue, words
+from flurm.web.pages import foresight, queue, words
 from protocol.versions import NEWEST
 from tests.application.controllers import until
 from tests.web.stage import PATIENCE_S, Visitor, campus, site_of, token_of, with_many_jobs
@@ -153,6 +153,16 @@ def test_the_timetable_has_a_job_begin_where_the_one_before_it_ends(own_stage):
     )
     assert float(second_left) == pytest.approx(100 - float(first_right), abs=0.11)
     assert time.strftime("%H:%M", time.localtime(site.job(first).end_s)) in shown.text.partition("second")[2]
+
+
+def test_where_the_replay_is_cut_short_the_timetable_has_what_the_scheduler_has_promised(own_stage, monkeypatch):
+    monkeypatch.setattr(foresight, "MOST_WORK_S", -1)
+    site = site_of()
+    site.start(num_tasks=4, time_limit_min=50)
+    site.submit(name="second", num_tasks=4, time_limit_min=15)
+    site.schedule()
+    own_stage.show(site)
+    assert re.search(r"The queue is long.* second \S+ n\[1-2\]", planned(Visitor(own_stage.port)).text)
 
 
 def planned(visitor: Visitor, path: str = "/timetable"):

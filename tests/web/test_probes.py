@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from collections import Counter
 from types import SimpleNamespace
 
 import pytest
@@ -143,3 +144,17 @@ def test_cpu_time_becomes_cpus_that_are_busy_from_the_jobs_start_until_its_end(m
     monkeypatch.setattr(meter, "asyncio", SimpleNamespace(**vars(asyncio) | {"sleep": pause}))
     world.now_s += 100
     assert asyncio.run(story()) == [Sample(1000, 1100, 0.5, 3), Sample(1100, 1102, 2, 3)]
+
+
+def test_one_users_many_jobs_push_nobody_elses_out_of_the_meter():
+    world = World()
+    job = world.job(world.start())
+
+    async def story():
+        measuring = meter.Meter(SimpleNamespace(published=World()), None)
+        measuring.watch(job.with_(spec=job.spec.with_(user_id=7)))
+        for number in range(2, 2 * meter.MOST_JOBS):
+            measuring.watch(job.with_(id=number))
+        return Counter(each.uid for each in measuring._watched.values())
+
+    assert asyncio.run(story()) == {7: 1, ALICE: 32}

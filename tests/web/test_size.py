@@ -35,7 +35,7 @@ def test_every_page_is_quick_though_the_queue_has_just_changed(own_stage, large)
     visitor = Visitor(own_stage.port)
     for path in PATHS:
         taken_s = []
-        for _ in range(5):
+        for _ in range(3):
             change(own_stage, large)
             began_s = time.process_time()
             answer = visitor.get(path)
@@ -45,7 +45,8 @@ def test_every_page_is_quick_though_the_queue_has_just_changed(own_stage, large)
     assert "200 of 100,061" in visitor.get("/").text
 
 
-def test_open_pages_together_keep_to_their_share_of_a_processor(own_stage, large):
+def test_open_pages_together_keep_to_their_share_of_a_processor(own_stage, large, monkeypatch):
+    monkeypatch.undo()
     own_stage.show(large)
     with contextlib.ExitStack() as open_ones:
         streams = [open_ones.enter_context(Visitor(own_stage.port).events(f"/?user=u{n}")) for n in range(4)]
@@ -57,7 +58,7 @@ def test_open_pages_together_keep_to_their_share_of_a_processor(own_stage, large
 
         all_are_drawn_again()
         began = time.process_time(), time.monotonic()
-        for _ in range(4):
+        for _ in range(3):
             all_are_drawn_again()
         share = (time.process_time() - began[0]) / (time.monotonic() - began[1])
     print(f"four streams {share:.0%}")

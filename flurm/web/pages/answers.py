@@ -12,7 +12,7 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 
 from flurm.otp.specs import resolve
-from flurm.web.asking import Asker
+from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import drawing, live, sessions
 from flurm.web.pages.site import Site
 from flurm.web.pages.visit import Trouble, Visit
@@ -58,9 +58,11 @@ async def _answer(site: Site, request: Request, make: Callable[[Visit], Awaitabl
     visit = await anyio.to_thread.run_sync(_visit, site, request)
     try:
         return await make(visit)
-    except Trouble as trouble:
-        values, status = {"trouble": trouble}, trouble.status
-        return await visit.work(lambda: drawing.document(visit, "trouble", values, status))
+    except TurnedDown as refusal:
+        trouble = Trouble(503, "The controller cannot answer now", str(refusal))
+    except Trouble as found:
+        trouble = found
+    return await visit.work(lambda: drawing.document(visit, "trouble", {"trouble": trouble}, trouble.status))
 
 
 def _visit(site: Site, request: Request) -> Visit:

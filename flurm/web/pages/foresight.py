@@ -8,12 +8,14 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import Iterator
 from typing import NamedTuple
 
 import anyio.to_thread
 
 from actors.environment import ControllerEnvironment
 from actors.sched_plugin import policies_of
+from flurm.bridge.shown.jobs import time_limit_min
 from flurm.bridge.users import groups_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -66,6 +68,15 @@ class Foresight:
                     until_s = moment_s
                     break
             runs = [*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active)]
+            runs += _promised(cluster, replay.cluster, until_s) if until_s < now_s + AHEAD_S else ()
             self._last = Foreseen(sorted(runs, key=lambda job: (job.start_s, job.id)), until_s, now_s, cluster.version)
         finally:
             self._rests_until_s = time.monotonic() + REST * (time.thread_time() - began_s)
+
+
+def _promised(cluster: Cluster, ahead: Cluster, after_s: int) -> Iterator[Job]:
+    """Beyond where the replay has got to: the places that the real scheduler has in mind."""
+    for job in map(cluster.jobs.get, ahead.pending):
+        if job is not None and job.planned_nodes and job.start_s > after_s:
+            end_s = job.start_s + 60 * time_limit_min(job, cluster.partitions.get(job.partition))
+            yield job.with_(end_s=end_s, node_names=tuple(cluster.names_in(job.planned_nodes)))

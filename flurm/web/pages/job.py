@@ -37,6 +37,8 @@ IS_RESTLESS = True
 LONGEST_SCRIPT = 64 << 10
 """Characters that are shown."""
 ASKED_AGAIN_S = 30.0
+_ANSWERS = (Errno.ESLURM_JOB_SCRIPT_MISSING, Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID)
+"""He may, but there is no script; he may not; the job has just gone."""
 
 
 class Private(NamedTuple):
@@ -148,6 +150,8 @@ def _script(asker: Asker, job: Job) -> tuple[bool, str | None]:
         asked = JobIdRequest(step_id=StepId(job_id=job.id))
         return True, asker.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, asked).data
     except TurnedDown as refusal:
+        if refusal.number not in _ANSWERS:
+            raise
         return refusal.number == Errno.ESLURM_JOB_SCRIPT_MISSING, None
 
 

@@ -16,7 +16,7 @@ import anyio.to_thread
 from starlette.responses import StreamingResponse
 from starlette.types import Message, Send
 
-from flurm.web.asking import Asker
+from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import drawing
 from flurm.web.pages.visit import Trouble, Visit
 
@@ -69,6 +69,8 @@ class Stream(StreamingResponse):
                 parts = await visit.work(lambda: drawing.parts(visit, self._name))
             except Trouble as trouble:
                 yield _event("gone", trouble.heading)
+                return
+            except TurnedDown:  # the browser comes again
                 return
             changed = {name: html for name, html in parts.items() if sent.get(name) != html}
             sent = parts

@@ -15,7 +15,7 @@ from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 
-__all__ = ["JOB_NAME", "Row", "cpus_of", "gpus_of", "is_meant", "state_number", "used_s", "user_of"]
+__all__ = ["JOB_NAME", "Row", "cpus_of", "gpus_of", "is_meant", "state_number", "url_of", "used_s", "user_of"]
 
 JOB_NAME = r"([0-9]{1,10})(?:_([0-9]{1,7}))?"
 """A job, or a task of an array."""
@@ -34,7 +34,7 @@ class Row:
     def __init__(self, job: Job, context: Context) -> None:
         cluster = context.cluster
         self.job, self.label, self.user = job, label(job), user_of(job)
-        self.url = f"/jobs/{self.label if job.array and job.array.task_id is not None else job.id}"
+        self.url = url_of(job)
         self.state = job_state(state_number(job)).lower().replace("_", " ")
         self.tone = _TONES.get(job.state, "bad")
         self.is_running = job.state is JobState.RUNNING
@@ -59,6 +59,11 @@ class Row:
         """What it has, or asks for."""
         job = self.job
         return job.allocation.held.memory_mib if job.allocation else requested_memory_mib(self._cluster, job, {})
+
+
+def url_of(job: Job) -> str:
+    """Its page."""
+    return f"/jobs/{label(job) if job.array and job.array.task_id is not None else job.id}"
 
 
 def user_of(job: Job) -> str:

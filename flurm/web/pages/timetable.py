@@ -75,7 +75,7 @@ def _line(visit: Visit, job: Job, seen: set[str]) -> Line:
     tone = "runs" if _runs_now(visit, job) else "waits"
     nodes = compress([name for name in job.node_names if name in seen])
     return Line(
-        label(job), f"/jobs/{label(job)}", job.script.name, rows.user_of(job), nodes, tone, [(job.start_s, job.end_s)]
+        label(job), rows.url_of(job), job.script.name, rows.user_of(job), nodes, tone, [(job.start_s, job.end_s)]
     )
 
 
