@@ -5,33 +5,22 @@ from __future__ import annotations
 import contextlib
 import os
 import shlex
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import click
 
-from flurm.client import clusters
+from flurm.client import submitting
+from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import CommandError, NotSetUp, Refused
-from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.main import run
-from flurm.client.options import UsageError, maybe, parse, takes
-from flurm.client.sbatch.options import from_environment, settled
-from flurm.client.sbatch.request import Script, describe
-from protocol.constants import MessageType
-from protocol.messages import SubmitResponse
+from flurm.client.options import UsageError, parse
 
 __all__ = ["PASSES_ON", "as_slurms", "cluster", "say", "submitted"]
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
-_OPTIONS = (
-    *(field.option for field in JOB_FIELDS if field.option),
-    takes("cpus_per_task", "", "cpus"),
-    takes("export"),
-    maybe("propagate"),
-)
 
 
 def as_slurms(config_path: Path | None, name: str, *words: str) -> int:
@@ -45,7 +34,7 @@ def cluster(config_path: Path | None) -> Iterator[Controller]:
     """The controller; what goes wrong meanwhile is told as `flurm` tells it."""
     _choose(config_path)
     try:
-        yield configured()
+        yield AnyRelease(configured())
     except UsageError as error:
         raise click.UsageError(str(error).splitlines()[0].partition(": ")[2]) from error
     except Refused as error:
@@ -61,20 +50,18 @@ def say(text: str) -> None:
 
 def submitted(words: Sequence[str], controller: Controller, *, may_be_array: bool) -> int:
     """The id of a new batch job: options, then its command. A command of one word is a line for the shell."""
-    given, command = parse("flurm", _OPTIONS, words, operands_end=True)
-    options = settled(dict(from_environment(os.environ, _OPTIONS)), dict(given))
+    given, command = parse("flurm", submitting.OPTIONS, words, operands_end=True)
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
-    if "array" in options and not may_be_array:
+    submit_line = f"{click.get_current_context().command_path} {shlex.join(words)}"
+    script = submitting.script_of(command, is_line=len(command) == 1)
+    job = submitting.described(script, given, submit_line, controller)
+    if job.array_inx and not may_be_array:
         raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
-    clusters.check("sbatch", options.get("clusters"), lambda: controller)
-    line = command[0] if len(command) == 1 else shlex.join(command)
-    script = Script(f"#!/bin/sh\n{line}\n", Path(command[0].split()[0]).name, [])
-    job = describe(options, script, f"{click.get_current_context().command_path} {shlex.join(words)}", time.time())
-    answer = controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
-    for each in (answer.job_submit_user_msg or "").splitlines():
+    job_id, said = submitting.submit(job, controller)
+    for each in said:
         say(each)
-    return answer.job_id
+    return job_id
 
 
 def _choose(config_path: Path | None) -> None:

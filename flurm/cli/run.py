@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import click
@@ -9,6 +10,7 @@ import click
 from flurm.cli import everyday
 from flurm.cli.main import config_option
 from flurm.client import following, jobs
+from flurm.client.errors import Refused
 from protocol.constants import JobState
 
 
@@ -26,7 +28,8 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             job = following.show_output(name, controller, everyday.say, follows=True)
         except (KeyboardInterrupt, BrokenPipeError) as why:
             everyday.say(f"cancelling job {name}")
-            everyday.as_slurms(config_path, "scancel", "--quiet", name)
+            with contextlib.suppress(Refused):  # it is over already
+                following.kill(name, controller)
             if isinstance(why, BrokenPipeError):
                 raise
             return 130

@@ -1,4 +1,6 @@
-"""A batch job seen from afar: how it stands, what it has written, how it has ended. For `flurm run`, `logs` and `wait`.
+"""A batch job seen from afar: how it stands, what it has written, how it has ended.
+
+For `flurm run`, `logs` and `wait`, and for Python.
 
 Output is fetched from the node that runs the script. Slurm's slurmd gives none: then the file is read here, which
 takes a file system that both share.
@@ -9,6 +11,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import signal
 import sys
 import time
 from collections.abc import Callable, Iterator
@@ -25,30 +28,54 @@ from flurm.node import filenames
 from flurm.node.outputs import PIECE
 from flurm.node.spec import LaunchSpec
 from protocol import messages as wire
-from protocol.constants import JobState, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
 
-__all__ = ["end_of", "records_of", "show_output", "status_of", "summary"]
+__all__ = [
+    "Output",
+    "all_of",
+    "end_of",
+    "kill",
+    "known_of",
+    "one_with_a_script",
+    "pauses",
+    "records_of",
+    "show_output",
+    "status_of",
+    "summary",
+]
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
 WAITS_S = 1.0
 """Why a job waits is said after so long."""
+STREAMS = ("stdout", "stderr")
 
 
 def records_of(name: str, controller: Controller) -> list[wire.JobInfo]:
     """The job of this name: all records of an array, or the one of `12_3`. Raises Refused."""
-    if not (named := re.fullmatch(r"([0-9]{1,9})(?:_([0-9]{1,9}))?", name)):
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
-    asked = wire.JobIdRequest(job_id=int(named[1]), show_flags=int(ShowFlag.ALL))
-    found = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
-    if named[2] is not None:
-        found = [
-            job for job in found if int(named[2]) in (job.array_task_id, *jobs.task_ids(job.array_task_str or "0x0"))
-        ]
-    if not found:
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
-    return found
+    return _named(name, lambda job_id: _shown(job_id, controller))
+
+
+def known_of(name: str, controller: Controller) -> list[wire.JobInfo]:
+    """As `records_of`, with what the history has of the records that the controller has forgotten."""
+    return _named(name, lambda job_id: _shown(job_id, controller), lambda job_id: _remembered(job_id, controller))
+
+
+def all_of(controller: Controller, uid: int | None = None) -> list[wire.JobInfo]:
+    """The records that the controller has of a user's jobs, or of everybody's. Raises Refused."""
+    if uid is None:
+        everybodys = wire.JobInfoRequest(show_flags=int(ShowFlag.ALL))
+        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, everybodys).jobs
+    his = wire.UserJobsRequest(uid, int(ShowFlag.ALL))
+    return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, his).jobs
+
+
+def pauses(longest_s: float = LONGEST_PAUSE_S) -> Iterator[float]:
+    """How long to wait between two looks at a job: ever longer."""
+    pause_s = FIRST_PAUSE_S
+    while True:
+        yield (pause_s := min(pause_s * 1.2, longest_s))
 
 
 def end_of(names: list[str], controller: Controller) -> Iterator[wire.JobInfo]:
@@ -58,6 +85,12 @@ def end_of(names: list[str], controller: Controller) -> Iterator[wire.JobInfo]:
             if all(map(jobs.is_over, found)):
                 del waited[name]
                 yield from sorted(found, key=lambda job: job.array_task_id)
+
+
+def kill(name: str, controller: Controller, number: int = signal.SIGKILL, flags: int = 0) -> None:
+    """Cancel a job, or send it another signal. Raises Refused."""
+    asked = wire.KillStep(wire.StepId(0, NO_VAL, NO_VAL, NO_VAL), name, signal=int(number), flags=int(flags))
+    controller.ask(MessageType.REQUEST_KILL_JOB, asked)
 
 
 def status_of(job: wire.JobInfo) -> int:
@@ -72,23 +105,24 @@ def summary(job: wire.JobInfo) -> str:
 
 def show_output(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> wire.JobInfo:
     """Write what a job has written, or all until it is over; the job as it was last. Raises Refused, CommandError."""
-    output, said, began_s = None, "", time.monotonic()
+    output, said, began_s = Output(controller), "", time.monotonic()
     for waited in _looks([name], controller):
-        job = _one_with_a_script(name, waited[name])
+        job = one_with_a_script(name, waited[name])
         is_last = jobs.is_over(job) or not follows
-        if jobs.is_pending(job):
-            if jobs.reason(job) != said and (is_last or time.monotonic() > began_s + WAITS_S):
-                say(f"job {name} waits: {(said := jobs.reason(job))}")
-        elif job.batch_host:
-            if output is None or output.run != job.restart_cnt:
-                output = _Output(job, controller)
-            output.copy(must=is_last)
+        if jobs.is_pending(job) and jobs.reason(job) != said and (is_last or time.monotonic() > began_s + WAITS_S):
+            say(f"job {name} waits: {(said := jobs.reason(job))}")
+        for stream in STREAMS:
+            to: BinaryIO = getattr(sys, stream).buffer
+            for piece in output.news(job, stream, must=is_last):
+                to.write(piece)
+                to.flush()
         if is_last:
             break
     return job
 
 
-def _one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
+def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
+    """The record that has the output of this name. Raises CommandError."""
     if "_" not in name and (len(found) > 1 or found[0].array_task_str):
         raise CommandError(f"job {name} is an array: name one of its tasks, as in {name}_1")
     if not found[0].batch_flag:
@@ -96,64 +130,105 @@ def _one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
     return found[0]
 
 
-def _looks(names: list[str], controller: Controller) -> Iterator[dict[str, list[wire.JobInfo]]]:
-    """The records by name, ever more rarely, until the caller has taken all out. Controllers may be away meanwhile."""
-    waited, pause_s = {name: records_of(name, controller) for name in names}, FIRST_PAUSE_S
-    while True:
-        yield waited
-        if not waited:
+class Output:
+    """The files of a job, and how far each was read. A job that is run again is read from its beginning."""
+
+    def __init__(self, controller: Controller) -> None:
+        self._controller = controller
+        self._run: int | None = None
+        self._read = dict.fromkeys(STREAMS, 0)
+        self._nodes = Nodes(controller, [])
+
+    def news(self, job: wire.JobInfo, stream: str, *, must: bool) -> Iterator[bytes]:
+        """What is new of a stream that has a file of its own.
+
+        The file may be yet to come; where it `must` be there, raises CommandError.
+        """
+        if jobs.is_pending(job) or not job.batch_host or (stream == "stderr" and job.std_err in (None, job.std_out)):
             return
-        time.sleep(pause_s := min(pause_s * 1.2, LONGEST_PAUSE_S))
-        try:
-            waited = {name: records_of(name, controller) for name in waited}
-        except Refused as error:
-            if not error.passes:
-                raise
+        if self._run != job.restart_cnt:
+            self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, 0)
+            self._nodes = Nodes(self._controller, [job.batch_host])
+        while piece := self._next(job, stream, must):
+            self._read[stream] += len(piece)
+            yield piece
 
-
-class _Output:
-    """The files of one run of a job, and how far each was shown."""
-
-    def __init__(self, job: wire.JobInfo, controller: Controller) -> None:
-        self.run = job.restart_cnt
-        self._job, self._node = job, job.batch_host or ""
-        self._nodes = Nodes(controller, [self._node])
-        self._shown = dict.fromkeys(("stdout",) if job.std_err in (None, job.std_out) else ("stdout", "stderr"), 0)
-
-    def copy(self, *, must: bool) -> None:
-        """Show what is new. A file may be yet to come; where it `must` be there, raises CommandError."""
-        for stream in self._shown:
-            to: BinaryIO = getattr(sys, stream).buffer
-            while piece := self._next(stream, must):
-                self._shown[stream] += to.write(piece)
-                to.flush()
-
-    def _next(self, stream: str, must: bool) -> bytes:
-        asked = wire.ForwardData(OutputPiece(self._job.job_id, stream, self._shown[stream]).address)
-        answer = self._nodes.ask(self._node, MessageType.REQUEST_FORWARD_DATA, asked)
+    def _next(self, job: wire.JobInfo, stream: str, must: bool) -> bytes:
+        (node,) = self._nodes.names
+        asked = wire.ForwardData(OutputPiece(job.job_id, stream, self._read[stream]).address)
+        answer = self._nodes.ask(node, MessageType.REQUEST_FORWARD_DATA, asked)
         if isinstance(answer, wire.ForwardData):
             return answer.data
-        path = self._path(stream)
+        path = _path(job, stream)
         if isinstance(answer, Refused) and answer.number in (errno.ESPIPE, *(() if must else _NOT_YET)):
             return b""
         try:
             with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-                return os.pread(file.fileno(), PIECE, self._shown[stream])
+                return os.pread(file.fileno(), PIECE, self._read[stream])
         except OSError as error:
             if must:
                 raise CommandError(
-                    f"{path} cannot be had from {self._node} ({answer}), nor here ({error.strerror})"
+                    f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})"
                 ) from error
         return b""
 
-    def _path(self, stream: str) -> Path:
-        job = self._job
-        names = LaunchSpec(
-            job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
-            array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
-            std_out=(job.std_err if stream == "stderr" else job.std_out) or "",
-        )  # fmt: skip
-        return Path(job.work_dir or "", filenames.expand(filenames.stdout_pattern(names), names, self._node))
+
+def _path(job: wire.JobInfo, stream: str) -> Path:
+    names = LaunchSpec(
+        job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
+        array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
+        std_out=(job.std_err if stream == "stderr" else job.std_out) or "",
+    )  # fmt: skip
+    return Path(job.work_dir or "", filenames.expand(filenames.stdout_pattern(names), names, job.batch_host or ""))
+
+
+def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
+    """The records of this name. A later source is asked where they are missing, or may be: tasks of an array that is
+    over have ended one by one."""
+    if not (named := re.fullmatch(r"([0-9]{1,9})(?:_([0-9]{1,9}))?", name)):
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+    found: dict[int, wire.JobInfo] = {}
+    for source in sources:
+        for job in source(int(named[1])):
+            if named[2] is None or int(named[2]) in (job.array_task_id, *jobs.task_ids(job.array_task_str or "0x0")):
+                found.setdefault(job.job_id, job)
+        is_array = named[2] is None and any(job.array_job_id == int(named[1]) for job in found.values())
+        if found and not (is_array and all(map(jobs.is_over, found.values()))):
+            break
+    if not found:
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+    return list(found.values())
+
+
+def _shown(job_id: int, controller: Controller) -> list[wire.JobInfo]:
+    asked = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL))
+    try:
+        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
+    except Refused as error:
+        if error.number == Errno.ESLURM_INVALID_JOB_ID:
+            return []
+        raise
+
+
+def _remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
+    from flurm.client.remembered import remembered
+
+    return remembered(job_id, controller)
+
+
+def _looks(names: list[str], controller: Controller) -> Iterator[dict[str, list[wire.JobInfo]]]:
+    """The records by name, ever more rarely, until the caller has taken all out. Controllers may be away meanwhile."""
+    waited = {name: known_of(name, controller) for name in names}
+    for pause_s in pauses():
+        yield waited
+        if not waited:
+            return
+        time.sleep(pause_s)
+        try:
+            waited = {name: known_of(name, controller) for name in waited}
+        except Refused as error:
+            if not error.passes:
+                raise
 
 
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)

@@ -15,7 +15,7 @@ from flurm.net.ports import first_free
 from flurm.threads import helper
 from protocol.errors import ProtocolError
 
-__all__ = ["listen"]
+__all__ = ["bound", "listen"]
 
 AT_ONCE = 64
 
@@ -25,7 +25,7 @@ def listen(config: Config, serve: Callable[[socket.socket], None], lasting: int 
 
     Who connects has MessageTimeout for each of his words, until `serve` gives him more.
     """
-    listener, places = _bound(config), threading.Semaphore(AT_ONCE + lasting)
+    listener, places = bound(config), threading.Semaphore(AT_ONCE + lasting)
 
     def one(connection: socket.socket) -> None:
         with connection, contextlib.suppress(OSError, ProtocolError):  # a stranger, or somebody who has gone
@@ -46,10 +46,11 @@ def listen(config: Config, serve: Callable[[socket.socket], None], lasting: int 
     return int(listener.getsockname()[1])
 
 
-def _bound(config: Config) -> socket.socket:
+def bound(config: Config, host: str = "") -> socket.socket:
+    """A socket that listens on a port of SrunPortRange. Raises NotSetUp."""
     allowed = config.srun_port_range or "0"
     first, _, last = allowed.strip("[]").partition("-")
     try:
-        return first_free(range(int(first), int(last or first) + 1))
+        return first_free(range(int(first), int(last or first) + 1), host)
     except (OSError, ValueError, OverflowError) as error:
         raise NotSetUp(f"no port is free in SrunPortRange={allowed}") from error

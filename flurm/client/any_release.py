@@ -1,0 +1,97 @@
+"""A controller of whichever release: FLURM, or slurmctld from 22.05 to 26.05.
+
+FLURM answers in the version that it is asked in; slurmctld only in its own and a few before. So a request goes out in
+22.05, which costs nothing where that is understood. Where it fails, pings find the version that is; as the request was
+not understood then, it may be made again.
+"""
+
+from __future__ import annotations
+
+import re
+
+import msgspec
+
+from flurm.client.connection import VERSION, Controller
+from flurm.client.errors import Refused
+from flurm.net import rpc
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.errors import ProtocolError
+from protocol.messages import JobDescription, ReturnCode
+from protocol.schema import Record
+from protocol.versions import Version
+
+__all__ = ["AnyRelease"]
+
+SPOKEN = (VERSION, Version.V24_11, Version.V23_11)
+"""Each release understands one of these."""
+_NOT_UNDERSTOOD = (
+    Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR,
+    Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR,
+    Errno.SLURM_PROTOCOL_VERSION_ERROR,
+)
+_COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task")
+
+
+class AnyRelease(Controller):
+    """The same controllers, asked in a version that they understand."""
+
+    def __init__(self, known: Controller) -> None:
+        vars(self).update(vars(known))
+        self.version: int | None = None
+
+    def ask(
+        self,
+        msg_type: MessageType,
+        record: Record | None = None,
+        *,
+        address: tuple[str, int] | None = None,
+        version: int = VERSION,
+    ) -> Record:
+        """As `Controller.ask`. Where a credential is refused, the error's message says which."""
+        spoken = max(version, self.version or VERSION)
+        try:
+            answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
+        except Refused as error:
+            if error.number in _NOT_UNDERSTOOD and self.version is None:
+                self.version = self._understood()
+            if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
+                return self.ask(msg_type, record, address=address, version=version)
+            if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+                why = "it has another key, or the clocks differ"
+                error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
+            raise
+        self.version = self.version or (spoken if spoken in SPOKEN else None)
+        return answer
+
+    def _tell_of_the_key(self, address: tuple[str, int]) -> None:
+        """Nothing is printed: slurmctld 24.11 says the same of a version that is too old."""
+
+    def _understood(self) -> int | None:
+        """The first version in which a ping is answered; None where there is none."""
+        for address in self.addresses:
+            for version in SPOKEN:
+                try:
+                    answer = rpc.call(
+                        address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,
+                        timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None,
+                    )  # fmt: skip
+                except (rpc.NoAnswer, ProtocolError):
+                    continue
+                except rpc.Unreachable as error:
+                    if isinstance(error.__cause__, ConnectionResetError | BrokenPipeError):
+                        continue  # it has hung up on what it had not read
+                    break
+                if isinstance(answer.body, ReturnCode) and answer.body.return_code not in _NOT_UNDERSTOOD:
+                    return version
+        return None
+
+
+def _as_of(version: int, record: Record | None) -> Record | None:
+    """From 23.11 on a job asks for `gres/gpu:1` where it asked for `gres:gpu:1`, and binds `gres/gpu` for `gpu`."""
+    if version < Version.V23_11 or not isinstance(record, JobDescription):
+        return record
+    spelt = {name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name in _COUNTED if (text := getattr(record, name))}
+    if record.tres_bind:
+        spelt["tres_bind"] = f"gres/{record.tres_bind}"
+    return msgspec.structs.replace(record, **spelt)

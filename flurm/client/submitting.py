@@ -1,0 +1,57 @@
+"""A command as a batch job, for `flurm run`, `flurm submit` and Python: which options it takes, what is sent."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import time
+from collections.abc import Sequence
+from pathlib import Path
+
+from flurm.client import clusters
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError
+from flurm.client.job_fields import JOB_FIELDS
+from flurm.client.options import Given, maybe, takes
+from flurm.client.sbatch.directives import from_script
+from flurm.client.sbatch.options import from_environment, settled
+from flurm.client.sbatch.request import Script, describe
+from protocol.constants import MessageType
+from protocol.messages import JobDescription, SubmitResponse
+
+__all__ = ["OPTIONS", "described", "script_of", "submit"]
+
+OPTIONS = (
+    *(field.option for field in JOB_FIELDS if field.option),
+    takes("cpus_per_task", "", "cpus"),
+    takes("export"),
+    maybe("propagate"),
+)
+"""Those of sbatch's that are about the job."""
+_OF_SBATCH_ALONE = ("test_only", "wait", "uid", "gid", "wrap")
+"""What a script's lines may say, and is not done here."""
+
+
+def script_of(command: Sequence[str], *, is_line: bool) -> Script:
+    """The script that runs a program with its arguments, or the line for the shell that is the one word."""
+    line = command[0] if is_line else shlex.join(command)
+    return Script(f"#!/bin/sh\n{line}\n", Path(command[0].split()[0]).name, [])
+
+
+def described(script: Script, given: Given, submit_line: str, controller: Controller) -> JobDescription:
+    """The job as it is sent: what is given counts most, then SBATCH_* variables, then the script's own lines.
+
+    Raises CommandError, UsageError.
+    """
+    weaker = dict(from_script(script.text, script.name)) | dict(from_environment(os.environ, OPTIONS))
+    if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
+        raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
+    options = settled(weaker, dict(given))
+    clusters.check("sbatch", options.get("clusters"), lambda: controller)
+    return describe(options, script, submit_line, time.time())
+
+
+def submit(job: JobDescription, controller: Controller) -> tuple[int, list[str]]:
+    """The job's id, and the lines that the site has for who submits it. Raises Refused, CommandError."""
+    answer = controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
+    return answer.job_id, (answer.job_submit_user_msg or "").splitlines()
