@@ -15,7 +15,7 @@ JOBS ?= 2
 WORKERS ?= 4
 TOGETHER = -n $(WORKERS) --dist loadscope
 SOURCES := flurm protocol actors supervisors
-CHECKED := $(SOURCES) tests bench specs
+CHECKED := $(SOURCES) tests bench specs $(wildcard *.py)
 
 .DEFAULT_GOAL := help
 .PHONY: help demo run compiled test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean

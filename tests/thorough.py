@@ -76,6 +76,9 @@ PARTS = {
         10,
         "resources",
     ),
+    "api": Part(
+        "`import flurm` on FLURM and on Slurm; FLURM as a wheel, an sdist and a git address install it", 3, "api"
+    ),
     "controller": Part(
         "a controller from its start to its end: commands, console, pages, readers, the benchmark",
         4,

@@ -1,0 +1,256 @@
+"""The jobs that work for an executor, and their workers.
+
+One thread, the foreman, submits jobs while calls wait, looks how they stand, and dismisses those that have nothing to
+do. Each worker has a thread that gives it calls. A job that has ended is replaced, by the time limit for instance; not
+one that never had a worker, as the next would fare no better, nor one that somebody has cancelled. When there may be
+none any more, the calls fail.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+import json
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import BrokenExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from flurm.api.backlog import Backlog, Call
+from flurm.api.errors import Error, NoSuchJob, Refused, Unreachable, WorkerLost, asking
+from flurm.api.handle import Job, last_words
+from flurm.api.records import JobInfo, job_infos
+from flurm.calls.line import Line
+from flurm.client import following
+from flurm.client.connection import Controller
+from flurm.threads import name_of
+
+__all__ = ["Crew"]
+
+IDLE_S = 10.0
+"""A job that has had nothing to do for so long is dismissed."""
+LEAVING_S = 10.0
+"""One that has not ended so long after is cancelled."""
+RARELY_S = 5.0
+"""The cluster is asked about the jobs this often when nothing happens."""
+ONE_BY_ONE = 4
+"""More jobs than these are asked for by one request."""
+
+
+@dataclass(eq=False)
+class _Hired:
+    """A job, from before its submission."""
+
+    job: Job | None = None
+    lines: set[Line] = field(default_factory=set)
+    busy: set[Line] = field(default_factory=set)
+    has_worked: bool = False
+    needed_s: float = field(default_factory=time.monotonic)
+    dismissed_s: float | None = None
+    """From then on its workers take no call."""
+    sent_away: threading.Event = field(default_factory=threading.Event)
+    """From then on they are hung up on."""
+
+
+class Crew:
+    """At most `most` jobs; `hire(number)` submits one, whose workers tell `serve` that number."""
+
+    def __init__(self, controller: Controller, hire: Callable[[int], Job], most: int, retries: int) -> None:
+        self.backlog = Backlog()
+        self._controller, self._hire, self._most, self._retries = controller, hire, most, retries
+        self._hired: dict[int, _Hired] = {}
+        self._numbers = itertools.count()
+        self._news = threading.Event()
+        self._foreman: threading.Thread | None = None
+
+    @property
+    def jobs(self) -> list[Job]:
+        """Those that are not known to have ended."""
+        return [each.job for each in list(self._hired.values()) if each.job is not None]
+
+    def start(self, at_end: Callable[[], None]) -> None:
+        """Begin. The program does not end before the foreman has."""
+        self._foreman = threading.Thread(target=self._lead, args=(at_end,), name=name_of("leads workers"), daemon=False)
+        self._foreman.start()
+
+    def add(self, call: Call) -> None:
+        """Have a call made. Raises RuntimeError where no more are taken."""
+        self.backlog.add(call)
+        if len(self._staying()) < self._wanted():
+            self._news.set()
+
+    def end(self, *, wait: bool) -> None:
+        """Take no more calls, and dismiss all when those that there are have been made."""
+        self.backlog.close(RuntimeError("cannot schedule new futures after shutdown"))
+        self._news.set()
+        if wait and self._foreman not in (None, threading.current_thread()):
+            self._foreman.join()
+
+    def serve(self, line: Line) -> None:
+        """Give calls to the worker at this line until it goes, or is to. Raises OSError."""
+        hired = self._hired.get(int(line.receive()))
+        if hired is None or hired.sent_away.is_set():
+            return
+        line.send(json.dumps([sys.version_info[:2], [str(Path(each).absolute()) for each in sys.path]]).encode())
+        line.receive()
+        hired.has_worked = True
+        hired.lines.add(line)
+        try:
+            self._give_calls(hired, line)
+        finally:
+            hired.lines.discard(line)
+            self._news.set()
+
+    def _give_calls(self, hired: _Hired, line: Line) -> None:
+        known = b""
+        while call := self.backlog.take(lambda: hired.dismissed_s is None):
+            if line.is_closed():
+                self.backlog.put_back(call)
+                return
+            hired.busy.add(line)
+            try:
+                line.send(b"" if call.function is known else call.function, call.arguments)
+                answer = line.receive(), line.receive()
+            except (OSError, MemoryError):
+                self._lost(call, hired)
+                return
+            finally:
+                hired.needed_s = time.monotonic()
+                hired.busy.discard(line)
+            known = call.function
+            try:
+                call.settle(*answer, f"in job {hired.job}")
+            finally:
+                self.backlog.finished()
+            if self.backlog.is_done:
+                self._news.set()
+        hired.sent_away.wait()
+
+    def _lost(self, call: Call, hired: _Hired) -> None:
+        call.losses += 1
+        if call.losses <= self._retries or self.backlog.is_given_up:
+            self.backlog.put_back(call)
+            return
+        how_often = "" if call.losses == 1 else f" {call.losses} times, last"
+        said = last_words(hired.job) if hired.job else ""
+        call.future.set_exception(WorkerLost(f"the call's worker has died{how_often} in job {hired.job}{said}"))
+        self.backlog.finished()
+
+    def _lead(self, at_end: Callable[[], None]) -> None:
+        pauses, next_look_s = following.pauses(RARELY_S), 0.0
+        try:
+            while self._hired or not self.backlog.is_done:
+                if self._news.wait(min(1.0, max(0.0, next_look_s - time.monotonic()))):
+                    self._news.clear()
+                    pauses, next_look_s = following.pauses(RARELY_S), 0.0
+                if not threading.main_thread().is_alive():
+                    self.backlog.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))
+                if self._dismiss() or time.monotonic() >= next_look_s:
+                    self._round()
+                    next_look_s = time.monotonic() + next(pauses)
+        except Exception as error:
+            self._break(error)
+            for hired in self._hired.values():
+                self._send_away(hired, at_once=True)
+            raise
+        finally:
+            at_end()
+
+    def _round(self) -> None:
+        """Jobs that wait are cancelled before others leave, or they would start in their place."""
+        with contextlib.suppress(Unreachable):
+            self._review()
+        for number, hired in list(self._hired.items()):
+            if hired.dismissed_s is not None:
+                self._send_away(hired, at_once=self.backlog.is_given_up)
+                if not hired.busy and time.monotonic() > max(hired.dismissed_s, hired.needed_s) + 2 * LEAVING_S:
+                    del self._hired[number]  # no controller answers; its workers will find nobody, and end
+        with contextlib.suppress(Unreachable):
+            while len(self._staying()) < self._wanted():
+                self._take_on()
+
+    def _staying(self) -> list[_Hired]:
+        return [each for each in list(self._hired.values()) if each.dismissed_s is None]
+
+    def _wanted(self) -> int:
+        if self.backlog.is_given_up:
+            return 0
+        return min(self._most, self.backlog.unfinished)
+
+    def _take_on(self) -> None:
+        hired = self._hired[number := next(self._numbers)] = _Hired()
+        try:
+            hired.job = self._hire(number)
+        except Error as error:
+            del self._hired[number]
+            if isinstance(error, Unreachable):
+                raise
+            self._do_with(len(self._staying()), error)
+
+    def _dismiss(self) -> bool:
+        """Whether a job was dismissed just now."""
+        now_s, staying = time.monotonic(), self._staying()
+        is_over, is_needed = self.backlog.is_done or self.backlog.is_given_up, bool(self.backlog.waiting)
+        for hired in staying:
+            if is_needed or hired.busy:
+                hired.needed_s = now_s
+            if is_over or (now_s > hired.needed_s + IDLE_S and len(self._staying()) > self._wanted()):
+                hired.dismissed_s = now_s
+        return len(self._staying()) < len(staying)
+
+    def _send_away(self, hired: _Hired, *, at_once: bool) -> None:
+        hired.dismissed_s = hired.dismissed_s or time.monotonic()
+        hired.sent_away.set()
+        self.backlog.wake()
+        for line in list(hired.lines) if at_once else ():
+            line.hang_up()
+
+    def _review(self) -> None:
+        with asking(self._controller):
+            listed = following.all_of(self._controller, os.getuid()) if len(self._hired) > ONE_BY_ONE else []
+        by_id = {each.job_id: next(job_infos(each)) for each in listed if not each.array_job_id}
+        for number, hired in list(self._hired.items()):
+            assert hired.job is not None
+            info = by_id.get(hired.job.id) or _info(hired.job)
+            if info is None or info.exit_code is not None or (info.ended and hired.dismissed_s is not None):
+                del self._hired[number]
+                self._has_ended(hired, hired.job, info)
+            elif hired.dismissed_s is not None and self._is_to_be_cancelled(hired, hired.dismissed_s, info):
+                with contextlib.suppress(Refused):
+                    hired.job.cancel()
+
+    def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
+        if hired.busy:
+            return self.backlog.is_given_up
+        return info.started is None or time.monotonic() > max(dismissed_s, hired.needed_s) + LEAVING_S
+
+    def _has_ended(self, hired: _Hired, job: Job, info: JobInfo | None) -> None:
+        was_dismissed = hired.dismissed_s is not None
+        self._send_away(hired, at_once=True)
+        if was_dismissed:
+            return
+        if info is not None and info.state == "CANCELLED":
+            self._do_with(self._most - 1, WorkerLost(f"job {job}, which had workers, was cancelled"))
+        elif not hired.has_worked:
+            how = "has ended" if info is None else f"is {info.state}"
+            self._do_with(self._most - 1, WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
+
+    def _do_with(self, most: int, why: Error) -> None:
+        self._most = most
+        if most <= 0:
+            self._break(why)
+
+    def _break(self, why: Exception) -> None:
+        self.backlog.close(BrokenExecutor(f"this executor has no workers any more: {why}"))
+        self.backlog.give_up(why)
+
+
+def _info(job: Job) -> JobInfo | None:
+    try:
+        return job.info()
+    except NoSuchJob:
+        return None

@@ -1,0 +1,171 @@
+"""`concurrent.futures` on a cluster. `crew` has the jobs that work for it, `flurm.calls` what runs in them."""
+
+from __future__ import annotations
+
+import concurrent.futures
+import itertools
+import json
+import shlex
+import sys
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from concurrent.futures import CancelledError, Future
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+
+import cloudpickle
+import msgspec
+
+from flurm.api.backlog import Call
+from flurm.api.connecting import connected
+from flurm.api.crew import Crew
+from flurm.api.door import Door
+from flurm.api.errors import asking
+from flurm.api.handle import Job, submitted
+from flurm.api.names import Named
+from flurm.api.options import Value, described
+from flurm.calls import worker
+from flurm.client.nodes import load_nodes
+from flurm.config import Config
+from flurm.config.nearby import is_started
+from protocol.constants import NO_VAL16
+
+if TYPE_CHECKING:
+    from flurm.api.cluster import Cluster
+
+__all__ = ["Executor"]
+
+MOST_WORKERS = 64
+"""Where nobody says how many."""
+_TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
+"""With one of these, workers are the tasks of one job."""
+_P = ParamSpec("_P")
+_T = TypeVar("_T")
+
+
+class Executor(concurrent.futures.Executor):
+    """Calls functions in workers on a cluster, each of which makes one call after another.
+
+    A worker is a job of its own, submitted while calls wait, with `options` as `submit` takes them; there are at most
+    `max_workers`, by default what the cluster has CPUs for, up to 64. With `ntasks` or `nodes` there is one job, and
+    each of its tasks is a worker. A call whose worker dies is made again, `retries` times. `python` is the interpreter
+    on the nodes, `address` the name by which they reach this host.
+    """
+
+    def __init__(
+        self,
+        max_workers: int | None = None,
+        *,
+        retries: int = 2,
+        python: str | Path = sys.executable,
+        address: str | None = None,
+        env: Mapping[str, str] | None = None,
+        after: Named | Iterable[Named] = (),
+        cluster: Cluster | None = None,
+        **options: Value,
+    ) -> None:
+        options = {name: value for name, value in options.items() if value is not None}
+        is_one_job = any(name in options for name in _TOGETHER)
+        _check(max_workers, retries, options, is_one_job)
+        self._controller = controller = connected(cluster.config if cluster else None)
+        if "job_name" not in options:
+            options.setdefault("name", "flurm-worker")
+        script = _script(str(python), controller.config, is_one_job, keeps_output="output" in options)
+        self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, after)
+        with asking(controller):
+            nodes = load_nodes(controller)
+            room = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
+            most = 1 if is_one_job else max_workers or min(max(room, 1), MOST_WORKERS)
+            self._crew = Crew(controller, self._hire, most, retries)
+            addresses = [node.node_addr or node.node_hostname or node.name or "" for node in nodes]
+            self._door = Door(controller, addresses, address, self._crew.serve)
+        self._crew.start(at_end=self._door.close)
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        """Wait for the calls, but not after Ctrl-C."""
+        try:
+            if kind is not KeyboardInterrupt:
+                self.shutdown()
+        finally:
+            self.abort()
+
+    @property
+    def jobs(self) -> list[Job]:
+        """The jobs that work for it, or wait to."""
+        return self._crew.jobs
+
+    def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
+        """Have a call made. Function and arguments are pickled at once; what cannot be is raised here."""
+        call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), cloudpickle.dumps((args, kwargs)))
+        self._crew.add(call)
+        return call.future
+
+    def map(
+        self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+    ) -> Iterator[_T]:
+        """The results in the values' order. The function travels once to a worker, values `chunksize` at a time."""
+        if not iterables:
+            raise TypeError("map() needs values to call the function with")
+        if chunksize < 1:
+            raise ValueError(f"chunksize={chunksize}: expected 1 or more")
+        if chunksize == 1:
+            return super().map(_pickled(fn), *iterables, timeout=timeout)
+        values = zip(*iterables, strict=False)
+        chunks = iter(lambda: list(itertools.islice(values, chunksize)), [])
+        each = _pickled(lambda chunk: [fn(*args) for args in chunk])
+        return itertools.chain.from_iterable(super().map(each, chunks, timeout=timeout))
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Take no more calls; the jobs end when those that there are have been made."""
+        self._crew.end(wait=False)
+        if cancel_futures:
+            self._crew.backlog.cancel()
+        self._crew.end(wait=wait)
+
+    def abort(self) -> None:
+        """Cancel all calls, also those that run, and the jobs."""
+        self.shutdown(wait=False, cancel_futures=True)
+        self._crew.backlog.give_up(CancelledError("the executor was aborted"))
+        self._crew.end(wait=True)
+
+    def _hire(self, number: int) -> Job:
+        told = {"hosts": self._door.hosts, "port": self._door.port, "secret": self._door.secret.hex(), "number": number}
+        environment = [*self._job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
+        return submitted(msgspec.structs.replace(self._job, environment=environment), self._controller)
+
+
+class _Pickled(bytes):
+    """Stands for a function in many calls."""
+
+
+def _pickled(function: Callable[..., Any]) -> Any:
+    if not callable(function):
+        raise TypeError(f"{function!r} is no function; commands are run by flurm.submit")
+    return _Pickled(cloudpickle.dumps(function))
+
+
+def _check(max_workers: int | None, retries: int, options: Mapping[str, Value], is_one_job: bool) -> None:
+    if max_workers is not None and max_workers < 1:
+        raise ValueError(f"max_workers={max_workers}: expected 1 or more")
+    if retries < 0:
+        raise ValueError(f"retries={retries}: expected 0 or more")
+    if is_one_job and max_workers is not None:
+        raise ValueError("with ntasks or nodes the workers are the tasks of one job: leave max_workers out")
+    if "array" in options:
+        raise ValueError("workers are no array: max_workers says how many there are")
+
+
+def _script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:
+    """Tasks are started by Slurm's srun where a site has it and a slurm.conf, else by FLURM's."""
+    python = f"{shlex.quote(python)} -P -m"
+    lines = ["#!/bin/sh", f"{python} {worker.__name__}", "status=$?"]
+    if is_one_job:
+        has_own_conf = config.slurm_conf is not None and not is_started(str(Path(config.slurm_conf).parent))
+        lines[1:2] = [
+            f'start() {{ {python} flurm.client.main srun "$@"; }}',
+            *(['command -v srun >/dev/null && start() { srun "$@"; }'] if has_own_conf else []),
+            "start --export=ALL --kill-on-bad-exit=0 --wait=0 --input=none"
+            f" ${{SLURM_CPUS_PER_TASK:+--cpus-per-task=$SLURM_CPUS_PER_TASK}} {lines[1]}",
+        ]
+    if not keeps_output:
+        lines.append('[ -s "slurm-$SLURM_JOB_ID.out" ] || rm -f "slurm-$SLURM_JOB_ID.out"')
+    return "\n".join([*lines, "exit $status", ""])

@@ -1,0 +1,244 @@
+"""One job, as a program holds it: its number and its cluster. All else is asked for when it is wanted."""
+
+from __future__ import annotations
+
+import codecs
+import logging
+import math
+import signal as signals
+import time
+from collections.abc import Iterator
+from typing import Literal
+
+import msgspec
+
+from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
+from flurm.api.records import JobInfo, job_infos
+from flurm.client import following, jobs, submitting
+from flurm.client.connection import Controller
+from protocol import messages as wire
+from protocol.constants import JobState, KillFlag
+from protocol.errno import Errno
+
+__all__ = ["Job", "Lines", "Stream", "Waiting", "last_words", "submitted"]
+
+Stream = Literal["stdout", "stderr"]
+LAST_LINES, LAST_BYTES = 10, 2000
+
+log = logging.getLogger("flurm")
+
+
+class Job:
+    """A job, an array as a whole, or one of its tasks. `str()` gives `12`, or `12_3`."""
+
+    def __init__(self, controller: Controller, id: int, task_id: int | None = None) -> None:
+        self.id, self.task_id = id, task_id
+        self._controller = controller
+        self._seen: dict[int, wire.JobInfo] = {}
+        self._was_cancelled = False
+
+    def __str__(self) -> str:
+        return str(self.id) if self.task_id is None else f"{self.id}_{self.task_id}"
+
+    def __repr__(self) -> str:
+        return f"<job {self} of cluster {self._controller.cluster}>"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Job) and (str(self), self._controller.addresses) == (
+            str(other),
+            other._controller.addresses,
+        )
+
+    def __hash__(self) -> int:
+        return hash(str(self))
+
+    def info(self) -> JobInfo:
+        """How it stands now. Of an array: a task that has begun, else one that waits, else the one that ended worst."""
+        return _foremost(self._infos())
+
+    @property
+    def state(self) -> str:
+        """`info().state`."""
+        return self.info().state
+
+    @property
+    def exit_code(self) -> int | None:
+        """`info().exit_code`."""
+        return self.info().exit_code
+
+    def done(self) -> bool:
+        """Whether it is over."""
+        return self.exit_code is not None
+
+    def tasks(self) -> list[Job]:
+        """The tasks of an array in their order; of another job, itself."""
+        return [self if each.task_id is None else self.task(each.task_id) for each in self._infos()]
+
+    def task(self, task_id: int) -> Job:
+        """One task of an array."""
+        task = Job(self._controller, self.id, task_id)
+        task._seen = {key: each for key, each in self._seen.items() if each.array_task_id == task_id}
+        return task
+
+    def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
+        """Wait until it is over, also while controllers are away; its exit code, of an array the highest.
+
+        Raises TimeoutError after so many seconds, and the job goes on; with `check`, JobFailed unless the code is 0.
+        """
+        waiting = Waiting(self, timeout, check)
+        while (exit_code := waiting.look()) is None:
+            time.sleep(waiting.pause_s())
+        return exit_code
+
+    def output(self, stream: Stream = "stdout") -> str:
+        """What it has written so far. Errors are in "stdout" too, unless the job was given an `error` file."""
+        return self.output_bytes(stream).decode(errors="replace")
+
+    def output_bytes(self, stream: Stream = "stdout") -> bytes:
+        """The same, byte for byte."""
+        return b"".join(self._news(following.Output(self._controller), stream, self._with_a_script()))
+
+    def follow(self, stream: Stream = "stdout") -> Iterator[str]:
+        """Its lines as they are written, each with its line break, until it is over."""
+        lines = Lines(self, stream)
+        for pause_s in following.pauses():
+            yield from lines.news()
+            if lines.is_over:
+                return
+            time.sleep(pause_s)
+
+    def cancel(self) -> None:
+        """End it. That it is over already is no error."""
+        try:
+            self._kill(signals.SIGKILL, 0)
+            self._was_cancelled = True
+        except NoSuchJob:
+            if not self._seen:
+                self._records()
+        except Refused as error:
+            if error.number != Errno.ESLURM_ALREADY_DONE:
+                raise
+
+    def signal(self, number: int) -> None:
+        """Send a signal to the script, what it has started, and the job's steps."""
+        self._kill(signals.Signals(number), KillFlag.FULL_JOB)
+
+    def _kill(self, number: int, flags: int) -> None:
+        with asking(self._controller, self):
+            following.kill(str(self), self._controller, number, flags)
+
+    def _records(self) -> list[wire.JobInfo]:
+        """As they are now. What was seen to be over is kept: the cluster forgets it, and a history knows less."""
+        over = {key: each for key, each in self._seen.items() if jobs.is_over(each)}
+        ask = following.records_of if over and len(over) == len(self._seen) else following.known_of
+        try:
+            with asking(self._controller, self):
+                self._seen = over | {each.job_id: each for each in ask(str(self), self._controller)}
+        except NoSuchJob:
+            if self._was_cancelled and self.task_id is not None and not over:
+                self._seen = {0: self._struck_out(self.task_id)}
+            elif ask is following.known_of:
+                raise
+        return list(self._seen.values())
+
+    def _struck_out(self, task_id: int) -> wire.JobInfo:
+        """A task that is cancelled while it waits among others gets no record of its own: one like theirs."""
+        return msgspec.structs.replace(
+            Job(self._controller, self.id)._records()[0], array_task_id=task_id, array_task_str=None, nodes=None,
+            job_state=JobState.CANCELLED, state_reason=0, state_desc=None, exit_code=0, batch_host=None, end_time=0,
+        )  # fmt: skip
+
+    def _infos(self) -> list[JobInfo]:
+        found = (info for record in self._records() for info in job_infos(record))
+        return sorted((each for each in found if self.task_id in (None, each.task_id)), key=lambda it: it.task_id or 0)
+
+    def _with_a_script(self) -> wire.JobInfo:
+        records = self._records()
+        if self.task_id is None and any(each.array_job_id == self.id for each in records):
+            raise Error(f"job {self} is an array: each of its tasks() has an output")
+        with asking(self._controller, self):
+            return following.one_with_a_script(str(self), records)
+
+    def _news(self, output: following.Output, stream: Stream, record: wire.JobInfo) -> Iterator[bytes]:
+        if stream not in following.STREAMS:
+            raise ValueError(f"there is no stream {stream!r}; there are {' and '.join(following.STREAMS)}")
+        with asking(self._controller, self):
+            yield from output.news(record, stream, must=jobs.is_over(record))
+
+
+class Waiting:
+    """Waiting for a job, for whoever does the sleeping."""
+
+    def __init__(self, job: Job, timeout_s: float | None, check: bool) -> None:
+        self._job, self._timeout_s, self._check = job, timeout_s, check
+        self._until_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
+        self._pauses = following.pauses()
+
+    def look(self) -> int | None:
+        """Its exit code; None while it is not over. Raises as `Job.wait`."""
+        try:
+            info = self._job.info()
+        except Unreachable as error:
+            stands = f"cannot be asked for: {error}"
+        else:
+            if info.exit_code and self._check:
+                text = f"job {info} ({info.name}) is {info.state}, exit code {info.exit_code}"
+                ended = self._job if info.task_id is None else self._job.task(info.task_id)
+                raise JobFailed(text + last_words(ended), info)
+            if info.exit_code is not None:
+                return info.exit_code
+            stands = f"is {info.state}" + (f" ({info.reason})" if info.reason else "")
+        if time.monotonic() >= self._until_s:
+            raise TimeoutError(f"after {self._timeout_s:g} s job {self._job} {stands}")
+        return None
+
+    def pause_s(self) -> float:
+        """Until the next look."""
+        return max(0.0, min(next(self._pauses), self._until_s - time.monotonic()))
+
+
+class Lines:
+    """Following a job's output, for whoever does the sleeping."""
+
+    def __init__(self, job: Job, stream: Stream) -> None:
+        self.is_over = False
+        self._job, self._stream, self._output = job, stream, following.Output(job._controller)
+        self._decoder, self._begun = codecs.getincrementaldecoder("utf-8")(errors="replace"), ""
+
+    def news(self) -> Iterator[str]:
+        """The lines that were finished since the last time; at the end also one that was not."""
+        try:
+            record = self._job._with_a_script()
+        except Unreachable:
+            return
+        for piece in self._job._news(self._output, self._stream, record):
+            *lines, self._begun = (self._begun + self._decoder.decode(piece)).split("\n")
+            yield from (f"{line}\n" for line in lines)
+        self.is_over = jobs.is_over(record)
+        if self.is_over and (rest := self._begun + self._decoder.decode(b"", final=True)):
+            yield rest
+
+
+def submitted(job: wire.JobDescription, controller: Controller) -> Job:
+    """Submit it."""
+    with asking(controller):
+        job_id, said = submitting.submit(job, controller)
+    for line in said:
+        log.warning("job %d: %s", job_id, line)
+    return Job(controller, job_id)
+
+
+def last_words(job: Job) -> str:
+    """The end of a job's errors, as lines to put behind a message; nothing where there are none to be had."""
+    try:
+        record, tail = job._with_a_script(), b""
+        stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
+        for piece in job._news(following.Output(job._controller), stream, record):
+            tail = (tail + piece)[-LAST_BYTES:]
+    except Error:
+        return ""
+    return "".join(f"\n  | {line}" for line in tail.decode(errors="replace").splitlines()[-LAST_LINES:])
+
+
+def _foremost(tasks: list[JobInfo]) -> JobInfo:
+    return max(tasks, key=lambda it: (it.exit_code is None, it.exit_code or 0, it.started is not None))

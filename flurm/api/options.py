@@ -1,0 +1,138 @@
+"""From Python's values to the job that is sent: keywords are sbatch's long options, with `_` for `-`."""
+
+from __future__ import annotations
+
+import math
+import os
+import threading
+from collections.abc import Iterable, Mapping, Sequence
+from datetime import datetime, timedelta
+from pathlib import Path
+
+from flurm.api.errors import plain
+from flurm.api.names import Named, number_of, several
+from flurm.client import submitting
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError
+from flurm.client.options import Argument, Given, UsageError
+from flurm.client.sbatch.directives import parts_of
+from flurm.client.sbatch.request import Script
+from flurm.config.errors import nearest
+from protocol.messages import JobDescription
+
+__all__ = ["Command", "Value", "described", "given"]
+
+Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
+"""A line for the shell, or a script that begins with `#!`; the path of a script; a program and its arguments."""
+Value = str | int | bool | timedelta | datetime | os.PathLike[str] | Sequence[str | int] | None
+"""What an option may be given."""
+
+_BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS for name in option.longs}
+_BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
+_MOMENTS = ("begin", "deadline")
+_SPANS = ("time", "time_min", "delay_boot")
+_umask = threading.Lock()
+"""To read the umask is to set it and to put it back."""
+
+
+def described(
+    command: Command,
+    options: Mapping[str, Value],
+    env: Mapping[str, str],
+    controller: Controller,
+    after: Named | Iterable[Named] = (),
+) -> JobDescription:
+    """The job. Raises TypeError, ValueError; OSError for a script that cannot be read."""
+    for name, value in env.items():
+        if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
+            raise ValueError(f"env: {name!r} and {value!r} are not the name and the text of a variable")
+    if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in several(after)]:
+        also = [_text("dependency", more)] if (more := options.get("dependency")) else []
+        options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *before]), *also]}
+    script, typed = _script(command), given(options)
+    line = " ".join(
+        ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in typed)]
+    )
+    try:
+        with _umask:
+            job = submitting.described(script, typed, line, controller)
+    except (CommandError, UsageError) as error:
+        raise ValueError(plain(error)) from None
+    kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
+    job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
+    return job
+
+
+def given(options: Mapping[str, Value]) -> Given:
+    """The options as if they had been typed; None and False are not. Raises TypeError, ValueError."""
+    found: dict[str, str | None] = {}
+    for keyword, value in options.items():
+        if (option := _BY_KEYWORD.get(keyword)) is None:
+            meant = nearest(keyword, _BY_KEYWORD)
+            raise TypeError(f"a job has no option {keyword!r}" + (f"; did you mean {meant!r}?" if meant else ""))
+        if value is None or (keyword == "gpus" and value == 0):
+            continue
+        if value is False and keyword == "requeue":
+            found["no_requeue"] = None
+        if value is False and option.argument is not Argument.REQUIRED:
+            continue
+        if option.dest in found:
+            raise TypeError(f"{keyword} is given twice, by two of its names")
+        if option.argument is Argument.NONE and value is not True:
+            raise TypeError(f"{keyword}={value!r}: expected True or False")
+        is_alone = value is True and option.argument is not Argument.REQUIRED
+        found[option.dest] = None if is_alone else _text(keyword, value)
+    return list(found.items())
+
+
+def _text(keyword: str, value: object) -> str:
+    match value:
+        case datetime() if keyword in _MOMENTS:
+            return f"{value.astimezone():%Y-%m-%dT%H:%M:%S}"
+        case timedelta() if keyword in _MOMENTS + _SPANS:
+            if (seconds := math.ceil(value.total_seconds())) <= 0:
+                raise ValueError(f"{keyword}={value!r}: expected a time to come")
+            return f"now+{seconds}" if keyword in _MOMENTS else str(math.ceil(seconds / 60))
+        case str() | os.PathLike():
+            if "\0" in (text := os.fspath(value)):
+                raise ValueError(f"{keyword}={value!r}: it has a zero byte")
+            return text
+        case range(start=first, step=step) if keyword == "array" and value and step > 0:
+            return f"{first}-{value[-1]}" + (f":{step}" if step > 1 else "")
+        case list() | tuple() | range():
+            if not value:
+                raise ValueError(f"{keyword}={value!r}: it is empty; None leaves an option out")
+            return ",".join(_text(keyword, each) for each in value)
+        case _ if hasattr(value, "__index__") and not isinstance(value, bool):
+            return str(value.__index__())
+    raise TypeError(f"{keyword}={value!r}: expected a text or a whole number, as sbatch takes it")
+
+
+def _script(command: Command) -> Script:
+    if isinstance(command, os.PathLike):
+        path = Path(command).absolute()
+        script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
+    elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
+        script = Script(command.lstrip(), "sbatch", [])
+    else:
+        script = _running(command)
+    if not script.text.startswith("#!"):
+        first = script.text.partition("\n")[0][:40]
+        raise ValueError(f"{script.name}: a script begins with #! and an interpreter, as in #!/bin/sh, not {first!r}")
+    if "\0" in script.text:
+        raise ValueError(f"{script.name}: it has a zero byte, which no script may have")
+    if "\r\n" in script.text or "\r" in script.text.partition("\n")[0]:
+        raise ValueError(f"{script.name}: it has DOS line breaks (\\r), which the shell takes for parts of words")
+    if len(parts_of(script.text)) > 1:
+        raise ValueError(f"{script.name}: a heterogeneous job is submitted with sbatch")
+    return script
+
+
+def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
+    if not isinstance(command, str | list | tuple):
+        advice = "; functions are run by flurm.map and flurm.Executor" if callable(command) else ""
+        raise TypeError(f"a command is a text, a path or a list of words, not {command!r}{advice}")
+    words = [command] if isinstance(command, str) else [_text("command", each) for each in command]
+    if not words or not words[0].strip():
+        raise ValueError("the command is empty")
+    return submitting.script_of(words, is_line=isinstance(command, str))

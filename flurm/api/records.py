@@ -1,0 +1,131 @@
+"""Jobs and nodes as they were when one asked: plain values, the same of FLURM and of every release of Slurm."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+
+from flurm.client import following, jobs, states
+from flurm.client.job_fields.reading import mebibytes
+from flurm.client.texts import user_name
+from protocol import messages as wire
+from protocol.constants import INFINITE, NO_VAL, JobState
+from protocol.hostlist import expand
+
+__all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
+
+
+@dataclass(frozen=True, slots=True)
+class JobInfo:
+    """A job, or one task of an array. `str()` gives `12`, or `12_3`."""
+
+    id: int
+    """Of a task: its array's."""
+    task_id: int | None
+    name: str
+    user: str
+    account: str | None
+    partition: str
+    state: str
+    """As squeue has it: PENDING, RUNNING, COMPLETING, COMPLETED, FAILED, CANCELLED, TIMEOUT, OUT_OF_MEMORY ..."""
+    reason: str | None
+    """Why it waits, or has ended."""
+    exit_code: int | None
+    """As a shell has it, 128 + the number of a signal; 1 where it failed without one. None until it is over."""
+    nodes: tuple[str, ...]
+    cpus: int
+    """What it has, or asks for; as are memory and GPUs."""
+    mem_mib: int
+    gpus: int
+    time_limit: timedelta | None
+    submitted: datetime | None
+    started: datetime | None
+    ended: datetime | None
+    work_dir: str
+
+    def __str__(self) -> str:
+        return str(self.id) if self.task_id is None else f"{self.id}_{self.task_id}"
+
+
+@dataclass(frozen=True, slots=True)
+class NodeInfo:
+    """A node."""
+
+    name: str
+    state: str
+    """As sinfo has it: IDLE, MIXED, ALLOCATED, DRAINING, DRAINED, DOWN ..."""
+    flags: tuple[str, ...]
+    """DRAIN, NOT_RESPONDING ..."""
+    reason: str | None
+    """Why it is out of service."""
+    cpus: int
+    cpus_used: int
+    mem_mib: int
+    mem_used_mib: int
+    gpus: int
+    gpus_used: int
+    features: tuple[str, ...]
+
+
+def job_infos(job: wire.JobInfo) -> Iterator[JobInfo]:
+    """The job; of an array's tasks that have not begun, which share a record, each."""
+    own = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
+    has = dict(each.partition("=")[::2] for each in (job.tres_alloc_str or job.tres_req_str or "").split(","))
+    has_begun, is_over = bool(job.nodes) and not jobs.is_pending(job), jobs.is_over(job)
+    reason = jobs.reason(job)
+    for task_id in jobs.task_ids(job.array_task_str) if job.array_task_str else [own]:
+        yield JobInfo(
+            id=job.job_id if task_id is None else job.array_job_id,
+            task_id=task_id,
+            name=job.name or "",
+            user=job.user_name or user_name(job.user_id),
+            account=job.account or None,
+            partition=job.partition or "",
+            state=states.job_state(job.job_state),
+            reason=None if reason == "None" else reason,
+            exit_code=following.status_of(job) if is_over else None,
+            nodes=tuple(expand(job.nodes)) if job.nodes and has_begun else (),
+            cpus=int(has.get("cpu") or job.num_cpus),
+            mem_mib=_mib(has.get("mem", "0")),
+            gpus=int(has.get("gres/gpu") or _gpus(job.tres_per_job) or _gpus(job.tres_per_node) * job.num_nodes),
+            time_limit=None if job.time_limit in (INFINITE, NO_VAL) else timedelta(minutes=job.time_limit),
+            submitted=_moment(job.submit_time),
+            started=_moment(job.start_time) if has_begun else None,
+            ended=_moment(job.end_time) if jobs.base(job) > JobState.SUSPENDED else None,
+            work_dir=job.work_dir or "",
+        )
+
+
+def node_info(node: wire.NodeInfo) -> NodeInfo:
+    """The node."""
+    return NodeInfo(
+        name=node.name or "",
+        state=states.node_state(node.node_state).rstrip("*#%~!^@$+-"),
+        flags=tuple(states.node_flag_words(node.node_state)),
+        reason=node.reason or None,
+        cpus=node.cpus_efctv or node.cpus,
+        cpus_used=node.select_nodeinfo.alloc_cpus,
+        mem_mib=node.real_memory,
+        mem_used_mib=node.select_nodeinfo.alloc_memory,
+        gpus=_gpus(node.gres),
+        gpus_used=_gpus(node.gres_used),
+        features=tuple(filter(None, (node.features or "").split(","))),
+    )
+
+
+def _moment(since_epoch_s: int) -> datetime | None:
+    return datetime.fromtimestamp(since_epoch_s, UTC) if since_epoch_s else None
+
+
+def _mib(amount: str) -> int:
+    """Of `500M`, `1.50G`."""
+    number = amount.rstrip("KMGT")
+    return round(float(number) * mebibytes(f"1{amount[len(number) :]}", 0))
+
+
+def _gpus(gres: str | None) -> int:
+    """How many there are in `gpu:a100:2(S:0-1),gpu:v100:1,shard:8`, or in `gres/gpu:2`; a kind alone is one."""
+    items = (re.split("[:=]", each) for each in re.sub(r"\(.*?\)|gres[:/]", "", gres or "").split(","))
+    return sum(int(words[-1]) if words[-1].isdecimal() else 1 for words in items if words[0] == "gpu")

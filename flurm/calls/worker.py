@@ -1,0 +1,138 @@
+"""A worker: `python -m flurm.calls.worker`, told by a variable whom to ask for calls.
+
+    worker    its job's number among the executor's
+    program   its version of Python, and its sys.path
+    worker    an empty frame, where it can work with these
+    program   a function, or nothing for the one before; its arguments          again and again,
+    worker    the result, or the exception; the traceback, empty for a result   until the program hangs up
+
+Calls run in a child. Its parent replaces one that a call has killed, and kills one whose program has gone.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import os
+import pickle
+import signal
+import socket
+import sys
+import traceback
+from typing import Any, NoReturn
+
+import cloudpickle
+
+from flurm.calls.line import Line
+
+__all__ = ["VARIABLE"]
+
+VARIABLE = "FLURM_WORKER"
+"""JSON: `hosts`, `port`, `secret`, `number`."""
+CONNECT_S, GREETING_S, WATCH_S = 10.0, 120.0, 1.0
+GRACE_S = 3.0
+"""So long a child has to end by itself when the program has gone."""
+
+
+def main() -> None:
+    """Serve until the program hangs up."""
+    told = json.loads(os.environ.pop(VARIABLE))
+    while True:
+        connection, line = _connected(told)
+        with connection:
+            if not _introduced(line, told["number"]):
+                return
+            status = _watched(line)
+            if line.is_closed() or status == -signal.SIGTERM:
+                return
+            how = (
+                f"was killed by signal {-status} ({signal.strsignal(-status)})"
+                if status < 0
+                else f"ended with {status}"
+            )
+            print(f"flurm: during a call the worker {how}", file=sys.stderr, flush=True)
+            line.hang_up()
+
+
+def _connected(told: dict[str, Any]) -> tuple[socket.socket, Line]:
+    failures = []
+    for host in told["hosts"]:
+        try:
+            connection = socket.create_connection((host, told["port"]), CONNECT_S)
+            return connection, Line(connection, bytes.fromhex(told["secret"]), is_worker=True, patience_s=GREETING_S)
+        except OSError as error:
+            failures.append(f"{host} ({error.strerror or error})")
+    sys.exit(
+        f"flurm: the program that this worker is for does not answer on port {told['port']} of {', '.join(failures)}. "
+        "Has it ended? Nodes must reach it as they reach srun; the option `address` says by which name"
+    )
+
+
+def _introduced(line: Line, number: int) -> bool:
+    """Whether the program has a use for this worker."""
+    try:
+        line.send(str(number).encode())
+        version, path = json.loads(bytes(line.receive()))
+        if version != list(sys.version_info[:2]):
+            sys.exit(f"flurm: functions of Python {version[0]}.{version[1]} do not run in {sys.version.split()[0]}")
+        line.send(b"")
+    except OSError:
+        return False
+    sys.path[:] = dict.fromkeys([*path, *sys.path])
+    return True
+
+
+def _watched(line: Line) -> int:
+    """Have a child serve; how it has ended."""
+    if not (child := os.fork()):
+        _serve(line)
+
+    missed = itertools.count()
+
+    def look(*_: object) -> None:
+        if line.is_closed() and next(missed) >= GRACE_S / WATCH_S:
+            os.kill(child, signal.SIGKILL)
+
+    signal.signal(signal.SIGALRM, look)
+    signal.setitimer(signal.ITIMER_REAL, WATCH_S, WATCH_S)
+    try:
+        return os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    except ProcessLookupError:  # the alarm came a moment after the child's end
+        return 0
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+
+
+def _serve(line: Line) -> NoReturn:
+    """Ends as a program does, so that what calls have left open is flushed and closed."""
+    packed, function = memoryview(b""), None
+    try:
+        while True:
+            if new := line.receive():
+                packed, function = new, None
+            arguments = line.receive()
+            try:
+                function = pickle.loads(packed) if function is None else function  # noqa: S301 sealed by its owner
+                args, kwargs = pickle.loads(arguments)  # noqa: S301
+                answer = cloudpickle.dumps(function(*args, **kwargs)), b""
+            except BaseException as error:
+                answer = _raised(error)
+            sys.stdout.flush()
+            line.send(*answer)
+    except OSError:
+        sys.exit(0)
+
+
+def _raised(error: BaseException) -> tuple[bytes, bytes]:
+    """One that cannot be pickled is known by its traceback alone."""
+    below = error.__traceback__ and error.__traceback__.tb_next
+    told = "".join(traceback.format_exception(type(error), error, below)).encode(errors="replace")
+    try:
+        return cloudpickle.dumps(error), told
+    except Exception:
+        return b"", told
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,176 @@
+"""What needs no daemon: the names, keywords as options, records, the line to a worker."""
+
+import dataclasses
+import inspect
+import re
+import socket
+import subprocess
+import sys
+from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, timedelta
+from pathlib import Path
+
+import pytest
+
+import flurm
+from flurm.api.handle import submitted
+from flurm.api.options import described, given
+from flurm.api.records import job_infos, node_info
+from flurm.calls.line import Broken, Line
+from flurm.client.connection import Controller
+from protocol import messages as wire
+from protocol.auth import NoneSigner
+from protocol.constants import NO_VAL
+from tests.api import manual
+from tests.ports import free_ports
+from tests.thorough import thorough_only
+
+
+def test_importing_flurm_imports_nothing_else():
+    source = "import sys; before = set(sys.modules); import flurm; print(*set(sys.modules) - before)"
+    assert subprocess.run([sys.executable, "-c", source], capture_output=True, text=True).stdout == "flurm\n"
+
+
+def test_every_name_is_offered_and_in_the_manual():
+    assert {*flurm.__all__, "map"} == set(flurm.api.__all__) <= set(dir(flurm))
+    fields = [each.name for record in (flurm.JobInfo, flurm.NodeInfo) for each in dataclasses.fields(record)]
+    methods = [name for name in vars(flurm.Job) if not name.startswith("_")]
+    assert [
+        name for name in (*flurm.api.__all__, *fields, *methods) if not re.search(rf"[`.]{name}\b", manual.TEXT)
+    ] == []
+    with pytest.raises(AttributeError, match="no attribute 'sumbit'"):
+        flurm.sumbit  # noqa: B018
+
+
+def test_asyncio_has_the_same_with_the_same_arguments():
+    for ours, theirs in ((flurm.Job, flurm.aio.Job), (flurm.Cluster, flurm.aio.Cluster)):
+        for name, method in inspect.getmembers(ours, inspect.isfunction):
+            if not name.startswith("_"):
+                assert inspect.signature(getattr(theirs, name)).parameters == inspect.signature(method).parameters
+
+
+def test_keywords_are_options_as_they_would_be_typed():
+    keywords = {
+        "cpus": 2, "time": timedelta(hours=1, seconds=1), "begin": datetime(2031, 2, 3, 4, 5), "hold": True,
+        "deadline": timedelta(minutes=2), "exclusive": True, "contiguous": False, "requeue": False, "qos": None,
+        "nodelist": ["a", "b"], "array": range(0, 6, 2), "chdir": Path("/x y"),
+    }  # fmt: skip
+    assert dict(given(keywords)) == {
+        "cpus_per_task": "2", "time": "61", "begin": "2031-02-03T04:05:00", "hold": None, "deadline": "now+120",
+        "exclusive": None, "no_requeue": None, "nodelist": "a,b", "array": "0-4:2", "chdir": "/x y",
+    }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("command", "options", "error", "said"),
+    [
+        ("true", {"partiton": "a"}, TypeError, "did you mean 'partition'"),
+        ("true", {"memory": 1}, TypeError, "did you mean 'mem"),
+        ("true", {"mem": "lots"}, ValueError, "^Invalid --mem specification$"),
+        ("true", {"mem": 1, "mem_mb": 2}, TypeError, "twice"),
+        ("true", {"mem": 1, "mem_per_cpu": 2}, ValueError, "mutually exclusive"),
+        ("true", {"cpus": 0}, ValueError, "Invalid numeric value"),
+        ("true", {"cpus": 1.5}, TypeError, "whole number"),
+        ("true", {"cpus": True}, TypeError, "whole number"),
+        ("true", {"hold": "no"}, TypeError, "True or False"),
+        ("true", {"time": timedelta()}, ValueError, "a time to come"),
+        ("true", {"array": []}, ValueError, "empty"),
+        ("true", {"name": "a\0b"}, ValueError, "zero byte"),
+        (" ", {}, ValueError, "empty"),
+        ([], {}, ValueError, "empty"),
+        (print, {}, TypeError, "flurm.map"),
+        ("#!/bin/sh\r\ntrue\r\n", {}, ValueError, "DOS line breaks"),
+        ("#!/bin/sh\r#SBATCH -n2\rtrue\r", {}, ValueError, "DOS line breaks"),
+        ("\ufeff#!/bin/sh\ntrue\n", {}, ValueError, "begins with #!"),
+        ("#!/bin/sh\n#SBATCH --nonsense\n", {}, ValueError, "^unrecognized option '--nonsense'$"),
+        ("#!/bin/sh\n#SBATCH --test-only\n", {}, ValueError, "--test-only"),
+        ("#!/bin/sh\n#SBATCH -n1\n#SBATCH hetjob\n#SBATCH -n2\n", {}, ValueError, "heterogeneous"),
+        (Path("/no/such.sh"), {}, FileNotFoundError, "such.sh"),
+    ],
+)
+def test_what_makes_no_sense_is_refused_before_anything_is_sent(command, options, error, said):
+    with pytest.raises(error, match=said):
+        described(command, options, {}, Controller([], NoneSigner(0, 0, "here")))
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [({"max_workers": 0}, "1 or more"), ({"max_workers": 2, "ntasks": 2}, "one job"), ({"array": "1-2"}, "no array")],
+)
+def test_an_executor_refuses_what_it_cannot_honour(options, said):
+    with pytest.raises(ValueError, match=said):
+        flurm.Executor(**options)
+
+
+def test_a_cluster_that_is_not_there_says_where_it_was_looked_for(tmp_path):
+    with pytest.raises(flurm.Unreachable, match=r"none\.toml"):
+        flurm.Cluster(tmp_path / "none.toml").jobs()
+    (port,) = free_ports(1)
+    config = tmp_path / "flurm.toml"
+    config.write_text(f'[flurm]\nslurmctld_host = "127.0.0.1"\nslurmctld_port = {port}\nauth_type = "none"\n')
+    with pytest.raises(flurm.Unreachable, match=f"127.0.0.1:{port}"):
+        flurm.Cluster(config).submit("true")
+
+
+def test_what_a_site_says_to_a_submission_is_logged(caplog):
+    class Site:
+        def fetch(self, *_):
+            return wire.SubmitResponse(job_id=7, job_submit_user_msg="mind the gap")
+
+    assert submitted(wire.JobDescription(), Site()).id == 7
+    assert [(each.name, each.message) for each in caplog.records] == [("flurm", "job 7: mind the gap")]
+
+
+def test_amounts_are_read_as_every_release_writes_them():
+    node = node_info(
+        wire.NodeInfo(gres="gpu:a100:2(S:0-1),gpu:v100:1,shard:8", gres_used="gpu:a100:2(IDX:0,1),shard:3")
+    )
+    assert (node.gpus, node.gpus_used) == (3, 2)
+    for asked in ("gres:gpu:a100:2", "gres/gpu:2", "gres/gpu=2"):
+        record = wire.JobInfo(array_task_id=NO_VAL, tres_req_str="cpu=4,mem=1.50G", tres_per_node=asked, num_nodes=3)
+        assert [(each.cpus, each.mem_mib, each.gpus) for each in job_infos(record)] == [(4, 1536, 6)]
+
+
+def ends(one_secret, other_secret, other_is_worker=True):
+    with socket.create_server(("127.0.0.1", 0)) as listener, ThreadPoolExecutor() as threads:
+        one = socket.create_connection(listener.getsockname())
+        other = listener.accept()[0]
+        made = threads.submit(Line, other, other_secret, is_worker=other_is_worker, patience_s=100)
+        return one, Line(one, one_secret, is_worker=False, patience_s=100), made.result()
+
+
+@pytest.mark.parametrize(("secret", "is_worker"), [(b"another", True), (b"secret", False)])
+def test_a_line_is_only_made_to_a_worker_with_the_secret(secret, is_worker):
+    with pytest.raises(Broken, match="does not know the secret"):
+        ends(b"secret", secret, is_worker)
+
+
+def test_a_frame_counts_once():
+    connection, program, worker = ends(b"secret", b"secret")
+    program.send(b"call")
+    assert bytes(worker.receive()) == b"call"
+    program._sent -= 2
+    program.send(b"call")
+    with connection, pytest.raises(Broken):
+        worker.receive()
+
+
+@thorough_only
+def test_a_type_checker_knows_the_names(tmp_path):
+    (tmp_path / "program.py").write_text(
+        "import flurm\n"
+        "reveal_type(flurm.submit('x', cpus=1).wait())\n"
+        "reveal_type(flurm.map(len, ['a']))\n"
+        "reveal_type(flurm.Executor().submit(len, 'a').result())\n"
+        "async def main() -> None:\n"
+        "    reveal_type(await (await flurm.aio.submit('x')).output())\n"
+        "    await flurm.aio.submit('x', cpus='many')\n"
+        "with flurm.testing.cluster(nodes=2) as cluster:\n"
+        "    reveal_type(cluster.jobs()[0].exit_code)\n"
+    )
+    words = [sys.executable, "-m", "mypy", "--follow-imports=silent", str(tmp_path / "program.py")]
+    told = subprocess.run(words, capture_output=True, text=True, cwd=Path(flurm.__file__).parents[1]).stdout
+    assert re.findall(r'Revealed type is "(.*)"', told.replace("builtins.", "")) == [
+        "int", "list[int]", "int", "str", "int | None"
+    ], told  # fmt: skip
+    assert re.findall(r"program.py:(\d+): error", told) == ["7"], told
