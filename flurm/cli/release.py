@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import tempfile
 from pathlib import Path
 
 import click
 
+from flurm import nesting
 from flurm.otp.code import CodeError
-from flurm.otp.release import PACKAGES, Relup, difference, make, process_modules, read, relup_text
+from flurm.otp.release import Relup, difference, make, process_modules, read, relup_text
+from flurm.otp.reshaping import reshaped
 
 DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
 
@@ -24,8 +27,11 @@ def command() -> None:
 @click.argument("directory", type=DIRECTORY)
 def make_release(version: str, name: str, packages: tuple[str, ...], directory: Path) -> None:
     """Write the manifest of the packages in DIRECTORY (a checkout, or `pip install --target DIRECTORY`)."""
+    nested = nesting.is_nested(directory)
+    if nested and "flurm" in packages:
+        packages = tuple(each for each in packages if each not in nesting.BESIDE)
     try:
-        release = make(directory, name, version, packages or PACKAGES)
+        release = make(directory, name, version, packages or nesting.packages(nested))
     except CodeError as error:
         raise click.ClickException(str(error)) from error
     click.echo(f"{directory / 'release.toml'}: {name} {version}, {len(release.modules)} modules")
@@ -40,7 +46,8 @@ def diff(old: Path, new: Path) -> None:
     Put them into NEW/relup.toml to change them: `flurm upgrade` then follows that file.
     """
     try:
-        before, after = read(old), read(new)
+        with tempfile.TemporaryDirectory() as place:
+            before, after = reshaped(read(old), nesting.is_nested(new), Path(place)), read(new)
     except CodeError as error:
         raise click.ClickException(str(error)) from error
     steps = difference(before.modules, after.modules, process_modules(after))

@@ -19,7 +19,7 @@ from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.net import agent
 from actors.sched_plugin import policies_of
-from flurm import __version__
+from flurm import __version__, nesting
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
@@ -285,9 +285,9 @@ def _python_module(system: ControllerSystem, name: str) -> str:
     if process is not None:
         return type(process.module).__module__
     short = name.removeprefix("flurm_")
-    return {"protocol": "actors.net", "scheduler": "actors.scheduler_engine"}.get(
-        short, short if "." in short else f"actors.{short}"
-    )
+    if "." in short:
+        return nesting.meant(short)
+    return nesting.own("actors." + {"protocol": "net", "scheduler": "scheduler_engine"}.get(short, short))
 
 
 def _node_row(node: Node) -> dict[str, Any]:

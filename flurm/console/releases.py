@@ -3,23 +3,28 @@
 from __future__ import annotations
 
 import hashlib
+import shutil
 import time
 from pathlib import Path
 from typing import Any
 
 import structlog
 
+import flurm
 from actors import messages as m
 from actors.environment import ControllerSystem
-from flurm import __version__
+from flurm import __version__, nesting
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
 from flurm.otp.release import MANIFEST, read
+from flurm.otp.reshaping import reshaped
 from flurm.otp.upgrade import UpgradeFailed
 
 __all__ = ["Releases"]
 
 DIRECTORY = "releases"
+RESHAPED = ".reshaped"
+"""In that directory: copies of releases that came in the other shape."""
 PLAN_S = 35.0
 
 log = structlog.get_logger(__name__)
@@ -61,13 +66,14 @@ class Releases:
 
     def plan(self, where: str) -> list[dict[str, Any]]:
         """What `upgrade` would do, without doing it. Fails where that would."""
-        steps = self._upgrader.rehearse(self._directory(where))
+        steps = self._upgrader.rehearse(self._in_own_shape(where))
         return [{"do": step.do, "module": step.module, "extra": step.extra} for step in steps]
 
     def upgrade(self, where: str) -> str:
         """Go to a release: its directory, or its version where it lies in STATE_DIR/releases."""
         began_s = time.monotonic()
-        generation = self._upgrader.upgrade(self._directory(where))
+        generation = self._upgrader.upgrade(self._in_own_shape(where))
+        self._clear_copies()
         self._plan_anew()
         return f"release {generation.version} runs ({(time.monotonic() - began_s) * 1000:.0f} ms)"
 
@@ -80,7 +86,7 @@ class Releases:
 
     def reload(self, module: str) -> str:
         """Load one module anew from its file."""
-        said = self._upgrader.reload(module)
+        said = self._upgrader.reload(nesting.meant(module))
         self._plan_anew()
         return said
 
@@ -102,6 +108,22 @@ class Releases:
             self._system.call("flurm_scheduler_engine", m.RunCycle(), PLAN_S)
         except OtpError as error:
             log.warning("no scheduling cycle after the change of code", reason=str(error))
+
+    def _in_own_shape(self, where: str) -> Path:
+        """The release's directory, or that of a copy."""
+        directory = self._directory(where)
+        if nesting.is_nested(directory) == nesting.IS_NESTED:
+            return directory
+        try:
+            return reshaped(read(directory), nesting.IS_NESTED, self._home / RESHAPED).directory
+        except CodeError as error:
+            raise UpgradeFailed(str(error)) from error
+
+    def _clear_copies(self) -> None:
+        """Those stay in which imports still look."""
+        used = {Path(each).parent for each in flurm.__path__}
+        for each in set((self._home / RESHAPED).glob("*")) - used:
+            shutil.rmtree(each, ignore_errors=True)
 
     def _directory(self, where: str) -> Path:
         for path in (self._home / where, Path(where)):

@@ -12,12 +12,14 @@ from __future__ import annotations
 
 import ast
 import hashlib
+import json
 import tomllib
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
 import msgspec
 
+from flurm import nesting
 from flurm.otp.code.errors import CodeError
 
 __all__ = [
@@ -32,8 +34,8 @@ __all__ = [
     "relup_text",
 ]
 
-PACKAGES = ("flurm", "protocol", "actors", "supervisors")
-"""What a release of FLURM consists of."""
+PACKAGES = nesting.packages(nesting.IS_NESTED)
+"""What the FLURM that runs consists of."""
 MANIFEST, RELUP = "release.toml", "relup.toml"
 LOAD, UPDATE, ADD, REMOVE = ACTIONS = ("load", "update", "add", "remove")
 
@@ -155,14 +157,14 @@ def relup_text(relup: Relup) -> str:
     for step in relup.instructions:
         lines += ["", "[[instruction]]", f'do = "{step.do}"', f'module = "{step.module}"']
         if step.extra is not None:
-            lines.append(f'extra = "{step.extra}"')
+            lines.append(f"extra = {json.dumps(step.extra, ensure_ascii=False)}")
         if step.timeout_s != Instruction("", "").timeout_s:
             lines.append(f"timeout_s = {step.timeout_s}")
     return "\n".join(lines) + "\n"
 
 
-def read_relup(release: Release, from_version: str) -> Relup | None:
-    """The release's own instructions, None where it has none. Raises CodeError for bad ones."""
+def read_relup(release: Release, from_version: str | None) -> Relup | None:
+    """The release's own instructions from a version, or from any; None where it has none. Raises CodeError."""
     path = release.directory / RELUP
     if not path.exists():
         return None
@@ -176,6 +178,7 @@ def read_relup(release: Release, from_version: str) -> Relup | None:
         raise CodeError(f"{path}: {error} is missing") from error
     if fields:
         raise CodeError(f"{path}: unknown: {', '.join(fields)}; expected from, to, instruction")
+    from_version = from_version or relup.from_version
     if (relup.from_version, relup.to_version) != (from_version, release.version):
         raise CodeError(
             f"{path} goes from {relup.from_version} to {relup.to_version}, not from {from_version} to {release.version}"
