@@ -79,6 +79,11 @@ class Daemon(Keeper):
                 herald.wait(until_s)
         return is_taken
 
+    def has_visitors(self) -> bool:
+        """Whether somebody is connected who is no controller, and so will soon hang up."""
+        controllers = [desk for _, desk in self._controllers.copy().values()]
+        return any(desk not in controllers for desk in self.clients.copy())
+
     def register(self, site: Site, desk: Any) -> Site:
         if (rival := self._rival_of(site)) is not None:
             desk.is_over = True

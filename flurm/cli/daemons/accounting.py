@@ -15,7 +15,7 @@ import structlog
 from actors.accounting.daemon import Daemon
 from actors.accounting.porter import DaemonEnvironment
 from actors.failures import Failures
-from actors.net.listener import Listener
+from actors.net.listener import LEAVE_POLL_S, Listener
 from actors.net.replays import SharedReplayCache
 from flurm.accounting.errors import Away
 from flurm.accounting.importing.source import is_waiting_for_import
@@ -27,6 +27,7 @@ from flurm.cli.daemons.options import SLURMDBD, SlurmdbdOptions, fatal
 from flurm.config import ConfigError, authority_of
 from flurm.config.debug_levels import nearest_level
 from flurm.config.slurmdbd import DaemonConfig, load_slurmdbd_conf
+from flurm.leaving import ANSWERS_S
 from flurm.net.persistent import TurnedDown
 from flurm.otp import System
 from flurm.storage.errors import StorageError
@@ -87,7 +88,10 @@ def _log_to(options: SlurmdbdOptions, read: DaemonConfig, user: User) -> logs.Lo
 def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
     config = read.config
     authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), ids=(user.uid, user.gid))
-    listener = Listener(config.slurmctld_host, config.slurmctld_port, max_message=INIT_LIMIT, max_connections=256)
+    is_alone = len(read.hosts) < 2  # else clients had better ask the other one until this one serves
+    listener = Listener(
+        config.slurmctld_host, config.slurmctld_port, max_message=INIT_LIMIT, max_connections=256, waits=is_alone
+    )
     user.become()
     with StateDirLock(Path(config.state_dir)), contextlib.closing(listener):
         keeper = Daemon(config, lambda: load_slurmdbd_conf(config.slurm_conf).config, authority.signer)
@@ -102,9 +106,18 @@ def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served
         served()
         while not keeper.stopping.wait(1.0) and system.whereis(ROOT) is not None:
             pass
+        _leave(listener, keeper)
         system.stop()
         keeper.close()
     return 0 if keeper.stopping.is_set() else 1
+
+
+def _leave(listener: Listener, keeper: Daemon) -> None:
+    """New clients are refused, and go to the other host; those that are here get their answers, for a moment."""
+    deadline_s = time.monotonic() + ANSWERS_S
+    listener.leave(ANSWERS_S)
+    while keeper.has_visitors() and time.monotonic() < deadline_s:
+        time.sleep(LEAVE_POLL_S)
 
 
 def _check_database(keeper: Daemon) -> None:
