@@ -113,6 +113,9 @@ PARTS = {
         "raft sim simulation",
     ),
     "specs": Part("the design in TLA+, and recorded runs held against it (needs Java)", 6, "specs"),
+    "deploy": Part(
+        "units, containers, rules, dashboards, logs and traces; images take 5 min more at first", 3, "deploy"
+    ),
     "otp": Part("the process runtime beside OTP's cases and a model of supervision", 6, "otp"),
 }
 

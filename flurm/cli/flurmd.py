@@ -160,8 +160,8 @@ def _log_to(path: str | None, config: Config) -> logs.LogFile | None:
     Without one it goes where whoever has started this process has it go: to the usual log, or None.
     """
     if path is None:
-        return logs.Streams.at(Path(config.log_dir) / LOG)
-    streams = logs.Streams(Path(path))
+        return logs.Streams.at(Path(config.log_dir) / LOG, config)
+    streams = logs.Streams(Path(path), config)
     streams.reopen()
     return streams
 

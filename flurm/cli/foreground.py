@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import signal
 import sys
 from pathlib import Path
@@ -13,7 +14,7 @@ import structlog
 
 from flurm.cli.common import CONTROLLER_LOG, read_config
 from flurm.cli.daemons import logs
-from flurm.cli.daemons.daemon import keep_files_from_others, on_signals
+from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
 from flurm.config import ConfigError, find_file
 from flurm.config.records import bracketed
@@ -42,8 +43,9 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     from flurm.otp import StartError
 
     keep_files_from_others()
+    started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
     config = read_config(config_path)
-    log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG)
+    log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.configure(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     application = Application(config, config_path or find_file())
@@ -70,6 +72,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     with contextlib.suppress(OSError):  # a full disk under the log is no reason to end
         click.echo(said, err=True)
     client_conf.link(config)
+    started()
     reason = application.wait()
     log.info("stopping", reason=reason)
     client_conf.unlink(config)

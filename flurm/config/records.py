@@ -199,6 +199,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     munge_socket: str | None = None
     munge_ttl: int = 300
     log_level: str = "info"
+    log_max_bytes: int = 10 << 20
+    log_max_files: int = 10
+    otlp_endpoint: str | None = None
 
     slurm_user: str = "root"
     slurmd_user: str = "root"

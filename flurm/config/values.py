@@ -285,6 +285,14 @@ def enforce_part_limits(value: object) -> str:
     return "ALL" if word == "YES" else word
 
 
+def http_url(value: object) -> str:
+    """Where a server is; without a password, as users may read the file."""
+    found = re.fullmatch(r"https?://([\w.-]+|\[[0-9a-f:]+\])(?::(\d+))?(/[\w./~%-]*)?", text(value), re.A | re.I)
+    if found is None or not 0 < int(found[2] or 80) < 65536:
+        raise ValueError("expected http://HOST:PORT or https://HOST:PORT, without user and password")
+    return str(value)
+
+
 def database_url(value: object) -> str:
     """Where accounts are kept."""
     if not text(value).startswith(("sqlite:////", "postgresql://", "mariadb://", "mysql://")):

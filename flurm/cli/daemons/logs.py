@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import stat
 import sys
 import syslog
 from collections.abc import MutableMapping
@@ -14,6 +15,8 @@ from typing import Any, Protocol
 import structlog
 
 from flurm.cli.daemons.log_limit import Repetitions
+from flurm.cli.daemons.log_rotation import rotate
+from flurm.config import Config
 from flurm.console.log_levels import LEVELS, NamedLogger, drop_unwanted
 from flurm.console.visible import visible
 from flurm.storage import trusted_paths
@@ -59,18 +62,40 @@ class LogFile:
 class Streams(LogFile):
     """Standard output and error as a log file: whatever this process and its programs print is in it.
 
-    They go there already, or from the first `reopen` on.
+    They go there already, or from the first `reopen` on. It is a log of FLURM's own, which nobody has to look after: it
+    is rotated when it has `log_max_bytes`, and made anew when somebody else has moved it away.
     """
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, config: Config) -> None:
         self.path, self.handle = path, 2
+        self._most_bytes, self._most_files = config.log_max_bytes, config.log_max_files
 
     @classmethod
-    def at(cls, path: Path) -> Streams | None:
+    def at(cls, path: Path, config: Config) -> Streams | None:
         """The log file, where standard error goes to the file at `path`."""
         with contextlib.suppress(OSError):
-            return cls(path) if trusted_paths.is_at(path, 2) else None
+            return cls(path, config) if trusted_paths.is_at(path, 2) else None
         return None
+
+    def write(self, text: str, /) -> None:
+        """Append. Where no new file can be had, the old one grows. Loggers take turns."""
+        data = text.encode(errors="replace")
+        if data != b"\n":  # the end of a line comes by itself, and belongs where the line is
+            with contextlib.suppress(OSError):
+                self._make_room(len(data) + 1)
+        os.write(self.handle, data)
+
+    def _make_room(self, size: int) -> None:
+        found = os.fstat(self.handle)
+        if not stat.S_ISREG(found.st_mode):
+            return
+        if not trusted_paths.is_at(self.path, self.handle):
+            self.reopen()
+        elif found.st_size and 0 < self._most_bytes < found.st_size + size:
+            rotate(self.path, found, self._most_files)
+            self.reopen()
+            os.fchmod(self.handle, stat.S_IMODE(found.st_mode))
+            os.fchown(self.handle, found.st_uid, found.st_gid)
 
     def _use(self, fresh: int) -> None:
         for stream in (1, 2):
