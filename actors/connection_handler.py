@@ -136,6 +136,8 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
     def _count(self, exchange: Exchange, duration_s: float, state: State) -> None:
         state.service.count(exchange, duration_s)
         attributes: dict[str, str | int] = {"uid": exchange.identity.uid, "peer": exchange.peer[0]}
+        if exchange.job_id:
+            attributes["job"] = exchange.job_id
         state.spans.append(Span(exchange.name, time.time() - duration_s, int(duration_s * 1e6), attributes))
         if len(state.spans) >= SPANS_AT_ONCE:
             self._tell_tracer(state)

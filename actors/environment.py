@@ -21,6 +21,7 @@ from actors.net.munge_service import MungeService
 from actors.net.serving import Service
 from actors.programs.runner import Keeper, Programs
 from actors.surroundings import Surroundings
+from actors.tracing.export import Export
 from flurm.core import machine
 from flurm.otp.runtime.system import SystemCore
 from flurm.otp.upgrade import Upgrader
@@ -43,6 +44,8 @@ class ControllerEnvironment(Surroundings):
     """Gets scripts from the other controllers."""
     checkpoints: Checkpoints | None = None
     """Keeps a backup of the newest state; None where nobody wants one."""
+    export: Export | None = None
+    """Sends spans to a collector; None where there is none."""
     scheduler_plugins: dict[str, str]
     """The site's own: name -> "module:Class"."""
     upgrader: Upgrader | None = None

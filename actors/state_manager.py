@@ -108,12 +108,16 @@ class StateManager(GenServer[ControllerEnvironment]):
             elif entry.kind is EntryKind.MACHINE_VERSION:
                 state.cluster = self._switched(state.cluster, entry)
 
-    def _applied(self, cluster: Cluster, command: commands.AnyCommand, index: int) -> Outcome:
-        """Apply a command, and leave what it has changed to whoever keeps accounts."""
+    def _applied(self, cluster: Cluster, command: commands.AnyCommand, index: int, *, is_new: bool = False) -> Outcome:
+        """Apply a command, and leave what it has changed to whoever keeps accounts; a new one to the traces too."""
         env = self.system.env
-        if env.accounts is None:
+        if env.accounts is None and env.export is None:
             return apply(cluster, command)
         change = watched(cluster, command)
+        if is_new and env.export is not None:
+            env.export.note(change)
+        if env.accounts is None:
+            return change.outcome
         try:
             env.accounts.note(index, command.now_s, list(reports_of(change, env.store.blobs.get)))
         except Exception as error:  # every controller would die of it, again and again
@@ -250,7 +254,7 @@ class StateManager(GenServer[ControllerEnvironment]):
                 continue
             command = token.command if isinstance(token, m.Proposal) else self._decoded(entry)
             self._keep_blobs(command)
-            outcome = self._applied(cluster, command, entry.index)
+            outcome = self._applied(cluster, command, entry.index, is_new=entry.index > published_index)
             cluster = outcome.cluster
             configured = configured or isinstance(command, commands.Configure)
             if state.in_charge and entry.index > published_index:

@@ -2,7 +2,7 @@
 
 Casts    Spans(...) from connection handlers (requests), the scheduler engine (cycles), the node manager (RPCs to nodes)
 Calls    Recent(limit, name) -> tuple of Span, newest first; "status" -> dict
-Effects  none; the ring holds `SPANS` spans and forgets the oldest
+Effects  hands spans to the export (`actors.tracing`), if any; the ring holds `SPANS` spans and forgets the oldest
 """
 
 from __future__ import annotations
@@ -80,6 +80,8 @@ class Tracer(GenServer):
             raise NotImplementedError(repr(message))
         state.spans.extend(message.spans)
         state.total += len(message.spans) + message.forgotten
+        if (export := getattr(self.system.env, "export", None)) is not None:
+            export.add(message.spans)
         return NoReply(state)
 
     def format_status(self, state: State) -> Any:

@@ -140,6 +140,7 @@ class Application:
             self.store = Store(Path(config.state_dir))
         self.peering = preparing.peering_of(config, self.listener)
         self.system = self._furnished(authority, reading)
+        self.system.env.export = preparing.export_of(self.system)
         self._reconfiguring = Reconfiguring(self.system, self._read_config, self._configure_live, self._find_plugins)
         if self.peering is not None:
             self.peering.join(self.system)
@@ -242,6 +243,8 @@ class Application:
             self.system.stop()
             if self.system.env.accounts is not None:
                 self.system.env.accounts.close()
+            if self.system.env.export is not None:
+                self.system.env.export.close()
             for name in (USERS_SOCKET, CONTROL_SOCKET):
                 with contextlib.suppress(OSError):
                     Path(self.config.state_dir, name).unlink()

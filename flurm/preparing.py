@@ -15,6 +15,7 @@ from actors.net.descriptors import make_room
 from actors.net.joining.door import JoinDoor, own_files
 from actors.net.listener import Listener
 from actors.sched_plugin import BUILT_IN, installed
+from actors.tracing.export import Export
 from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.munge_key import read_key
@@ -121,6 +122,17 @@ def peering_of(config: Config, listener: Listener) -> Peering | None:
         where = config.members()[config.member_name]
         reason = f"{error.strerror or error}; end the program that has the port, or name another raft_port"
         raise StartFailed(f"cannot listen for the other controllers on {where}: {reason}") from error
+
+
+def export_of(system: ControllerSystem) -> Export | None:
+    """What sends spans to `otlp_endpoint`; None, and nothing of it loaded, without one. Raises StartFailed."""
+    if system.env.config.otlp_endpoint is None:
+        return None
+    try:
+        from actors.tracing.otlp import Collector
+    except ImportError as error:
+        raise StartFailed("otlp_endpoint needs OpenTelemetry's messages: install flurm[otel]") from error
+    return Export(system.env, Collector(system.env.config).send)
 
 
 def join_door_of(config: Config, system: ControllerSystem, key: bytes) -> JoinDoor:

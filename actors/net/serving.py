@@ -119,6 +119,8 @@ class Exchange(msgspec.Struct):
     """Whether it may be given to another controller."""
     verdict: Verdict | None = None
     """What job submit plugins said of it; they are asked once."""
+    job_id: int = 0
+    """The job that it has made or was to change, for its span."""
 
     @property
     def name(self) -> str:
@@ -271,6 +273,7 @@ class Service:
             command = msgspec.structs.replace(command, request_id=exchange.request_id)
         if type(command) in ACTIONS:
             command = msgspec.structs.replace(command, origin=exchange.peer[0])
+        exchange.job_id = getattr(getattr(command, "target", command), "job_id", 0)
         if request.form is Form.NONE:
             _await_process(call.manager, system, self._clock)
             backlog.check(system, call.manager)
@@ -284,6 +287,8 @@ class Service:
             if reply.reason is RejectReason.BUSY:
                 raise Overloaded(call.manager, len(self.door))
             return self._return_code(frame, _errno_of(reply))
+        if isinstance(reply, Submitted):
+            exchange.job_id = reply.job_id
         if isinstance(reply, StepCreated):  # its place stands in the state as it is now
             return self._reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
         if isinstance(reply, Submitted) and request.form is Form.ALLOCATION:
