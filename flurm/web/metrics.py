@@ -6,16 +6,24 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from prometheus_client import ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net.munge_service import MungeService
 from actors.published import Published
+from flurm import __version__
+from flurm.bridge import rights
+from flurm.bridge.context import Context
+from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.records.gres import GPU
+from flurm.core.records.jobs import Job
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
+from protocol.constants import PrivateData
 
 OTHERS = "(others)"
 COMPLETED = ("COMPLETED",)
@@ -28,20 +36,25 @@ class TreeCollector(Collector):
     def __init__(self, system: ControllerSystem, viewer: Viewer) -> None:
         self._system = system
         self._viewer = viewer
+        self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics; none of nodes where PrivateData keeps those from whoever asks."""
+        """All metrics; none of nodes or partitions that PrivateData keeps from whoever asks."""
         published = self._system.env.published
         cluster = published.known_cluster or Cluster()
         yield from _jobs(cluster, published)
         if self._viewer.sees_nodes():
             yield from _nodes(cluster)
+            yield from _resources(cluster)
+        yield from _partitions(self._viewer.context)
         yield from _scheduler(published)
         yield from _protocol(self._system.env)
         yield from _munge(self._system.env.munge)
         yield from _consensus(published)
         yield from _storage(published)
         yield from _tree(self._system)
+        yield from _controller(self._system.env)
+        yield from self._process.collect()
 
 
 def _both(family: CounterMetricFamily) -> Iterator[Metric]:
@@ -57,10 +70,7 @@ def _jobs(cluster: Cluster, published: Published) -> Iterator[Metric]:
     counters = published.job_counters
     ended = counters.ended if counters is not None else {}
     running = sum(1 for i in cluster.active if cluster.jobs[i].state is JobState.RUNNING)
-    pending = 0
-    for job_id in cluster.pending:
-        array = cluster.jobs[job_id].array
-        pending += array.waiting.bit_count() if array is not None and array.task_id is None else 1
+    pending = sum(_tasks(cluster.jobs[job_id]) for job_id in cluster.pending)
     submitted = counters.submitted if counters is not None else 0
     yield CounterMetricFamily("flurm_jobs", "Total jobs submitted", submitted)
     yield GaugeMetricFamily("flurm_jobs_running", "Currently running jobs", running)
@@ -68,21 +78,84 @@ def _jobs(cluster: Cluster, published: Published) -> Iterator[Metric]:
     completed, failed = (sum(ended.get(name, 0) for name in names) for names in (COMPLETED, FAILED))
     yield from _both(CounterMetricFamily("flurm_jobs_completed", "Successfully completed jobs", completed))
     yield from _both(CounterMetricFamily("flurm_jobs_failed", "Failed jobs", failed))
+    by_state = CounterMetricFamily("flurm_jobs_ended", "Jobs by the state that they ended in", labels=("state",))
+    for state in JobState:
+        if state.is_finished:
+            by_state.add_metric((state.name,), ended.get(state.name, 0))
+    yield by_state
+
+
+def _tasks(job: Job) -> int:
+    """How many jobs a record stands for."""
+    return job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else 1
+
+
+def _partitions(context: Context) -> Iterator[Metric]:
+    """Of those that sinfo lists for whoever asks, the jobs that squeue lists; a job counts for its first partition."""
+    if rights.hides(context, PrivateData.PARTITIONS) or rights.hides(context, PrivateData.JOBS):
+        return
+    cluster, closed = context.cluster, rights.closed_partitions(context)
+    counts: Counter[tuple[str, JobState]] = Counter()
+    for job in map(cluster.jobs.__getitem__, (*cluster.active, *cluster.pending)):
+        counts[job.partition, job.state] += _tasks(job)
+    family = GaugeMetricFamily("flurm_partition_jobs", "Jobs by partition and state", labels=("partition", "state"))
+    for name, partition in cluster.partitions.items():
+        if is_operator(cluster, context.uid) or not (partition.hidden or name in closed):
+            for state in (JobState.PENDING, JobState.RUNNING):
+                family.add_metric((name, state.name), counts[name, state])
+    yield family
 
 
 def _nodes(cluster: Cluster) -> Iterator[Metric]:
     idle = allocated = down = 0
     for node in cluster.nodes.values():
+        if node.state is NodeState.FUTURE:  # nobody misses it
+            continue
         if not node.is_up:
             down += 1
         elif node.shown_state in (NodeState.ALLOCATED, NodeState.MIXED):
             allocated += 1
         else:
             idle += 1
-    yield GaugeMetricFamily("flurm_nodes_total", "Total compute nodes", len(cluster.nodes))
+    yield GaugeMetricFamily("flurm_nodes_total", "Total compute nodes", idle + allocated + down)
     yield GaugeMetricFamily("flurm_nodes_idle", "Idle nodes", idle)
     yield GaugeMetricFamily("flurm_nodes_allocated", "Nodes with jobs", allocated)
     yield GaugeMetricFamily("flurm_nodes_down", "Unreachable nodes", down)
+    drained = sum(1 for node in cluster.nodes.values() if node.flags and node.flags & NodeFlag.DRAIN)
+    yield GaugeMetricFamily("flurm_nodes_drained", "Nodes that take no new jobs, whatever else they are", drained)
+
+
+def _resources(cluster: Cluster) -> Iterator[Metric]:
+    """What the nodes that are up have for jobs, and what jobs hold of it."""
+    nodes = [node for node in cluster.nodes.values() if node.is_up]
+    for name, total, allocated in (
+        ("cpus", sum(node.job_cpus for node in nodes), sum(node.used.cpus for node in nodes)),
+        (
+            "memory_bytes",
+            sum(node.job_memory_mib for node in nodes) << 20,
+            sum(node.used.memory_mib for node in nodes) << 20,
+        ),
+        (
+            "gpus",
+            sum(each.count for node in nodes for each in node.devices if each.name == GPU),
+            sum(each.count for node in nodes for each in node.used_gres if each.name == GPU),
+        ),
+    ):
+        yield GaugeMetricFamily(f"flurm_usable_{name}", "What the nodes that are up have for jobs", total)
+        yield GaugeMetricFamily(f"flurm_allocated_{name}", "What jobs hold of it", allocated)
+
+
+def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
+    info = GaugeMetricFamily("flurm_build_info", "Always 1", labels=("version",))
+    info.add_metric((__version__,), 1)
+    yield info
+    yield GaugeMetricFamily("flurm_failing", "Kinds of work that fail time and again", len(env.failures.lasting()))
+    if env.peers is not None:
+        until_s = env.peers.certificate_until_s
+        yield GaugeMetricFamily("flurm_certificate_expiry_seconds", "When this controller's certificate ends", until_s)
+    if env.export is not None:
+        yield CounterMetricFamily("flurm_spans_exported", "Spans that the collector has taken", env.export.sent)
+        yield CounterMetricFamily("flurm_spans_dropped", "Spans that it will never have", env.export.dropped)
 
 
 def _scheduler(published: Published) -> Iterator[Metric]:

@@ -1,0 +1,88 @@
+# Every controller reports the whole cluster, so its gauges are taken by `max`. Events are counted by the one that led
+# when they happened, so their rates are taken by `sum`. One cluster to a Prometheus, or add your label `by (...)`.
+groups:
+  - name: flurm
+    rules:
+      - alert: FlurmNoLeader
+        expr: (sum(flurm_consensus_is_leader) or vector(0)) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: No FLURM leader elected
+          description: Nothing is accepted or started; running jobs go on. Ask each controller `flurm cluster status`.
+
+      - alert: FlurmControllerDown
+        expr: up{job="flurm"} == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: Controller {{ $labels.instance }} does not answer
+
+      - alert: FlurmLeaderChanges
+        expr: max(delta(flurm_consensus_term[15m])) > 10
+        labels: { severity: warning }
+        annotations:
+          summary: The controllers elect again and again
+          description: Look at their disks and their network, or raise raft_election_timeout.
+
+      - alert: FlurmNodeDown
+        expr: max(flurm_nodes_down) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value }} FLURM nodes are down"
+
+      - alert: FlurmJobBacklog
+        expr: max(flurm_jobs_pending) > 10000
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "High job backlog: {{ $value }} pending jobs"
+
+      - alert: FlurmQueueStalled
+        expr: max(flurm_jobs_pending) > 0 and max(flurm_jobs_running) == 0 unless sum(rate(flurm_jobs_ended_total[5m])) > 0
+        for: 30m
+        labels: { severity: info }
+        annotations:
+          summary: "{{ $value }} jobs wait, and none runs"
+          description: They may be held. `flurm why JOB` says what one waits for.
+
+      # Of at least ten: one failed job on a quiet cluster is no news.
+      - alert: FlurmJobFailureRate
+        expr: |
+          sum(increase(flurm_jobs_failed_total[15m]))
+            / (sum(increase(flurm_jobs_failed_total[15m])) + sum(increase(flurm_jobs_completed_total[15m]))) > 0.25
+          and sum(increase(flurm_jobs_failed_total[15m])) >= 10
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the jobs fail"
+
+      - alert: FlurmOverloaded
+        expr: rate(flurm_protocol_refused_total{kind="overloaded"}[5m]) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} turns requests away"
+
+      - alert: FlurmStorageFailing
+        expr: flurm_storage_snapshot_failing + flurm_storage_checkpoint_failing > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} cannot write snapshots or checkpoints"
+          description: Is its disk full? `flurm status` there says why.
+
+      - alert: FlurmWorkFailing
+        expr: flurm_failing > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Accounting, a plugin or other work fails on {{ $labels.instance }}
+          description: "`flurm status` there says which, and why."
+
+      - alert: FlurmCertificateExpires
+        expr: flurm_certificate_expiry_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: The certificate of {{ $labels.instance }} ends within 30 days
