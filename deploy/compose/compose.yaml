@@ -1,0 +1,241 @@
+# A whole cluster on one machine: three controllers, accounting with its database, two nodes, a login host, monitoring.
+#
+#     docker compose up --detach --wait
+#     docker compose exec --user user login sbatch --wait --wrap 'srun hostname'
+#     ./update                                          # new images, one service at a time
+#
+# docs/deployment.md tells the rest.
+name: flurm
+
+x-service: &service
+  restart: unless-stopped
+  security_opt: ["no-new-privileges:true"]
+  logging:
+    driver: json-file
+    options: { max-size: 10m, max-file: "3" }
+
+# FLURM's services have fixed addresses, and know each other's without asking: Docker forgets the name of a container
+# while it is replaced, and Slurm's commands then give up where they should ask the next controller.
+x-hosts: &hosts
+  ctl-1: 172.30.68.11
+  ctl-2: 172.30.68.12
+  ctl-3: 172.30.68.13
+  dbd-1: 172.30.68.21
+  dbd-2: 172.30.68.22
+  node-1: 172.30.68.31
+  node-2: 172.30.68.32
+
+x-check: &check { interval: 10s, timeout: 10s, retries: 3, start_period: 3m, start_interval: 1s }
+
+x-flurm: &flurm
+  <<: *service
+  image: ${FLURM_IMAGE:-flurm:local}
+  pull_policy: never
+  init: true
+  extra_hosts: *hosts
+
+x-confined: &confined
+  read_only: true
+  cap_drop: [ALL]
+  tmpfs: ["/run:uid=64030,gid=64030,mode=755", "/tmp:mode=1777"]
+
+x-controller: &controller
+  <<: [*flurm, *confined]
+  command: [controller]
+  mem_limit: 1g
+  stop_grace_period: 30s
+  healthcheck: { <<: *check, test: [CMD, flurm-health, controller] }
+  depends_on:
+    dbd-1: { condition: service_healthy }
+    dbd-2: { condition: service_healthy }
+
+x-accounting: &accounting
+  <<: [*flurm, *confined]
+  command: [accounting]
+  mem_limit: 512m
+  healthcheck: { <<: *check, test: [CMD, flurm-health, accounting] }
+  depends_on:
+    database: { condition: service_healthy }
+
+# Root, to become the users of jobs.
+x-node: &node
+  <<: *flurm
+  user: root
+  command: [node]
+  mem_limit: 2g
+  healthcheck: { <<: *check, test: [CMD, flurm-health, node] }
+  volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, home:/home]
+  depends_on: &controllers
+    ctl-1: { condition: service_healthy }
+    ctl-2: { condition: service_healthy }
+    ctl-3: { condition: service_healthy }
+
+services:
+  # Builds the image that the others use, makes the keys that are missing, and ends.
+  keys:
+    <<: [*service, *confined]
+    image: ${FLURM_IMAGE:-flurm:local}
+    build: { context: ../.., dockerfile: deploy/container/Dockerfile }
+    command: [keys]
+    restart: "no"
+    network_mode: none
+    mem_limit: 256m
+    volumes:
+      - ../shared:/etc/slurm:ro
+      - cluster-key:/keys/cluster
+      - controller-keys:/keys/controllers
+      - database-key:/keys/database
+      - authority:/keys/authority
+
+  database:
+    <<: *service
+    image: mariadb:11.8
+    hostname: database
+    environment:
+      MARIADB_DATABASE: flurm
+      MARIADB_USER: flurm
+      MARIADB_PASSWORD_FILE: /keys/database/password
+      MARIADB_RANDOM_ROOT_PASSWORD: "yes"
+      MARIADB_ROOT_HOST: localhost
+    networks: [database]
+    mem_limit: 1g
+    stop_grace_period: 1m
+    healthcheck: { <<: *check, test: [CMD, healthcheck.sh, --connect, --innodb_initialized] }
+    volumes: [database:/var/lib/mysql, database-key:/keys/database:ro]
+    depends_on:
+      keys: { condition: service_completed_successfully }
+
+  dbd-1:
+    <<: *accounting
+    hostname: dbd-1
+    networks: { cluster: { ipv4_address: 172.30.68.21 }, database: {} }
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, database-key:/keys/database:ro, dbd-1:/var/lib/flurm-dbd]
+  dbd-2:
+    <<: *accounting
+    hostname: dbd-2
+    networks: { cluster: { ipv4_address: 172.30.68.22 }, database: {} }
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, database-key:/keys/database:ro, dbd-2:/var/lib/flurm-dbd]
+    depends_on: # the first one makes the tables
+      dbd-1: { condition: service_healthy }
+
+  ctl-1:
+    <<: *controller
+    hostname: ctl-1
+    networks: { cluster: { ipv4_address: 172.30.68.11 }, front: {} }
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9091:9090"]
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-1:/var/lib/flurm]
+  ctl-2:
+    <<: *controller
+    hostname: ctl-2
+    networks: { cluster: { ipv4_address: 172.30.68.12 }, front: {} }
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9092:9090"]
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-2:/var/lib/flurm]
+  ctl-3:
+    <<: *controller
+    hostname: ctl-3
+    networks: { cluster: { ipv4_address: 172.30.68.13 }, front: {} }
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9093:9090"]
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, controller-keys:/keys/controllers:ro, ctl-3:/var/lib/flurm]
+
+  node-1:
+    <<: *node
+    hostname: node-1
+    networks: { cluster: { ipv4_address: 172.30.68.31 } }
+  node-2:
+    <<: *node
+    hostname: node-2
+    networks: { cluster: { ipv4_address: 172.30.68.32 } }
+
+  # Where people work: Slurm's commands, FLURM's, and a munged, whose socket the Slurm exporter uses too.
+  login:
+    <<: *flurm
+    hostname: login
+    user: root
+    command: [login]
+    working_dir: /home/user
+    networks: [cluster]
+    mem_limit: 1g
+    healthcheck: { <<: *check, test: [CMD, flurm-health, login] }
+    volumes: [../shared:/etc/slurm:ro, cluster-key:/keys/cluster:ro, home:/home, munge-socket:/run/munge]
+    depends_on: *controllers
+
+  # A public exporter as it is published: it runs squeue, sinfo and sdiag, and takes FLURM for Slurm. It has no key.
+  slurm-exporter:
+    <<: [*service, *confined]
+    image: sckyzo/slurm-exporter:1.8.4
+    tmpfs: ["/tmp:mode=1777"]
+    extra_hosts: *hosts
+    networks: [cluster]
+    mem_limit: 256m
+    healthcheck: { <<: *check, test: [CMD, bash, -c, ": < /dev/tcp/127.0.0.1/9341"] }
+    volumes: [../shared:/etc/slurm:ro, munge-socket:/run/munge:ro]
+    depends_on:
+      login: { condition: service_healthy }
+
+  # Processors, memory and disks of the machine that all this runs on.
+  node-exporter:
+    <<: [*service, *confined]
+    image: prom/node-exporter:v1.9.1
+    command: [--path.rootfs=/host]
+    networks: [cluster]
+    mem_limit: 128m
+    healthcheck: { <<: *check, test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:9100/"] }
+    volumes: ["/:/host:ro,rslave"]
+
+  prometheus:
+    <<: [*service, *confined]
+    image: prom/prometheus:v3.5.0
+    command:
+      - --config.file=/etc/prometheus/prometheus.yml
+      - --storage.tsdb.path=/prometheus
+      - --storage.tsdb.retention.size=2GB
+    networks: [cluster, front]
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:9099:9090"]
+    mem_limit: 1g
+    healthcheck: { <<: *check, test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:9090/-/ready"] }
+    volumes: [../prometheus:/etc/prometheus:ro, prometheus:/prometheus]
+
+  # Whoever reaches it may look; there is no account, and so no password that everybody knows.
+  grafana:
+    <<: [*service, *confined]
+    image: grafana/grafana:12.1.1
+    environment:
+      GF_PATHS_CONFIG: /etc/flurm-grafana/grafana.ini
+    networks: [front]
+    ports: ["${FLURM_LISTEN:-127.0.0.1}:3000:3000"]
+    mem_limit: 512m
+    healthcheck: { <<: *check, test: [CMD, wget, -q, -O, /dev/null, "http://127.0.0.1:3000/api/health"] }
+    volumes:
+      - ../grafana/grafana.ini:/etc/flurm-grafana/grafana.ini:ro
+      - ../grafana/datasource.yaml:/etc/grafana/provisioning/datasources/flurm.yaml:ro
+      - ../grafana/provider.yaml:/etc/grafana/provisioning/dashboards/flurm.yaml:ro
+      - ../grafana/dashboards:/etc/flurm-grafana/dashboards:ro
+      - grafana:/var/lib/grafana
+    depends_on:
+      prometheus: { condition: service_healthy }
+
+# Nothing on the first two reaches the outside or is reached from there: jobs neither. `front` carries published ports.
+networks:
+  cluster:
+    internal: true
+    ipam:
+      config: [{ subnet: 172.30.68.0/24, ip_range: 172.30.68.128/25 }]
+  database:
+    internal: true
+  front: {}
+
+volumes:
+  authority: {}
+  cluster-key: {}
+  controller-keys: {}
+  ctl-1: {}
+  ctl-2: {}
+  ctl-3: {}
+  database: {}
+  database-key: {}
+  dbd-1: {}
+  dbd-2: {}
+  grafana: {}
+  home: {}
+  munge-socket: {}
+  prometheus: {}

@@ -1,0 +1,34 @@
+# One image for controllers, nodes, accounting and logins: FLURM, with Debian's Slurm commands beside it.
+# From the root of the repository:  docker build -f deploy/container/Dockerfile -t flurm .
+FROM debian:trixie-slim
+
+# munge is here for munged on login hosts; the key that its package makes would be in every copy of the image.
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        ca-certificates curl munge python3-venv slurm-client slurm-wlm-jwt-plugin \
+    && rm -rf /var/lib/apt/lists/* /etc/munge/munge.key \
+    && python3 -m venv /opt/flurm
+
+# What FLURM depends on is a layer of its own: a change of the code leaves it as it is.
+COPY pyproject.toml /usr/src/flurm/
+RUN python3 -c "import tomllib; p = tomllib.load(open('/usr/src/flurm/pyproject.toml', 'rb'))['project']; \
+        extras = [each for name in ('mariadb', 'otel') for each in p['optional-dependencies'][name]]; \
+        print(*p['dependencies'], *extras, sep='\n')" > /usr/src/flurm/requirements.txt \
+    && /opt/flurm/bin/pip install --no-cache-dir -r /usr/src/flurm/requirements.txt
+
+# Daemons that need no root run as Debian's `slurm` (64030); `user` is somebody to submit jobs as. A new volume takes
+# its owner from here.
+RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
+    && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
+        /keys/cluster /keys/controllers /keys/database /keys/authority
+
+COPY . /usr/src/flurm/
+RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm \
+    && ln -s /opt/flurm/bin/flurm /opt/flurm/bin/flurmd /opt/flurm/bin/flurmdbd /usr/local/bin/ \
+    && install -m 755 /usr/src/flurm/deploy/container/flurm-* /usr/local/bin/ \
+    && rm -r /usr/src/flurm
+
+ENV FLURM_CONF=/etc/slurm/flurm.toml
+USER 64030:64030
+ENTRYPOINT ["flurm-service"]
+CMD ["controller"]

@@ -1,0 +1,82 @@
+# Three controllers. Each has a Service of its name, which stays while its pod is replaced: Slurm's commands are refused
+# there at once and ask the next one. The Service `ctl` is for browsers.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: ctl }
+spec:
+  replicas: 3
+  serviceName: ctl
+  ordinals: { start: 1 }
+  podManagementPolicy: Parallel
+  selector: { matchLabels: { app: ctl } }
+  template:
+    metadata: { labels: { app: ctl } }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        { runAsNonRoot: true, runAsUser: 64030, runAsGroup: 64030, fsGroup: 64030, fsGroupChangePolicy: OnRootMismatch }
+      topologySpreadConstraints:
+        - maxSkew: 1
+          topologyKey: kubernetes.io/hostname
+          whenUnsatisfiable: ScheduleAnyway
+          labelSelector: { matchLabels: { app: ctl } }
+      containers:
+        - name: controller
+          image: flurm
+          args: [controller]
+          securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+          resources: { requests: { cpu: 250m, memory: 512Mi }, limits: { memory: 1Gi } }
+          readinessProbe: { exec: { command: [flurm-health, controller] }, timeoutSeconds: 10 }
+          volumeMounts:
+            - { name: shared, mountPath: /etc/slurm, readOnly: true }
+            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: controller-keys, mountPath: /keys/controllers, readOnly: true }
+            - { name: run, mountPath: /run/flurm }
+            - { name: tmp, mountPath: /tmp }
+            - { name: state, mountPath: /var/lib/flurm }
+      volumes:
+        - { name: shared, configMap: { name: shared } }
+        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: controller-keys, secret: { secretName: controller-keys, defaultMode: 0400 } }
+        - { name: run, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
+        - { name: tmp, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
+  volumeClaimTemplates:
+    - metadata: { name: state }
+      spec: { accessModes: [ReadWriteOnce], resources: { requests: { storage: 10Gi } } }
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: { name: ctl }
+spec: { maxUnavailable: 1, selector: { matchLabels: { app: ctl } } }
+---
+apiVersion: v1
+kind: Service
+metadata: { name: ctl }
+spec:
+  selector: { app: ctl }
+  ports: [{ name: http, port: 9090 }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: ctl-1 }
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: ctl-1 }
+  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: ctl-2 }
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: ctl-2 }
+  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: ctl-3 }
+spec:
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: ctl-3 }
+  ports: [{ name: raft, port: 6816 }, { name: slurm, port: 6817 }, { name: http, port: 9090 }]

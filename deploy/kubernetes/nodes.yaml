@@ -1,0 +1,105 @@
+# Nodes and the login host: root, to become the users of jobs. A further node takes a replica, a Service of its name, and
+# a place in shared/nodes.conf. Those Services have no address of their own, as the tasks of a job use any port.
+apiVersion: apps/v1
+kind: StatefulSet
+metadata: { name: node }
+spec:
+  replicas: 2
+  serviceName: node
+  ordinals: { start: 1 }
+  podManagementPolicy: Parallel
+  selector: { matchLabels: { app: node } }
+  template:
+    metadata: { labels: { app: node } }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      shareProcessNamespace: true # for a first process that buries orphans
+      terminationGracePeriodSeconds: 86400 # the partition's MaxTime: running jobs are waited for
+      containers:
+        - name: node
+          image: flurm
+          args: [node]
+          securityContext: { runAsUser: 0, runAsGroup: 0, allowPrivilegeEscalation: false }
+          resources: { requests: { cpu: 2, memory: 2Gi }, limits: { memory: 2Gi } }
+          readinessProbe: { exec: { command: [flurm-health, node] }, timeoutSeconds: 10 }
+          lifecycle:
+            preStop: { exec: { command: [flurm-node, leave] } }
+            postStart: { exec: { command: [timeout, "300", flurm-node, return] } }
+          volumeMounts:
+            - { name: shared, mountPath: /etc/slurm, readOnly: true }
+            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: home, mountPath: /home }
+      volumes:
+        - { name: shared, configMap: { name: shared } }
+        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: home, persistentVolumeClaim: { claimName: home } }
+---
+apiVersion: v1
+kind: Service
+metadata: { name: node-1 }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: node-1 }
+  ports: [{ name: slurmd, port: 6818 }]
+---
+apiVersion: v1
+kind: Service
+metadata: { name: node-2 }
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: { statefulset.kubernetes.io/pod-name: node-2 }
+  ports: [{ name: slurmd, port: 6818 }]
+---
+apiVersion: apps/v1
+kind: Deployment
+metadata: { name: login }
+spec:
+  selector: { matchLabels: { app: login } }
+  template:
+    metadata: { labels: { app: login } }
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      shareProcessNamespace: true
+      containers:
+        - name: login
+          image: flurm
+          args: [login]
+          securityContext: { runAsUser: 0, runAsGroup: 0, allowPrivilegeEscalation: false }
+          resources: { requests: { cpu: 100m, memory: 128Mi }, limits: { memory: 1Gi } }
+          readinessProbe: { exec: { command: [flurm-health, login] }, timeoutSeconds: 10 }
+          volumeMounts:
+            - { name: shared, mountPath: /etc/slurm, readOnly: true }
+            - { name: cluster-key, mountPath: /keys/cluster, readOnly: true }
+            - { name: home, mountPath: /home }
+            - { name: munge, mountPath: /run/munge }
+        # A public exporter as it is published, at the login host's MUNGE socket. It has no key.
+        - name: slurm-exporter
+          image: sckyzo/slurm-exporter:1.8.4
+          securityContext: { readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: { drop: [ALL] } }
+          resources: { requests: { cpu: 50m, memory: 64Mi }, limits: { memory: 256Mi } }
+          readinessProbe: { tcpSocket: { port: 9341 } }
+          volumeMounts:
+            - { name: shared, mountPath: /etc/slurm, readOnly: true }
+            - { name: munge, mountPath: /run/munge, readOnly: true }
+      volumes:
+        - { name: shared, configMap: { name: shared } }
+        - { name: cluster-key, secret: { secretName: cluster-key, defaultMode: 0400 } }
+        - { name: home, persistentVolumeClaim: { claimName: home } }
+        - { name: munge, emptyDir: { medium: Memory, sizeLimit: 64Mi } }
+---
+apiVersion: v1
+kind: Service
+metadata: { name: slurm-exporter }
+spec:
+  selector: { app: login }
+  ports: [{ name: http, port: 9341 }]
+---
+# It takes a class of storage that several machines can mount, such as NFS.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: { name: home }
+spec: { accessModes: [ReadWriteMany], resources: { requests: { storage: 10Gi } } }
