@@ -59,7 +59,8 @@ class By(StrEnum):
     """It may say a moment late what its own copy of the state says."""
     SURE = "the one in charge, sure of it"
     """Reads whose answer is not in the log alone: nodes tell their load to the controller in charge, which also plans,
-    and whose files are the cluster's. It answers once it is sure that no other one leads by now."""
+    and whose files are the cluster's; and what a job asks about itself, of which a copy that is a moment late would
+    know nothing. It answers once it is sure that no other one leads by now."""
     IN_CHARGE = "the one in charge"
     """What changes something."""
 
@@ -130,11 +131,11 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_JOB_STATE: Request(JOBS_SEEN, job_queries.job_state, By.INFORMED),
     MessageType.REQUEST_JOB_READY: Request(JOBS_SEEN, job_queries.job_ready, By.INFORMED),
     MessageType.REQUEST_JOB_END_TIME: Request(JOBS_SEEN, job_queries.job_end_time, By.INFORMED),
-    MessageType.REQUEST_JOB_ALLOCATION_INFO: Request(JOBS_SEEN, job_queries.allocation_info, By.INFORMED),
-    MessageType.REQUEST_HET_JOB_ALLOC_INFO: Request(JOBS_SEEN, job_queries.het_allocation_info, By.INFORMED),
+    MessageType.REQUEST_JOB_ALLOCATION_INFO: Request(JOBS_SEEN, job_queries.allocation_info, By.SURE),
+    MessageType.REQUEST_HET_JOB_ALLOC_INFO: Request(JOBS_SEEN, job_queries.het_allocation_info, By.SURE),
     MessageType.REQUEST_JOB_STEP_INFO: Request(JOBS_SEEN, job_queries.step_info, By.INFORMED),
     MessageType.REQUEST_STEP_LAYOUT: Request(JOBS_SEEN, job_queries.step_layout, By.INFORMED),
-    MessageType.REQUEST_JOB_SBCAST_CRED: Request(OWNER, broadcast.credential, By.INFORMED),
+    MessageType.REQUEST_JOB_SBCAST_CRED: Request(OWNER, broadcast.credential, By.SURE),
     MessageType.REQUEST_BATCH_SCRIPT: Request(OWNER, job_queries.batch_script, By.INFORMED),
     MessageType.REQUEST_CRONTAB: Request(OWNER, crontabs.read, By.INFORMED),
     MessageType.REQUEST_JOB_WILL_RUN: Request(ANYBODY, will_run.answer, By.SURE),

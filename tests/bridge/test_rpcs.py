@@ -44,3 +44,8 @@ def test_what_stores_contents_changes_something_and_describes_jobs():
 def test_the_page_of_requests_is_current():
     page = (ROOT / "docs/rpcs.md").read_text()
     assert page == rpcs_page.page(), "python -m flurm.bridge.rpcs_page > docs/rpcs.md"
+
+
+def test_srun_in_a_job_that_has_just_started_is_not_answered_by_a_controller_that_is_a_moment_late():
+    asked = ("REQUEST_JOB_ALLOCATION_INFO", "REQUEST_HET_JOB_ALLOC_INFO", "REQUEST_JOB_SBCAST_CRED")
+    assert {TABLE[MessageType[name]].by for name in asked} == {By.SURE}

@@ -140,7 +140,7 @@ def test_all_of_flurm_is_replaced_one_service_at_a_time_and_no_request_or_job_fa
     services = ("dbd-1", "dbd-2", *CONTROLLERS, "node-1", "node-2")
     before = {name: cluster.read(f"/mnt/docker/containers/{name}/holder") for name in services}
     commands = {
-        "sbatch": "sbatch --parsable -o /dev/null --wrap 'srun sleep 0.5'",
+        "sbatch": "sbatch --parsable -o %j.out --wrap 'srun sleep 0.5'",
         "squeue": "squeue",
         "sinfo": "sinfo",
     }
@@ -150,7 +150,8 @@ def test_all_of_flurm_is_replaced_one_service_at_a_time_and_no_request_or_job_fa
     assert [name for name in services if cluster.read(f"/mnt/docker/containers/{name}/holder") == before[name]] == []
     jobs = clients.lines("sbatch.done")
     until(lambda: not {*map(accounted(cluster).get, jobs)} & {None, "PENDING", "RUNNING"}, PATIENCE_S)
-    assert {*map(accounted(cluster).get, jobs)} == {"COMPLETED"}
+    states = accounted(cluster)
+    assert {job: (states[job], clients.lines(f"{job}.out")) for job in jobs if states[job] != "COMPLETED"} == {}
     assert len(set(jobs)) == len(jobs)
     assert as_user(cluster, "sinfo -hN -o %E").split() == ["none", "none"]
     print({name: len(clients.lines(f"{name}.rounds")) for name in (*commands, "sacct")})

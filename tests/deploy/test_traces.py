@@ -89,9 +89,9 @@ def test_a_job_is_one_trace_from_its_submission_to_its_end(collector, tmp_path, 
     assert (root.parent_span_id, root.status.code, root.status.message) == (b"", Status.STATUS_CODE_ERROR, "FAILED")
     assert attributes(root).items() >= {"flurm.name": "träumen", "flurm.exit_code": 3, "flurm.uid": os.getuid()}.items()
     ended_ns = root.start_time_unix_nano
-    for stage in ("pending", "running", "completing"):
-        assert spans[stage].start_time_unix_nano == pytest.approx(ended_ns, abs=5000)
-        ended_ns = spans[stage].end_time_unix_nano
+    for stage in (each for each in collector.spans if each.name in ("pending", "running", "completing")):
+        assert stage.start_time_unix_nano == pytest.approx(ended_ns, abs=5000)
+        ended_ns = stage.end_time_unix_nano
     assert root.end_time_unix_nano == pytest.approx(ended_ns, abs=5000)
     assert collector.resource.items() >= {"service.name": "flurm", "service.namespace": "test"}.items()
     assert set(collector.asked) == {("/v1/traces", "application/x-protobuf", "Bearer word")}
