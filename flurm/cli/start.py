@@ -77,7 +77,7 @@ class _Child:
     def last_words(self) -> str:
         """Why it has ended, in its own words; where it found none, the end of what it has logged."""
         with self._log_path.open("rb") as file:
-            file.seek(self._began)
+            file.seek(self._began if os.fstat(file.fileno()).st_size >= self._began else 0)  # else it was rotated
             lines = file.read().decode(errors="replace").splitlines()
         told = next((number for number, line in enumerate(lines) if line.startswith(TELLS)), None)
         if told is not None:

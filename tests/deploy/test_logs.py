@@ -114,3 +114,12 @@ def test_the_controller_and_its_node_daemon_go_by_the_keys(tmp_path):
     finally:
         flurm("stop", config=config)
     assert not list((tmp_path / "log").glob("*.2"))
+
+
+@thorough_only
+def test_flurm_start_tells_why_a_controller_ended_that_has_rotated_its_log_meanwhile(tmp_path):
+    config = write_config(tmp_path, scheduler_plugin="nonesuch", log_max_bytes=5000)
+    (tmp_path / "log").mkdir()
+    (tmp_path / "log" / "flurm.log").write_text("\n" * 5000)
+    assert "scheduler_plugin = nonesuch" in flurm("start", config=config).stderr
+    assert (tmp_path / "log" / "flurm.log.1").exists()
