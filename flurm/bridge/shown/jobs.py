@@ -11,7 +11,6 @@ from __future__ import annotations
 from collections.abc import Callable
 from copy import copy
 from itertools import pairwise
-from signal import strsignal
 
 from flurm.bridge.jobs.fields import form, show_script
 from flurm.bridge.shown import gres
@@ -25,6 +24,7 @@ from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
+from flurm.core.records.statuses import signal_text
 from protocol.constants import (
     MEM_PER_CPU,
     NO_VAL,
@@ -219,7 +219,7 @@ def _show_state(info: JobInfo, job: Job, version: int) -> None:
             info.state_desc = None
         else:
             info.state_reason = int(JobReason.FAIL_SIGNAL)
-            info.state_desc = f"RaisedSignal:{signal_number}({strsignal(signal_number)})"
+            info.state_desc = f"RaisedSignal:{signal_number}({signal_text(signal_number)})"
     info.exit_code = job.exit_status
     info.derived_ec = job.derived_exit_status
     info.dependency = describe_dependencies(job.dependencies)

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import os
-import signal
 from collections.abc import Iterable
 
+from flurm.core.records.statuses import signal_text
 from protocol.constants import Signal
 
 __all__ = ["exit_status", "in_words", "worst"]
@@ -29,6 +29,4 @@ def in_words(wait_status: int) -> str:
         return "Out Of Memory"
     if not os.WIFSIGNALED(wait_status & 0xFFFF):
         return f"Exited with exit code {exit_status(wait_status)}"
-    number = wait_status & 0x7F
-    name = signal.strsignal(number) if number < signal.NSIG else None
-    return f"{name or f'Unknown signal {number}'}{' (core dumped)' if wait_status & 0x80 else ''}"
+    return f"{signal_text(wait_status & 0x7F)}{' (core dumped)' if wait_status & 0x80 else ''}"

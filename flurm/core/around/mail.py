@@ -13,12 +13,13 @@ are accepted here too, but there is no mail: `words_for` decides that when the p
 import re
 from enum import IntFlag
 
-from flurm.core.around.programs import MAIL, Variables, decide, exit_parts, exit_variables
+from flurm.core.around.programs import MAIL, Variables, decide, exit_variables
 from flurm.core.jobs.arrays import records_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.statuses import exit_parts
 
 LIMIT_S = 300
 """A mail program that takes longer is killed."""

@@ -10,11 +10,10 @@ down.
 PrologSlurmctld keeps a job CONFIGURING, EpilogSlurmctld keeps it COMPLETING, both as in slurmctld 22.05.
 """
 
-import os
-
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, ProgramRun
+from flurm.core.records.statuses import exit_parts
 
 PROLOG, EPILOG, MAIL, TRIGGER, REBOOT = "prolog", "epilog", "mail", "trigger", "reboot"
 RESERVATION = "reservation"
@@ -89,10 +88,3 @@ def exit_variables(job: Job) -> Variables:
         ("SLURM_JOB_EXIT_CODE2", f"{code}:{signal_number}"),
         ("SLURM_JOB_EXIT_CODE", str(job.exit_status)),
     )
-
-
-def exit_parts(status: int) -> tuple[int, int]:
-    """The exit code and the signal of what wait(2) gave."""
-    if os.WIFSIGNALED(status):
-        return 0, os.WTERMSIG(status)
-    return os.WEXITSTATUS(status), 0

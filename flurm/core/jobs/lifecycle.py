@@ -12,7 +12,6 @@ there is one, is done. One that got resources is CONFIGURING, a flag as well, wh
 """
 
 import os
-import signal
 
 from flurm.core.around import mail, programs
 from flurm.core.commands import (
@@ -34,6 +33,7 @@ from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Rea
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate
+from flurm.core.records.statuses import exit_parts, signal_text
 from flurm.core.records.tables import drop, put, put_node
 
 _ENDS = {
@@ -135,9 +135,8 @@ def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
         return finish(cluster, job, "run out of memory", command.now_s, reason=Reason.OUT_OF_MEMORY)
     if command.exit_status == 0:
         return finish(cluster, job, "succeed", command.now_s)
-    if os.WIFSIGNALED(command.exit_status):
-        number = os.WTERMSIG(command.exit_status)
-        text = f"{Reason.RAISED_SIGNAL}:{number}({signal.strsignal(number)})"
+    if number := exit_parts(command.exit_status)[1]:
+        text = f"{Reason.RAISED_SIGNAL}:{number}({signal_text(number)})"
         return finish(cluster, job, "fail", command.now_s, reason=Reason.RAISED_SIGNAL, text=text)
     return finish(cluster, job, "fail", command.now_s, reason=Reason.NON_ZERO_EXIT_CODE)
 
@@ -145,9 +144,9 @@ def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
 def _requeued_for_its_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | None:
     """A job with an exit code of RequeueExit begins anew, one of RequeueExitHold once its user has released it."""
     settings = cluster.settings
-    if not job.may_begin_anew or not os.WIFEXITED(job.exit_status):
+    if not job.may_begin_anew or not os.WIFEXITED(job.exit_status & 0xFFFF):
         return None
-    code = os.WEXITSTATUS(job.exit_status)
+    code = exit_parts(job.exit_status)[0]
     if code in settings.requeue_exit_hold:
         job = job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
         return requeue(cluster, job, now_s, hold=True, is_news=False)

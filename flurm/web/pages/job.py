@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import re
-import signal
 import time
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
@@ -21,6 +20,7 @@ from flurm.core.places.names import compress
 from flurm.core.records.enums import JobState
 from flurm.core.records.gres import totals
 from flurm.core.records.jobs import Job
+from flurm.core.records.statuses import signal_text
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import past, rows
 from flurm.web.pages.charts import charts_of
@@ -168,5 +168,5 @@ def _ending(job: Job) -> str:
     if not job.state.is_finished or not job.node_names or not 0 <= job.exit_status <= 0xFFFF:
         return ""
     if number := job.exit_status & 0x7F:
-        return f"signal {number} ({signal.strsignal(number) if number < signal.NSIG else 'unknown'})"
+        return f"signal {number} ({signal_text(number)})"
     return f"exit status {os.WEXITSTATUS(job.exit_status)}"
