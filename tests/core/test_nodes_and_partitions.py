@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import RULES, apply
@@ -9,6 +11,7 @@ from flurm.core.effects import AskAgain, Done, LaunchBatch, PingNodes, Rejected,
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason, Refusal
 from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding
 from tests.core.world import ALICE, EMPTY, ROOT, World, code
 
@@ -60,6 +63,17 @@ def test_a_drained_node_that_is_switched_off_still_says_why_it_was_drained():
     assert (world.node("n1").state, world.node("n1").reason) == (NodeState.DOWN, "bad fan")
     world.register("n1")
     update(world, "n1", "resume")
+    assert world.up("n1")
+
+
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_a_node_of_the_future_serves_once_its_daemon_is_there(is_resumed):
+    world = World(nodes=1)
+    world.cluster = put_node(world.cluster, world.node("n1").with_(state=NodeState.FUTURE))
+    if is_resumed:
+        assert update(world, "n1", "resume") == Done()
+        assert world.node("n1").state is NodeState.UNKNOWN
+    world.register("n1")
     assert world.up("n1")
 
 

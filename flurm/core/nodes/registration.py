@@ -92,7 +92,7 @@ def _fault(node: Node, command: RegisterNode) -> str | None:
 def _revived(cluster: Cluster, node: Node) -> Node:
     if node.flags & NodeFlag.INVALID_REG:
         node = node.with_(flags=node.flags & ~(NodeFlag.INVALID_REG | NodeFlag.DRAIN), reason=None, reason_s=0)
-    if node.state is NodeState.UNKNOWN:
+    if node.state is NodeState.UNKNOWN or (node.state is NodeState.FUTURE and cluster.machine_version >= 2):
         return node.with_(state=NodeState.IDLE)
     if node.state is NodeState.DOWN:
         back = cluster.settings.return_to_service
@@ -261,6 +261,8 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
                 is_asked_for = command.state == "idle" and cluster.machine_version >= 2
                 return (cluster, ()) if is_asked_for else Refusal.INVALID_NODE_STATE
             node = _resumed(reboots.dropped(node))
+            if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
+                node = node.with_(state=NodeState.UNKNOWN)
         case "no_respond":
             node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         case "down":
