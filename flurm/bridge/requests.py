@@ -22,9 +22,10 @@ from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import allocations, broadcast, control, crontabs, priorities, steps, submission, will_run
 from flurm.bridge.jobs import queries as job_queries
-from flurm.bridge.nodes import power_saving, reports
+from flurm.bridge.nodes import addresses, power_saving, reports
 from flurm.bridge.replies import Form, number
 from flurm.bridge.rights import (
+    ADDRESSES_SEEN,
     ADMINS,
     ADMINS_13,
     ALLOWED,
@@ -153,6 +154,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_DELETE_PARTITION: Request(ADMINS, admin.delete_partition, By.IN_CHARGE),
     MessageType.REQUEST_TOPO_INFO: Request(ANYBODY, queries.topology_info, By.INFORMED),
     MessageType.REQUEST_TOPO_CONFIG: Request(ANYBODY, queries.topology_config, By.INFORMED),
+    MessageType.REQUEST_NODE_ALIAS_ADDRS: Request(ADDRESSES_SEEN, addresses.answer, By.SURE),
     MessageType.REQUEST_HOSTLIST_EXPANSION: Request(ANYBODY, queries.hostlist, By.INFORMED),
     MessageType.REQUEST_FRONT_END_INFO: Request(ANYBODY, queries.front_end_info, By.INFORMED),
     # reservations
@@ -206,9 +208,6 @@ TABLE: dict[int, Request] = {
     ),
     MessageType.REQUEST_STEP_BY_CONTAINER_ID: Request(
         ANYBODY, Refused(Errno.ESLURM_INVALID_CONTAINER_ID, "steps run in no containers"), By.INFORMED
-    ),
-    MessageType.REQUEST_NODE_ALIAS_ADDRS: Request(
-        ANYBODY, Refused(_EINVAL, "nodes have no aliases in the cloud"), By.INFORMED
     ),
     MessageType.REQUEST_RESOURCE_LAYOUT: Request(ANYBODY, Refused(_EINVAL, "not built"), By.INFORMED),
     MessageType.REQUEST_NODE_REGISTRATION_STATUS: Request(

@@ -26,6 +26,7 @@ from flurm.sched.admission import has_allowed_group
 from protocol.constants import PrivateData, ShowFlag
 
 __all__ = [
+    "ADDRESSES_SEEN",
     "ADMINS",
     "ADMINS_13",
     "ALLOWED",
@@ -96,6 +97,8 @@ OPERATORS_2002 = Right(Who.OPERATORS, Refusal.ACCESS_DENIED)
 JOBS_SEEN = Right(Who.ANYBODY, private=PrivateData.JOBS)
 """Others' jobs are hidden one by one."""
 RESERVATIONS_SEEN = Right(Who.ANYBODY, private=PrivateData.RESERVATIONS)
+ADDRESSES_SEEN = Right(Who.ANYBODY, private=PrivateData.NODES)
+"""His own nodes are those on which he has a job."""
 NODES_SEEN = Right(Who.ANYBODY, Refusal.ACCESS_DENIED, PrivateData.NODES)
 PARTITIONS_SEEN = Right(Who.ANYBODY, Refusal.ACCESS_DENIED, PrivateData.PARTITIONS)
 

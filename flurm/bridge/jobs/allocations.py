@@ -76,7 +76,8 @@ def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
 
 def told(cluster: Cluster, job: Job, names: Names, message: str | None = None) -> Answer:
     """The message about a job, or about all parts of a heterogeneous one."""
-    records = [_waiting(e) if e.state is JobState.PENDING else allocation(e, names) for e in cluster.parts_of(job)]
+    parts = cluster.parts_of(job)
+    records = [_waiting(each) if each.state is JobState.PENDING else allocation(cluster, each, names) for each in parts]
     records[0].job_submit_user_msg = message
     if job.parts:
         return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(records)

@@ -158,7 +158,7 @@ def allocation_info(request: wire.AllocationInfoRequest, context: Context) -> An
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
-    return MessageType.RESPONSE_JOB_ALLOCATION_INFO, show_steps.allocation(job, context.names)
+    return MessageType.RESPONSE_JOB_ALLOCATION_INFO, show_steps.allocation(context.cluster, job, context.names)
 
 
 def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -> Answer:
@@ -167,7 +167,7 @@ def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
-    parts = [show_steps.allocation(each, context.names) for each in context.cluster.parts_of(job)]
+    parts = [show_steps.allocation(context.cluster, each, context.names) for each in context.cluster.parts_of(job)]
     return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(parts)
 
 

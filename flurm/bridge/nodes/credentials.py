@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from flurm.bridge import users
 from flurm.bridge.nodes import gres
+from flurm.bridge.shown.nodes import aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -91,6 +92,7 @@ def _body(
         std_out=script.std_out,
         std_err=script.std_err,
     )
+    body.job_alias_list = aliases(cluster, job)
     body.job_gres_list = gres.of_job(job, cluster)
     body.job_comment = script.comment
     body.job_constraints = spec.features

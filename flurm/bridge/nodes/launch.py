@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 from flurm.bridge import releases, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
+from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
 from flurm.core.effects import SignalJob
@@ -90,6 +91,7 @@ def batch_launch(
         uid=spec.user_id,
         gid=spec.group_id,
         partition=job.partition,
+        alias_list=aliases(cluster, job),
         het_job_id=job.parts[0] if job.parts else 0,
         ntasks=spec.num_tasks or 0,
         pn_min_memory=memory,

@@ -15,7 +15,8 @@ from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeState
+from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, NODE
@@ -24,7 +25,7 @@ from protocol.messages import ExtSensorsData, NodeInfo, NodeInfoResponse, Select
 from protocol.versions import Version
 from protocol.wire import Bits
 
-__all__ = ["Load", "hidden_nodes", "node_info", "nodes_response", "one_node_response", "state_word"]
+__all__ = ["Load", "aliases", "hidden_nodes", "node_info", "nodes_response", "one_node_response", "state_word"]
 
 
 class Load(NamedTuple):
@@ -113,6 +114,12 @@ def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = fro
         else:
             visible |= partition.node_mask
     return hidden & ~visible
+
+
+def aliases(cluster: Cluster, job: Job) -> str | None:
+    """`name:[address]:host` of those of a job's nodes that are in no slurm.conf."""
+    nodes = (e for e in map(cluster.nodes.get, job.node_names) if e is not None and e.flags & NodeFlag.DYNAMIC_NORM)
+    return ",".join(f"{e.name}:[{e.address or e.hostname or e.name}]:{e.hostname or e.name}" for e in nodes) or None
 
 
 def state_word(node: Node) -> int:

@@ -9,6 +9,7 @@ from collections.abc import Iterable, Iterator
 from typing import Protocol
 
 from flurm.bridge.shown.jobs import requested_memory
+from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
 from flurm.core.jobs.step_tasks import ARBITRARY, ids, ids_listed, way_of
 from flurm.core.places import asks
@@ -222,12 +223,13 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
     )  # fmt: skip
 
 
-def allocation(job: Job, names: Names) -> Allocation:
+def allocation(cluster: Cluster, job: Job, names: Names) -> Allocation:
     """What a job was given, as salloc and the tools inside a job ask for it."""
     spec = job.spec
     values, reps = cpu_groups(job)
     return Allocation(
         account=spec.account,
+        alias_list=aliases(cluster, job),
         batch_host=job.batch_host,
         gid=spec.group_id,
         group_name=names.group(spec.group_id),
