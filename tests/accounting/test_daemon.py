@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import sys
 import time
 
 import pytest
@@ -18,6 +19,12 @@ PID = "$(cat /mnt/cluster/dbd.pid)"
 DATABASE_PID = "$(cat /mnt/db/*pid | head -1)"
 ODD = "a'b%;\"\\🙂"
 SPAN = "start=2024-01-30 end=2024-02-03"
+TOGETHER = """
+import multiprocessing, sys
+from flurm.accounting.history.database import Database
+with multiprocessing.Pool(4) as daemons:
+    daemons.starmap(exec, [("Database(url)", {"Database": Database, "url": sys.argv[1]})] * 4, chunksize=1)
+"""
 
 
 def end(office, pid, how="TERM"):
@@ -63,6 +70,19 @@ def test_jobs_go_on_while_the_database_is_away_and_stand_in_it_once_afterwards(k
         assert office.does('flurm sacct -nPX --name "$(cat name)" -o jobname') == f"{ODD}\n"
         assert office.does("sacct -n --name '%'") == ""
         assert ODD in office.does('flurm sacctmgr -iQ add account "$(cat name)"; sacctmgr -P list account')
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("database", "url"), [("postgresql", "postgresql://postgres@127.0.0.1/postgres"), ("mariadb", MARIADB_URL)]
+)
+def test_daemons_that_start_together_on_an_empty_database_all_open_it(database, url):
+    with Office(Cast("flurmdbd")) as office:
+        office.cast = Cast("flurmdbd", database)
+        office.does("mv /mnt/db /mnt/other")
+        office.start_database()
+        office.write("/mnt/root/open.py", TOGETHER)
+        office.does(f"{sys.executable} open.py {url}", host=True, timeout_s=200)
 
 
 @pytest.mark.keys("AccountingStorageBackupHost")

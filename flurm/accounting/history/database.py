@@ -34,6 +34,10 @@ _PATIENCE: dict[str, dict[str, int]] = {
 }
 _OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
 _AT_ONCE = 100
+_LOCKS = {
+    "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
+    "mysql": ("SELECT GET_LOCK('flurm_revision', 600)", "SELECT RELEASE_LOCK('flurm_revision')"),
+}
 _revision = sa.table("flurm_revision", sa.column("version_num"))
 
 
@@ -60,8 +64,10 @@ class Database:
         self._writer = threading.RLock()
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
-        with self.writing() as connection:
-            _migrate(connection)
+        with self.reading() as connection:
+            if not _is_current(connection):
+                with _alone(connection), self.writing() as changing:
+                    _migrate(changing)
 
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:
@@ -95,9 +101,26 @@ def _tune_sqlite(connection: Any, record: object) -> None:
         connection.execute(f"PRAGMA {pragma}")
 
 
+def _is_current(connection: sa.Connection) -> bool:
+    has_one = sa.inspect(connection).has_table(_revision.name)
+    is_current = has_one and connection.scalar(_revision.select()) == schema.REVISION
+    connection.rollback()  # or a change of the tables would wait for this look
+    return is_current
+
+
+@contextmanager
+def _alone(connection: sa.Connection) -> Iterator[None]:
+    """Daemons that start together on one server's database change its tables one after the other."""
+    take, give = _LOCKS.get(connection.dialect.name, ("SELECT 1", "SELECT 1"))
+    if not connection.scalar(sa.text(take)):
+        raise Away("another daemon is changing its tables")
+    try:
+        yield
+    finally:
+        connection.execute(sa.text(give))
+
+
 def _migrate(connection: sa.Connection) -> None:
-    if sa.inspect(connection).has_table(_revision.name) and connection.scalar(_revision.select()) == schema.REVISION:
-        return
     from alembic import command, config, util
 
     settings = config.Config(attributes={"connection": connection})
