@@ -1,5 +1,7 @@
 """Carrying out what a scheduling pass has decided, as far as it still holds: who gives way, who starts, who waits."""
 
+from signal import SIGCONT, SIGTERM
+
 from flurm.core.around import mail, programs
 from flurm.core.commands import ApplyPlan, Preemption, Start
 from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
@@ -17,7 +19,7 @@ from flurm.core.records.record import UNLIMITED
 from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import put, put_changed
 
-SIGTERM, SIGCONT = 15, 18
+_WAKE_AND_END = (SIGCONT.value, SIGTERM.value)
 
 
 def carry_out(cluster: Cluster, command: ApplyPlan) -> Outcome:
@@ -50,7 +52,7 @@ def _preempt(cluster: Cluster, order: Preemption, now_s: int) -> Outcome:
     if not order.grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
         return evict(cluster, job, now_s)
     job = job.with_(end_s=min(job.end_s, now_s + order.grace_s))
-    signals: list[Effect] = [SignalJob(job.id, job.node_names, each, steps_only=True) for each in (SIGCONT, SIGTERM)]
+    signals: list[Effect] = [SignalJob(job.id, job.node_names, each, steps_only=True) for each in _WAKE_AND_END]
     if job.spec.warn_signal and (cluster.scheduling.preempting.sends_user_signal or order.has_borrowed):
         job, signals[1] = warning.warn(job)
     cluster = put(cluster, job.with_(warned_s=job.end_s)).with_(jobs_changed_s=now_s)
