@@ -66,8 +66,8 @@ class Database:
             sa.event.listen(self._engine, "connect", _tune_sqlite)
         with self.reading() as connection:
             if not _is_current(connection):
-                with _alone(connection), self.writing() as changing:
-                    _migrate(changing)
+                with _alone(connection), connection.begin():
+                    _migrate(connection)
 
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:
@@ -114,6 +114,7 @@ def _alone(connection: sa.Connection) -> Iterator[None]:
     take, give = _LOCKS.get(connection.dialect.name, ("SELECT 1", "SELECT 1"))
     if not connection.scalar(sa.text(take)):
         raise Away("another daemon is changing its tables")
+    connection.commit()
     try:
         yield
     finally:
