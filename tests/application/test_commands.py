@@ -103,7 +103,7 @@ def test_a_start_tells_what_to_type_next_and_that_works(tmp_path):
     try:
         address = re.search(r"^page: (http://localhost:\d+/)$", started.stdout, re.M)
         with urllib.request.urlopen(address[1], timeout=10) as page:
-            assert "flurm_sup" in page.read().decode()
+            assert "Jobs" in page.read().decode()
         commands = "set -e\n" + started.stdout.partition("next:\n")[2]
         path = f"{Path(sys.executable).parent}:{os.environ['PATH']}"
         typed = subprocess.run(

@@ -144,11 +144,12 @@ def test_health_is_the_documented_json(tmp_path):
         assert set(health["jobs"]) == {"running", "pending"}
 
 
-def test_the_page_shows_tree_nodes_and_jobs(tmp_path):
+def test_the_pages_show_tree_nodes_and_jobs(tmp_path):
     with running(tmp_path) as application:
         status, page = get(application, "/")
         assert status == 200
-        assert all(word in page for word in ("flurm_state_manager", "Nodes", "Jobs", "test"))
+        assert all(word in page for word in ('href="/tree"', "Nodes", "Jobs", "test"))
+        assert "flurm_state_manager" in get(application, "/tree")[1]
 
 
 def test_a_second_controller_is_told_who_holds_the_state(tmp_path):

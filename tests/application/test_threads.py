@@ -51,7 +51,7 @@ def test_threads_between_controllers_say_what_they_are_for(tmp_path):
 
 def test_no_daemon_begins_a_thread_without_a_name():
     """Also where no test comes by. One that must, as a library wants its own kind, gives it a name."""
-    named = {"flurm/threads.py", "actors/net/job_submit/chain.py"}
+    named = {"flurm/threads.py", "flurm/api/crew.py", "actors/net/job_submit/chain.py"}
     found = set()
     for package in ("actors", "flurm", "supervisors"):
         for path in (SOURCE / package).rglob("*.py"):

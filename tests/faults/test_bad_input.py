@@ -262,12 +262,14 @@ def test_no_credential_at_all(cluster, figures):
     figures.expect(NoCredential=1)
 
 
-@pytest.mark.parametrize(
-    "auth", [AuthSection(AUTH_PLUGIN_NONE, uid=0, gid=0), AuthSection(AUTH_PLUGIN_JWT, "a.b.c", user_name="root")]
-)
-def test_a_credential_of_a_plugin_that_is_not_configured(cluster, figures, auth):
-    assert send(cluster, frame_with(cluster, auth)) == AUTHENTICATION
+def test_a_credential_of_a_plugin_that_is_not_configured(cluster, figures):
+    assert send(cluster, frame_with(cluster, AuthSection(AUTH_PLUGIN_NONE, uid=0, gid=0))) == AUTHENTICATION
     figures.expect(UnsupportedPlugin=1)
+
+
+def test_a_token_that_is_none(cluster, figures):
+    assert send(cluster, frame_with(cluster, AuthSection(AUTH_PLUGIN_JWT, "a.b.c", user_name="root"))) == AUTHENTICATION
+    figures.expect(MalformedCredential=1)
 
 
 @pytest.mark.parametrize("version", [NEWEST + 0x100, 0x1000, 0xFFFF])

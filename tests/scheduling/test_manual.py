@@ -51,8 +51,8 @@ def test_the_recipes_work_together_and_are_explained(office):
     assert "0.600000" in office.does("sshare -A physics") and "FAIRSHARE" in office.does("sprio")
     names = [line.split()[5] for line in office.does(f"{OWN} plan --days 7").splitlines() if line[0].isdigit()]
     assert names.index("one") < names.index("two") < names.index("repair") < names.index("long")
-    page = "import urllib.request as u; print(u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:9090').read())"
-    assert "MaxJobsPerUser=1" in office.does(f'python -c "{page}"')
+    page = "import sys, urllib.request as u; print(u.build_opener(u.ProxyHandler({})).open(sys.argv[1]).read())"
+    assert "MaxJobsPerUser=1" in office.does(SHELL + f'python -c "{page}" http://127.0.0.1:9090/jobs/$(id_of two)')
     office.does(blocks("console")[1].splitlines()[1].removeprefix("$ "))
     assert "utilisation" in office.does(
         "flurm simulate --workload month --config /etc/slurm/slurm.conf --shares physics=3"
