@@ -150,7 +150,7 @@ for each in pkgutil.walk_packages(flurm.__path__, "flurm.", lambda name: None):
         if ".migrations" not in each.name:
             importlib.import_module(each.name)
     except ModuleNotFoundError as error:
-        assert error.name in ("textual", "greenlet", "pytest"), error
+        assert error.name in ("textual", "greenlet", "pytest", "opentelemetry"), error
 print([flurm.map(it.whose, [1])[0] for it in (protocol, actors.tracer, supervisors.flurm_sup)])
 """
     try:
