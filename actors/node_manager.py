@@ -231,12 +231,13 @@ class NodeManager(GenServer[ControllerEnvironment]):
         if not self.system.env.published.in_charge:
             return
         cluster = self._cluster()
-        kind = agent.Kind.PING if state.beats % REGISTER_BEATS else agent.Kind.REGISTER
+        asks_all = state.beats % REGISTER_BEATS == 0
         state.beats += 1
         for name, node in cluster.nodes.items():
             with self._failures.of("heartbeats of nodes"):
                 if _is_watched(node):
-                    self._send(agent.Task(kind, name), state)
+                    asks = asks_all or (cluster.machine_version >= 2 and _devices_are_untold(node))
+                    self._send(agent.Task(agent.Kind.REGISTER if asks else agent.Kind.PING, name), state)
             if node.lost and node.is_up:
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
         for job_id in cluster.active:
@@ -272,6 +273,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def format_status(self, state: State) -> Any:
         return {"under_way": len(state.busy), "failures": dict(state.failures), "requests": state.requests}
+
+
+def _devices_are_untold(node: Node) -> bool:
+    """It has registered before the state machine could keep them; until it does so again no job gets one."""
+    return bool(node.gres and node.facts and node.found is None and not node.flags & NodeFlag.INVALID_REG)
 
 
 def _is_watched(node: Node) -> bool:

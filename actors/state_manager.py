@@ -24,7 +24,7 @@ from flurm.accounting.chronicle import reports_of
 from flurm.accounting.outbox import Outbox
 from flurm.core import commands, machine, snapshot
 from flurm.core.apply import apply
-from flurm.core.effects import Effect, JobEnded, ProgramsChanged, Reply, RuleFailed, ScheduleSoon
+from flurm.core.effects import AskAgain, Effect, JobEnded, ProgramsChanged, Reply, RuleFailed, ScheduleSoon
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.watching import watched
@@ -250,6 +250,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             if entry.kind is EntryKind.MACHINE_VERSION:
                 before, cluster = cluster.machine_version, self._switched(cluster, entry)
                 log.info("state machine switched", before=before, now=cluster.machine_version, index=entry.index)
+                if state.in_charge:  # what nodes have told, their GPUs for one, was not all kept
+                    effects.extend(AskAgain(name, 1) for name, node in cluster.nodes.items() if node.facts)
             if entry.kind is not EntryKind.COMMAND:
                 continue
             command = token.command if isinstance(token, m.Proposal) else self._decoded(entry)
