@@ -174,7 +174,7 @@ class RaisingWorld(World):
     watch: Restarts
 
     def __init__(self, directory: Path, plants: tuple[Plant, ...]) -> None:
-        super().__init__(Plan(7, seconds=15, programs=True, faults=STORY), directory)
+        super().__init__(Plan(8, seconds=15, programs=True, faults=STORY), directory)
         self.watch = Restarts(self)
         self.left = list(plants)
         self.handled: Counter[Kind] = Counter()
