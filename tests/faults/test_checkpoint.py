@@ -5,8 +5,10 @@ from __future__ import annotations
 from flurm.storage import backup
 from tests.faults.daemons import Daemons
 from tests.faults.test_storage import last_segment, written
+from tests.thorough import thorough_only
 
 
+@thorough_only
 def test_a_cluster_without_a_backup_goes_on_from_its_checkpoint_when_its_log_is_damaged():
     with Daemons(checkpoint_interval=100, controller_name="ctl1") as cluster:
         file = cluster.state_dir / "checkpoint" / "ctl1.tar.gz"

@@ -82,6 +82,7 @@ def test_a_job_that_ends_while_both_daemons_are_gone_is_reported_with_its_exit_c
         assert cluster.await_end({job_id})[job_id].exit_code == 42 << 8
 
 
+@thorough_only
 def test_a_node_daemon_that_is_killed_again_and_again_loses_no_job():
     with Daemons() as cluster:
         cluster.await_node()

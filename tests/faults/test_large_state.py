@@ -4,6 +4,7 @@ import pytest
 
 from protocol.auth import Signer
 from tests.faults.daemons import Client, Daemons
+from tests.thorough import thorough_only
 
 SIZES = (1, 64, 65, 1001)
 USER = 65534
@@ -18,6 +19,7 @@ def cluster():
         yield cluster
 
 
+@thorough_only
 def test_an_ordinary_users_arrays_stop_neither_snapshots_nor_backups_and_come_back(cluster):
     user = Client(cluster.address, Signer(cluster.signer.key, USER, USER))
     arrays = {

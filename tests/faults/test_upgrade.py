@@ -164,6 +164,7 @@ def test_a_release_with_new_states_a_new_policy_and_a_fix_goes_in_and_out_under_
         assert all(row["restarts"] == 0 for row in _workers(cluster))
 
 
+@thorough_only
 def test_what_is_served_over_http_is_of_the_release_that_runs_and_the_doors_stay_open(tmp_path):
     with Daemons(embedded_node=False) as cluster:
         fix = ("return JSONResponse(status())", "return JSONResponse({**status(), 'is': 'newer'})")
