@@ -143,11 +143,15 @@ class Restarts(Forgiving):
             self.gone[controller.name, event.name or tree.UNNAMED] += 1
         super().process_event(controller, event)
 
-    def judge(self) -> None:
-        """Compare who was restarted with what the strategy names."""
-        raised, self.raised = self.raised, None
+    def judge(self, patience: int = 45) -> None:
+        """Compare who was restarted with what the strategy names. The pool waits up to 5 s for a handler at work."""
+        raised = self.raised
         if raised is None:
             return
+        if patience and raised.victim == "flurm_acceptor_pool" and not self.gone[raised.controller, raised.victim]:
+            self._world.scheduler.alarm(self._world.scheduler.now_s + 0.1, partial(self.judge, patience - 1))
+            return
+        self.raised = None
         gone = {name for where, name in self.gone if where == raised.controller}
         elsewhere = {each for each in self.gone if each[0] != raised.controller}
         named = _named(raised.victim)
