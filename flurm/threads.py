@@ -17,7 +17,18 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-__all__ = ["APPLICATION", "Helpers", "ProcessThread", "adopt", "by_owner", "helper", "name_of", "pool", "take_name"]
+__all__ = [
+    "APPLICATION",
+    "Helpers",
+    "ProcessThread",
+    "adopt",
+    "by_owner",
+    "helper",
+    "name_of",
+    "pool",
+    "step_aside",
+    "take_name",
+]
 
 APPLICATION = "application"
 Helpers = dict[str, Counter[str]]
@@ -27,9 +38,19 @@ _adopted: dict[str, str] = {}
 
 
 class ProcessThread(threading.Thread):
-    """The thread of a process, with the process's name: what it begins is its own."""
+    """A thread that runs a process: what it begins is that process's own."""
 
     process: Any = None
+
+    def step_aside(self) -> None:
+        """Have others that would wait for this thread go on without it."""
+
+
+def step_aside() -> None:
+    """What follows may wait or take long. Where processes share the running thread, they go on with another one."""
+    thread = threading.current_thread()
+    if isinstance(thread, ProcessThread):
+        thread.step_aside()
 
 
 def helper(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
@@ -69,7 +90,7 @@ def name_of(purpose: str, owner: str | None = None) -> str:
 
 def _owner() -> str:
     thread = threading.current_thread()
-    if isinstance(thread, ProcessThread):
-        return thread.name
+    if isinstance(thread, ProcessThread) and thread.process is not None:
+        return thread.process.label
     owner, colon, _ = _adopted.get(thread.name, thread.name).partition(": ")
     return owner if colon else APPLICATION

@@ -105,7 +105,7 @@ class Recon:
                 "status": each.status,
                 "mailbox": each.mailbox,
                 "handled": each.handled,
-                "cpu_s": cpu_s.get(each.label, 0.0),
+                "cpu_s": cpu_s.get(each.label, 0.0) if each.cpu_s is None else round(each.cpu_s, 2),
                 "memory": self._memory(each),
                 "up_s": round(self._system.monotonic_s() - each.started_s, 1),
             }

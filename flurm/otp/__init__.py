@@ -39,6 +39,7 @@ from flurm.otp.messages import (
 )
 from flurm.otp.ports import SystemPort
 from flurm.otp.runtime.debugging import Downgrade
+from flurm.otp.runtime.dispatcher import Dispatcher
 from flurm.otp.runtime.sender import Sender
 from flurm.otp.runtime.threads import System
 from flurm.otp.runtime.timers import TimerRef
@@ -83,6 +84,7 @@ __all__ = [
     "CallTimeout",
     "Child",
     "Crash",
+    "Dispatcher",
     "Down",
     "Downgrade",
     "Environment",

@@ -1,8 +1,8 @@
 """GenServer: the behaviour that every process of a FLURM tree implements.
 
 A subclass is a behaviour module: it holds no state of its own beyond what the runtime sets (`system`, `name`, `pid`);
-the state travels through the handlers and back in their results, as in OTP. All handlers run in the process's own
-thread, one at a time. An exception in a handler ends the process: whoever waits for it gets `ProcessDown`, its
+the state travels through the handlers and back in their results, as in OTP. All handlers of a process run
+one at a time. An exception in a handler ends the process: whoever waits for it gets `ProcessDown`, its
 supervisor starts another one.
 
 `terminate` runs on every exit except a kill. (OTP runs it on a supervisor's shutdown only for processes that trap
@@ -34,6 +34,10 @@ class Behaviour(Generic[E]):
     """Calls to a process that has more messages waiting fail at once, with `Overloaded`."""
     coalesced: tuple[type, ...] = ()
     """Types of casts and infos of which one at most waits: a second becomes one with it, by `coalesce`."""
+    dispatched: ClassVar[bool] = False
+    """Whether a `Dispatcher` runs it by turns with others instead of on a thread: its messages are many and brief."""
+    urgent: ClassVar[bool] = False
+    """Whether its turn comes before those of the others."""
 
     system: SystemPort[E]
     name: str | None

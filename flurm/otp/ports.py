@@ -35,6 +35,10 @@ class ProcessPort(Protocol):
     started_s: float
 
     @property
+    def cpu_s(self) -> float | None:
+        """Processor time that it has used; None where that is its thread's to know."""
+
+    @property
     def label(self) -> str:
         """Its name, or what it runs and its pid; its thread is called so."""
 

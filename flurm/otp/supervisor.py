@@ -314,6 +314,7 @@ def _node(
         "uptime_s": system.monotonic_s() - process.started_s if process is not None else 0.0,
         "mailbox": process.mailbox if process is not None else 0,
         "handled": process.handled if process is not None else 0,
+        "dispatched": process is not None and process.cpu_s is not None,
         "threads": dict(helpers.pop(process.label, {})) if process is not None else {},
         "children": [],
     }

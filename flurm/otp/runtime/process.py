@@ -1,11 +1,11 @@
 """One process: OTP's loop over a mailbox, whatever runs it.
 
 Everything a process does is here, once; how it waits is not. A runtime gives it an inbox (`put`, `get`, `qsize`,
-`empty`), an event `actor_stopped`, and something that runs `_live`: a thread (threads.py) or a greenlet of the
-simulator (sim.py). The names are pykka's, whose actor the threaded process is.
+`empty`), an event `actor_stopped`, and something that runs `_live`: a thread (threads.py), a turn of the dispatcher
+(dispatcher.py) or a greenlet of the simulator (sim.py). The names are pykka's, whose actor the first two are.
 
 - The inbox holds `(kind, message, sender)`. Ahead of it is the *lane*, a deque for exit signals and `sys` requests; a
-  `WAKE` in the inbox makes an idle process look at it.
+  `WAKE` in the inbox makes an idle process look at it. An inbox that does not wait gives `PAUSE`, and `_go_on` goes on.
 - `init` runs in the process itself and its result goes to the starter through `started`.
 - Every way out of the loop ends in `finish`, once: the name is given up, then waiting callers learn of the death, then
   links and monitors do.
@@ -34,6 +34,8 @@ CAST: Final = 1
 INFO: Final = 2
 COALESCED: Final = 3
 WAKE: Final = (-1, None, None)
+PAUSE: Final = (-2, None, None)
+TIMED_OUT: Final = (INFO, TIMEOUT, None)
 IGNORED: Final = ("ignored",)
 WATCH_EVERY: Final = 1024  # messages between two looks at the length of the own mailbox; a power of two
 
@@ -43,6 +45,8 @@ class Process(SysRequests):
 
     actor_inbox: Any
     actor_stopped: Any
+    cpu_s: float | None = None
+    """Processor time that it has used; None where that is its thread's to know."""
 
     def __init__(
         self,
@@ -192,10 +196,13 @@ class Process(SysRequests):
 
     def _live(self) -> None:
         first = self._initialise()
-        if first is None:
-            return
+        if first is not None:
+            self._go_on(first)
+
+    def _go_on(self, first: Ok | None = None) -> None:
         try:
-            self._after(first)
+            if first is not None:
+                self._after(first)
             self._serve()
         except ProcessExit as stop:
             reason = stop.reason
@@ -262,7 +269,7 @@ class Process(SysRequests):
         self.finish(reason)
 
     def _serve(self) -> None:
-        """Handle messages until told to stop, by ProcessExit, or until killed."""
+        """Handle messages until told to stop, by ProcessExit, until killed, or until the inbox says `PAUSE`."""
         inbox, lane, held = self.actor_inbox, self.lane, self._held
         item: Any = WAKE
         try:
@@ -270,16 +277,18 @@ class Process(SysRequests):
                 if lane:
                     self._take_signal(*lane.popleft())
                     continue
-                if self.suspended:
-                    self._hold(inbox.get())
-                    continue
-                if held:
+                if held and not self.suspended:
                     item = held.popleft()
-                elif self._deadline_s is None:
+                elif self._deadline_s is None or self.suspended:
                     item = inbox.get()
                 else:
                     item = self._get_before_deadline()
+                if item is PAUSE:
+                    return
                 if item is WAKE:
+                    continue
+                if self.suspended:
+                    held.append(item)
                     continue
                 self.handled += 1
                 if not self.handled & (WATCH_EVERY - 1):
@@ -351,11 +360,7 @@ class Process(SysRequests):
         try:
             return self.actor_inbox.get(timeout=max(wait_s, 0))
         except queue.Empty:
-            return (INFO, TIMEOUT, None)
-
-    def _hold(self, item: tuple[int, Any, Any]) -> None:
-        if item is not WAKE:
-            self._held.append(item)
+            return TIMED_OUT
 
     def _take_signal(self, kind: str, *args: Any) -> None:
         if kind == "exit":

@@ -1,4 +1,4 @@
-"""The runtime of production: a pykka actor and a thread per process, real time.
+"""The plain runtime: a pykka actor and a thread per process, real time.
 
 pykka gives the actor and its three seams (`_create_actor_inbox`, `_create_future`, `_start_actor_loop`); the inbox is a
 `SimpleQueue`, the loop is OTP's (process.py). No exception reaches pykka, whose answer to some is to stop all actors.
@@ -32,12 +32,12 @@ class _Local(threading.local):
     process: Process | None = None
 
 
-_local = _Local()
+running = _Local()
 
 
 def current() -> Process | None:
     """The process whose thread this is, or None in any other thread."""
-    return _local.process
+    return running.process
 
 
 class ThreadProcess(Process, pykka.ThreadingActor):
@@ -63,11 +63,11 @@ class ThreadProcess(Process, pykka.ThreadingActor):
         self._start_actor_loop()
 
     def _actor_loop(self) -> None:
-        _local.process = self
+        running.process = self
         try:
             self._live()
         finally:
-            _local.process = None
+            running.process = None
             self._forget_messages()
 
 
@@ -89,7 +89,7 @@ class System(SystemCore[E]):
     def cast(self, target: str | Pid, message: Any) -> None:
         """See SystemCore; written out for speed, as nothing else here is."""
         process = self._processes.get(target) if type(target) is Pid else self._names.get(target)  # type: ignore[arg-type]
-        sender = _local.process
+        sender = running.process
         if process is None or process.coalesced or self.tap is not None or (sender is not None and sender.exited):
             self._send(target, CAST, message)
         else:
@@ -109,6 +109,7 @@ class System(SystemCore[E]):
         """See SystemCore; a thread that was killed at work goes on until it looks up."""
         found = by_owner()
         for thread in threading.enumerate():
-            if isinstance(thread, ProcessThread) and thread.process.system is self and thread.process.exited:
-                found[thread.name][GHOST] += 1
+            process = thread.process if isinstance(thread, ProcessThread) else None
+            if process is not None and process.system is self and process.exited:
+                found[process.label][GHOST] += 1
         return found

@@ -1,4 +1,4 @@
-"""A system for a test, on threads or simulated, with the same few ways to wait; and the processes that tests drive."""
+"""A system for a test, of any runtime, with the same few ways to wait; and the processes that tests drive."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from flurm.otp import Child, GenServer, Ignore, NoReply, Ok, Pid, Reply, Stop, StopInit, Supervisor, System
+from flurm.otp import Child, Dispatcher, GenServer, Ignore, NoReply, Ok, Pid, Reply, Stop, StopInit, Supervisor, System
 from flurm.otp.runtime.sim import Simulation
 
 DEADLINE_S = 10.0
@@ -72,8 +72,8 @@ class World:
 
 
 class ThreadWorld(World):
-    def __init__(self) -> None:
-        self.system = System()
+    def __init__(self, dispatched: bool = False) -> None:
+        self.system = Dispatcher(dispatches=lambda module: True) if dispatched else System()
         self.watch()
 
     def until(self, condition: Callable[[], Any]) -> Any:
