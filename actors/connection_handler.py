@@ -1,7 +1,7 @@
 """Connection handler: one connection at a time, from its complete frame to its close.
 
-Infos    SERVE, to itself: take the next connection from the listener and serve it
-Effects  reads are answered from the published state in this thread; writes are calls to the manager that owns them
+Infos    SERVE from the listener: take the next connection and serve it; Response, ResponseDown: a manager's answer
+Effects  reads are answered from the published state; writes are requests to the manager that owns them
 Errors   what the peer does wrong is answered or closed, counted and logged; a bug costs this one connection, and the
          first time this handler (`Failures`)
 
@@ -11,6 +11,7 @@ Handlers are a bounded pool: there are more of them while all wait for commits, 
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -19,92 +20,131 @@ import structlog
 from actors.accounting.session import admit
 from actors.environment import ControllerEnvironment
 from actors.net.forwarding import ForwardedConnection
-from actors.net.listener import Arrival, Listener, send_all
-from actors.net.serving import Exchange, NotInCharge, Refusal, Reply, Service
+from actors.net.listener import Arrival, send_all
+from actors.net.reception import SERVE, Reception
+from actors.net.serving import CALL_TIMEOUT_S, Ask, Asking, Exchange, NotInCharge, Refusal, Reply, Service
 from actors.tracer import TRACER, Span, Spans
-from flurm.otp import GenServer, NoReply, Ok, OtpError, Overloaded, Stop
+from flurm.otp import (
+    TIMEOUT,
+    CallTimeout,
+    GenServer,
+    NoProcess,
+    NoReply,
+    Ok,
+    OtpError,
+    Overloaded,
+    ProcessDown,
+    Response,
+    ResponseDown,
+    Stop,
+)
 from flurm.storage.errors import StorageError
+from flurm.threads import step_aside
 from protocol.errors import DecodeError
 from protocol.persist import Form, form_of
 
-SERVE = "serve"
-WAIT_S = 0.5
 SPANS_AT_ONCE = 64
-IN_A_ROW = 100
-IN_A_ROW_S = 0.5
-"""Connections served before a look at the mailbox: so many, or those of so long a time."""
+TELL_S = 0.5
+"""Fewer spans go to the tracer when nothing has come for so long."""
+IN_A_ROW = 4
+"""Connections served before a look at the mailbox."""
 SPARE_IDLE_S = 10.0
 
 log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """What this handler has done, and whether it is one of the spare ones."""
+    """What this handler has done, whether it is one of the spare ones, and the request that waits for a manager."""
 
-    listener: Listener
+    listener: Reception
     service: Service
     spare: bool
     served: int = 0
-    idle_since_s: float = 0.0
     spans: list[Span] = msgspec.field(default_factory=list)
     """Requests served that the tracer has not been told of."""
+    work: Asking[None] | None = None
+    ask: Ask | None = None
+    """What that work waits for; the tag of its call."""
+    until_s: float = 0.0
 
 
 class ConnectionHandler(GenServer[ControllerEnvironment]):
     """Serves connections until it is told to stop."""
 
-    vsn = 1
+    vsn = 2
+    dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
-        state = State(
-            listener=self.system.env.listener,
-            service=self.system.env.service,
-            spare=bool(args.get("spare")),
-            idle_since_s=self.monotonic_s(),
-        )
+        state = State(self.system.env.listener, self.system.env.service, spare=bool(args.get("spare")))
         if state.spare:
             state.service.pool.spare_began(self.pid)
         self.info(self.pid, SERVE)
         return Ok(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply | Stop:
-        if message != SERVE:
-            return NoReply(state)
-        look_s = self.monotonic_s() + IN_A_ROW_S
-        for _ in range(IN_A_ROW):
-            arrival = self._next(state)
-            if arrival is None:
-                self._tell_tracer(state)
-                break
-            with self.system.env.failures.of("requests"):
-                self._serve(arrival, state)
-            state.idle_since_s = self.monotonic_s()
-            if state.idle_since_s > look_s:
-                break
-        if state.spare and self.monotonic_s() - state.idle_since_s > SPARE_IDLE_S:
+        if state.work is not None:
+            self._hear(message, state.work, state)
+        elif message is TIMEOUT and state.spans:
+            self._tell_tracer(state)
+        elif message is TIMEOUT and state.spare:
             return Stop("normal", state)
+        for _ in range(IN_A_ROW):
+            if state.work is not None:
+                return NoReply(state, timeout_s=state.until_s - self.monotonic_s())
+            if (arrival := self._next(state)) is None:
+                return NoReply(state, timeout_s=TELL_S if state.spans else SPARE_IDLE_S if state.spare else None)
+            state.work = work = self._work(arrival, state)
+            self._go_on(work.send, None, state)
         self.info(self.pid, SERVE)
         return NoReply(state)
 
-    def _next(self, state: State) -> Arrival | None:
-        """Wait for a connection; None when none came, or when this handler is to end."""
-        if self.told_to_exit():
-            return None
-        arrival = state.listener.next(WAIT_S)
-        if arrival is not None and not self.system.is_alive(self.pid):
-            state.listener.give_back(arrival)  # killed while it waited: a ghost may not serve it, another handler can
-            return None
-        return arrival
+    def terminate(self, reason: Any, state: State) -> None:
+        state.listener.goes(self._process)
+        if state.work is not None:
+            state.work.close()
 
-    def _serve(self, arrival: Arrival, state: State) -> None:
+    def _next(self, state: State) -> Arrival | None:
+        return None if self.told_to_exit() else state.listener.take(self._process)
+
+    def _hear(self, message: Any, work: Asking[None], state: State) -> None:
+        """Have the work go on where this is what it waits for."""
+        assert state.ask is not None
+        if message is TIMEOUT:
+            self._go_on(work.throw, CallTimeout(state.ask.manager, CALL_TIMEOUT_S), state)
+        elif isinstance(message, Response) and message.tag is state.ask:
+            self._go_on(work.send, message.value, state)
+        elif isinstance(message, ResponseDown) and message.tag is state.ask:
+            self._go_on(work.throw, self._why_down(state.ask.manager, message.reason), state)
+
+    def _why_down(self, manager: str, reason: Any) -> OtpError:
+        if reason == "overloaded":
+            return Overloaded(manager, getattr(self.system.find(manager), "mailbox", 0))
+        return NoProcess(manager) if reason == "noproc" else ProcessDown(manager, reason)
+
+    def _go_on(self, step: Callable[[Any], Ask], given: Any, state: State) -> None:
+        """Work up to the next question, or to the end."""
+        try:
+            state.ask = ask = step(given)
+        except StopIteration:
+            state.work = state.ask = None
+        else:
+            state.until_s = self.monotonic_s() + CALL_TIMEOUT_S
+            self.send_request(ask.manager, ask.request, ask)
+
+    def _work(self, arrival: Arrival, state: State) -> Asking[None]:
+        with self.system.env.failures.of("requests"):
+            yield from self._serve(arrival, state)
+
+    def _serve(self, arrival: Arrival, state: State) -> Asking[None]:
         began_s = time.monotonic()
         connection = arrival.connection
         try:
             if (form := self._opens(arrival)) is not None:
+                step_aside()
                 admit(arrival, form, self.system)
                 return
             exchange = state.service.open(arrival.data, arrival.peer, arrival.forwarded)
-            reply = self._answer(exchange, state)
+            reply = yield from self._answer(exchange, state)
             self.ensure_alive()
             if reply is not None:
                 with state.service.pool.waiting():
@@ -147,10 +187,10 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self.cast(TRACER, Spans(tuple(state.spans)))
             state.spans.clear()
 
-    def _answer(self, exchange: Exchange, state: State) -> Reply | None:
+    def _answer(self, exchange: Exchange, state: State) -> Asking[Reply | None]:
         """The reply's bytes; a manager that died or a full disk is an error to the client, not to this handler."""
         try:
-            return state.service.answer(exchange, self.system)
+            return (yield from state.service.answer(exchange, self.system))
         except Overloaded as error:
             state.service.count_refusal("overloaded")
             log.warning("request refused", peer=exchange.peer[0], kind="overloaded", reason=str(error))

@@ -84,6 +84,7 @@ class Consensus(GenServer[ControllerEnvironment]):
     """The member of the Raft cluster that this controller is."""
 
     vsn = 1
+    dispatched = urgent = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         store = self.system.env.store

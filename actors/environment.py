@@ -16,8 +16,8 @@ from actors.checkpoints import Checkpoints
 from actors.net.agents import Agents
 from actors.net.blob_exchange import BlobExchange
 from actors.net.joining.door import JoinDoor
-from actors.net.listener import Listener
 from actors.net.munge_service import MungeService
+from actors.net.reception import Reception
 from actors.net.serving import Service
 from actors.programs.runner import Keeper, Programs
 from actors.surroundings import Surroundings
@@ -34,7 +34,7 @@ class ControllerEnvironment(Surroundings):
 
     overloads: Overloads
     """How often mailboxes were too long."""
-    listener: Listener
+    listener: Reception
     """Where clients connect."""
     munge: MungeService | None = None
     """The MUNGE socket, where FLURM serves it."""

@@ -68,6 +68,7 @@ class JobManager(GenServer[ControllerEnvironment]):
     """Decides what may become a command, and watches the clock for jobs."""
 
     vsn = 1
+    dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         self.send_after(CLOCK_S, "clock")

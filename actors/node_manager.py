@@ -83,6 +83,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     """Talks to node daemons on behalf of the cluster."""
 
     vsn = 1
+    dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         agents = self.system.env.agents(self.system.env)

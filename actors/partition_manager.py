@@ -31,6 +31,7 @@ class PartitionManager(GenServer[ControllerEnvironment]):
     """Turns down what cannot be, and proposes the rest."""
 
     vsn = 1
+    dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         return Ok({"changes": 0})

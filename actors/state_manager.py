@@ -74,6 +74,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     """The only process that changes what the cluster is."""
 
     vsn = 1
+    dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
         recovered: m.Recovered = self.call(CONSENSUS, m.Recover(), timeout_s=60)

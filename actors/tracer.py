@@ -55,6 +55,7 @@ class Tracer(GenServer):
     """Takes spans and hands them out."""
 
     vsn = 1
+    dispatched = True
     coalesced = (Spans,)
 
     def init(self, args: dict[str, Any]) -> Ok:

@@ -187,8 +187,10 @@ class Controller:
 
     def list_jobs(self) -> None:
         """One REQUEST_JOB_INFO for everything, up to the frame that would be sent."""
-        reply = self._service.answer(self._exchange, None)  # type: ignore[arg-type]
-        assert reply is not None and len(reply[1]) > _HEAD
+        try:
+            next(self._service.answer(self._exchange, None))  # type: ignore[arg-type]
+        except StopIteration as end:
+            assert len(end.value[1]) > _HEAD
 
 
 class _NoStore:

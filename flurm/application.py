@@ -25,7 +25,7 @@ from actors import messages as m
 from actors.accounting.courier import Courier
 from actors.accounting.embedded import Embedded
 from actors.checkpoints import Checkpoints
-from actors.environment import ControllerEnvironment, ControllerSystem
+from actors.environment import ControllerSystem
 from actors.net.forwarding import RequestIds
 from actors.net.joining.door import JoinDoor
 from actors.net.members import Members
@@ -43,7 +43,6 @@ from flurm.embedded_node import EmbeddedNode
 from flurm.environment import furnish
 from flurm.leaving import leave
 from flurm.node import daemon as node_daemon
-from flurm.otp import System
 from flurm.otp.upgrade import Upgrader
 from flurm.peering import Peering
 from flurm.preparing import StartFailed
@@ -130,7 +129,8 @@ class Application:
         join_key = preparing.join_key_of(config) if config.join_port else b""
         if config.embedded_node_name is not None:
             node_daemon.check(config)
-        self.listener = preparing.listen(config)
+        system = preparing.runtime()
+        self.listener = preparing.listen(config, system.turns)
         if isinstance(authority.signer, Signer):
             self.munge = MungeService.of(config, authority.signer.key)
         if self.munge is not None:
@@ -139,7 +139,7 @@ class Application:
             self._user.become()
             self.store = Store(Path(config.state_dir))
         self.peering = preparing.peering_of(config, self.listener)
-        self.system = self._furnished(authority, reading)
+        self.system = self._furnished(system, authority, reading)
         self.system.env.export = preparing.export_of(self.system)
         self._reconfiguring = Reconfiguring(self.system, self._read_config, self._configure_live, self._find_plugins)
         if self.peering is not None:
@@ -157,10 +157,11 @@ class Application:
         if config.embedded_node_name is not None:
             self._node = EmbeddedNode(lambda: self.config, self.config_path, self._files)
 
-    def _furnished(self, authority: Authority, reading: configure.Reading) -> ControllerSystem:
-        """A system with all that its processes need, and without processes."""
+    def _furnished(
+        self, system: ControllerSystem, authority: Authority, reading: configure.Reading
+    ) -> ControllerSystem:
+        """The system with all that its processes need, and without processes."""
         assert self.store is not None
-        system: System[ControllerEnvironment] = System()
         env = furnish(
             system,
             self.config,

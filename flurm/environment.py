@@ -13,8 +13,8 @@ from actors.backlog import Overloads
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net.blob_exchange import BlobExchange
 from actors.net.forwarding import Forwarder
-from actors.net.listener import Listener
 from actors.net.peers import Peers
+from actors.net.reception import Reception
 from actors.published import Published
 from actors.surroundings import Clock, Control, Ids
 from flurm.bridge.sackds import Sackds
@@ -32,7 +32,7 @@ def furnish(
     config: Config,
     store: Store,
     authority: Authority,
-    listener: Listener,
+    listener: Reception,
     control: Control,
     *,
     published: Published | None = None,

@@ -7,22 +7,25 @@ from __future__ import annotations
 
 import difflib
 import errno
+import os
 from pathlib import Path
 
-from actors.environment import ControllerSystem
+from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net import job_submit
 from actors.net.descriptors import make_room
 from actors.net.joining.door import JoinDoor, own_files
 from actors.net.listener import Listener
+from actors.net.reception import Reception
 from actors.sched_plugin import BUILT_IN, installed
 from actors.tracing.export import Export
 from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.munge_key import read_key
 from flurm.config.records import bracketed
-from flurm.otp import Behaviour
+from flurm.otp import Behaviour, Dispatcher
 from flurm.otp.code import Loader
 from flurm.otp.release import PACKAGES
+from flurm.otp.runtime.turns import Turns
 from flurm.peering import Peering, files_of
 from flurm.portable import IS_LINUX
 from flurm.tls.files import CertificateError
@@ -84,10 +87,22 @@ def site_plugins(config: Config) -> dict[str, str]:
     return found
 
 
-def listen(config: Config) -> Listener:
+def runtime() -> Dispatcher[ControllerEnvironment]:
+    """What runs the processes; with FLURM_RUNTIME=threads each has a thread. Raises StartFailed."""
+    match os.environ.get("FLURM_RUNTIME") or "dispatcher":
+        case "dispatcher":
+            return Dispatcher()
+        case "threads":
+            return Dispatcher(dispatches=lambda module: False)
+        case other:
+            raise StartFailed(f"FLURM_RUNTIME={other}: expected dispatcher or threads")
+
+
+def listen(config: Config, turns: Turns) -> Reception:
     """Where clients connect, once it is opened. Raises StartFailed."""
     try:
-        return Listener(
+        return Reception(
+            turns,
             config.slurmctld_host,
             config.slurmctld_port,
             ports=config.slurmctld_port_count,

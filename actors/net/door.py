@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 
 from flurm.otp import Overloaded
+from flurm.threads import step_aside
 
 PATIENCE_S = 0.5
 """How long a request waits for a place."""
@@ -70,4 +71,5 @@ class Door:
         return self._clock() - next(iter(self._since_s.values())) > STANDS_STILL_S
 
     def _await_place(self) -> bool:
+        step_aside()
         return self._changed.wait_for(self._has_place, PATIENCE_S)

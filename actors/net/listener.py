@@ -7,6 +7,8 @@ connections together and wakes a handler when a frame is complete. A slow or sil
 nothing else; there may be `max_connections` of them, and the oldest go first when more come. All requests together
 hold at most `max_request_memory` bytes: beyond, the connection that holds most is closed.
 
+That is how flurmd and flurmdbd serve; the controller's handlers have no threads to wait with (reception.py).
+
 The listener belongs to the application, not to a handler: when handlers crash or the whole protocol tree restarts, the
 sockets stay open and clients wait in their backlog.
 """
@@ -28,7 +30,7 @@ import structlog
 from actors.net.forwarding import Forwarded, ForwardedConnection
 from actors.net.request_memory import Account, RequestMemory, largest
 from flurm.portable.waiting import FOR_ONE, ONCE, Bell, Poller, poller
-from flurm.threads import helper
+from flurm.threads import helper, step_aside
 from protocol.errors import DecodeError
 from protocol.frame import FrameReader
 
@@ -77,7 +79,7 @@ class Counters(msgspec.Struct):
     """Connections that were closed without a request, by why."""
 
 
-class _Partial(Account):
+class Partial(Account):
     """A connection whose frame is not complete, and the bytes it holds until its request is served."""
 
     __slots__ = ("began_s", "peer", "reader", "socket")
@@ -122,13 +124,20 @@ class Listener:
         self._complete: deque[Arrival] = deque()
         self._completed = Bell()
         self._local = threading.local()
-        self._park = _Park(self, max_connections, idle_s)
+        self._park = self._new_park(max_connections, idle_s)
+
+    def _new_park(self, most: int, idle_s: float) -> Park:
+        return Park(self, most, idle_s)
+
+    def _changed(self) -> None:
+        """New clients are served from now on, or no longer; the sockets are as they were while they were served."""
 
     def open(self) -> None:
         """Begin to give out frames, or begin again after `refuse`."""
         if not (self._open.is_set() or self._leaving):
             self._listen()
             self._open.set()
+            self._changed()
 
     def _listen(self) -> None:
         self._listens = True
@@ -149,6 +158,7 @@ class Listener:
             return False
         self._listens = False
         self._open.clear()
+        self._changed()
         for each in self._sockets.values():
             each.shutdown(socket.SHUT_RDWR)
         return True
@@ -160,6 +170,7 @@ class Listener:
         Those that send nothing are not waited for. False where some had no answer after `patience_s`.
         """
         self._leaving = True
+        self._changed()
         for each in self._sockets.values():
             for _ in range(BACKLOG):
                 if not self._take_in(each):
@@ -183,7 +194,7 @@ class Listener:
         except OSError:
             return False
         self.counters.accepted += 1
-        self._park.add(_Partial(connection, peer, self.max_message))
+        self._park.add(Partial(connection, peer, self.max_message))
         return True
 
     def waiting(self) -> int:
@@ -213,29 +224,31 @@ class Listener:
     def close(self) -> None:
         """Stop listening and drop what is incomplete; a handler that waits finds out within its timeout."""
         self._closed = True
+        self._changed()
         self._park.close()
         for each in self._sockets.values():
             each.close()
 
-    def completed(self, partial: _Partial, frame: bytes) -> None:
+    def completed(self, partial: Partial, frame: bytes) -> None:
         """A parked connection has sent its frame: wake one handler for it."""
         self.counters.frames += 1
-        partial.socket.settimeout(None)
-        self._complete.append(Arrival(partial.socket, partial.peer, frame, partial))
-        self._completed.ring()
+        self.give(Arrival(partial.socket, partial.peer, frame, partial))
 
     def pass_on(self, connection: ForwardedConnection) -> None:
         """Another controller passes a client's request on: wake one handler for it."""
         request, account = connection.request, Account()
         self.counters.frames += 1
         self.memory.add(account, len(request.data))
-        self._complete.append(Arrival(connection, request.peer, request.data, account, request))
+        self.give(Arrival(connection, request.peer, request.data, account, request))
+
+    def give(self, arrival: Arrival) -> None:
+        """Have a handler take a request."""
+        self._complete.append(arrival)
         self._completed.ring()
 
     def give_back(self, arrival: Arrival) -> None:
         """Leave a request to another handler: nothing of it has been done yet."""
-        self._complete.append(arrival)
-        self._completed.ring()
+        self.give(arrival)
 
     def _waiter(self) -> Poller:
         """This thread's own epoll: the kernel wakes one thread for each event."""
@@ -268,7 +281,7 @@ class Listener:
                 self._park.drop_oldest()
             return None
         self.counters.accepted += 1
-        partial = _Partial(connection, peer, self.max_message)
+        partial = Partial(connection, peer, self.max_message)
         frame = self.read(partial, PATIENCE_S if self._idle else 0.0)
         if frame is None:
             return None
@@ -279,7 +292,7 @@ class Listener:
         """The request has been dealt with: its bytes are held no longer."""
         self.memory.release(arrival.account)
 
-    def read(self, partial: _Partial, patience_s: float = 0.0) -> bytes | None:
+    def read(self, partial: Partial, patience_s: float = 0.0) -> bytes | None:
         """Read what has come; the frame when it is complete. Parks or drops the connection otherwise."""
         while True:
             want = min(max(partial.reader.missing, FIRST_READ), LARGE_READ)
@@ -308,24 +321,24 @@ class Listener:
                 self._park.add(partial)
                 return None
 
-    def _make_room(self, partial: _Partial, size: int) -> bool:
+    def _make_room(self, partial: Partial, size: int) -> bool:
         """Count bytes that have come, and drop who holds most while they are too many; False where it was this one."""
         while self.memory.add(partial, size):
             size = 0
             victim = largest([partial, *self._park.partials.copy().values()])
-            if not isinstance(victim, _Partial):
+            if not isinstance(victim, Partial):
                 break
             reason = f"it holds {victim.held} of {self.memory.held} bytes of requests, {self.memory.bound} may be"
             self.dropped(victim, MEMORY, reason)
         return not partial.closed
 
-    def dropped(self, partial: _Partial, kind: str, reason: str) -> None:
+    def dropped(self, partial: Partial, kind: str, reason: str) -> None:
         """Close a connection that has not sent a request, and tell why."""
         self._park.drop(partial)
         self.counters.dropped[kind] += 1
         log.warning("connection dropped", peer=partial.peer[0], kind=kind, reason=reason)
 
-    def _ended(self, partial: _Partial) -> None:
+    def _ended(self, partial: Partial) -> None:
         """The peer has closed; that is a fault only inside a request."""
         if partial.reader.pending:
             reason = f"closed after {partial.reader.pending} bytes, {partial.reader.missing} before the end"
@@ -375,43 +388,46 @@ def _accepted(listening: socket.socket) -> tuple[socket.socket, tuple[str, int]]
     return connection, (host.removeprefix("::ffff:"), port)
 
 
-class _Park:
+class Park:
     """The connections that have not sent a whole frame, watched by one thread."""
 
     def __init__(self, listener: Listener, most: int, idle_s: float) -> None:
-        self.partials: dict[int, _Partial] = {}
+        self.partials: dict[int, Partial] = {}
         self._listener = listener
         self._most = most
         self._idle_s = idle_s
         self._epoll = poller()
         self._closed = False
         self._guard = threading.Lock()
-        self._thread = helper("waits for whole requests", self._watch)
+        self._thread = helper("waits for whole requests", self._run)
         self._thread.start()
 
-    def add(self, partial: _Partial) -> None:
+    def add(self, partial: Partial) -> None:
         """Watch a connection."""
         with self._guard:
             fd = partial.socket.fileno()
             if fd < 0:  # dropped by another thread meanwhile
                 return
-            partial.socket.setblocking(False)
-            if fd not in self.partials:
-                self._listener.counters.parked += 1
-                self.partials[fd] = partial
-                self._epoll.register(fd, ONCE)
-            else:
-                self._epoll.modify(fd, ONCE)
+            again = fd in self.partials
+            self._listener.counters.parked += not again
+            self.partials[fd] = partial
+            self._watch(fd, partial, again)
         if len(self.partials) > self._most:
             self.drop_oldest()
 
-    def forget(self, partial: _Partial) -> None:
+    def _watch(self, file: int, partial: Partial, again: bool) -> None:
+        (self._epoll.modify if again else self._epoll.register)(file, ONCE)
+
+    def _unwatch(self, file: int) -> None:
+        self._epoll.unregister(file)
+
+    def forget(self, partial: Partial) -> None:
         """Watch it no longer."""
         with self._guard:
             if self.partials.pop(partial.socket.fileno(), None) is not None:
-                self._epoll.unregister(partial.socket.fileno())
+                self._unwatch(partial.socket.fileno())
 
-    def drop(self, partial: _Partial) -> None:
+    def drop(self, partial: Partial) -> None:
         """Watch it no longer and close it."""
         self.forget(partial)
         self._listener.memory.release(partial)
@@ -424,7 +440,7 @@ class _Park:
             fd = next(iter(self.partials), None)
             oldest = self.partials.pop(fd) if fd is not None else None
             if oldest is not None:
-                self._epoll.unregister(oldest.socket.fileno())
+                self._unwatch(oldest.socket.fileno())
         if oldest is not None:
             self._listener.dropped(oldest, DISPLACED, f"{self._most} connections wait already")
 
@@ -441,14 +457,16 @@ class _Park:
             self.drop(partial)
         self._epoll.close()
 
-    def _watch(self) -> None:
+    def _read(self, partial: Partial) -> None:
+        if not partial.closed and (frame := self._listener.read(partial)) is not None:
+            self._listener.completed(partial, frame)
+
+    def _run(self) -> None:
         swept_s = time.monotonic()
         while not self._closed:
             for fd, _ in self._epoll.poll(SWEEP_S):
-                partial = self.partials.get(fd)
-                frame = self._listener.read(partial) if partial is not None else None
-                if partial is not None and frame is not None:
-                    self._listener.completed(partial, frame)
+                if (partial := self.partials.get(fd)) is not None:
+                    self._read(partial)
             now_s = time.monotonic()
             if now_s - swept_s >= SWEEP_S:
                 swept_s = now_s
@@ -473,6 +491,7 @@ def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float
         sent = 0
     if sent == total:
         return
+    step_aside()
     connection.settimeout(timeout_s)
     for part in parts:
         if sent < len(part):

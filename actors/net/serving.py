@@ -1,7 +1,11 @@
 """How a frame becomes an answer: authenticate, decode, route, encode.
 
 One `Service` is shared by all connection handlers; it holds no state of a request. Reads are answered here, from the
-published cluster. Writes become a call to the manager that owns them, and the handler's thread waits for the commit.
+published cluster. Writes become a call to the manager that owns them, and the handler waits for the commit.
+
+Handlers run by turns on one thread (`flurm.otp.Dispatcher`). So whatever calls a manager is a generator: it yields an
+`Ask`, and goes on when the handler sends it the answer or throws the error in. Whatever else may wait or take long
+steps aside first, and has the thread to itself then.
 
 Writes come in through the door (door.py); when too many stand there, or a manager has too many messages waiting, the
 client is told to come again.
@@ -13,7 +17,8 @@ that does not hold gets an authentication error, everything else a closed connec
 from __future__ import annotations
 
 import errno
-from typing import Any
+from collections.abc import Generator
+from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 import structlog
@@ -43,6 +48,7 @@ from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.otp import NoProcess, Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFull
+from flurm.threads import step_aside
 from protocol.auth import CredentialError, Identity, credential_id
 from protocol.codec import encode_body, message_name
 from protocol.constants import HeaderFlag, MessageType
@@ -66,6 +72,8 @@ LOOKED_AT_S = 0.5
 CONFIRMS = "flurm_job_manager"
 KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
+BRIEF_BYTES = 65_536
+"""A longer request takes a while to check and to decode."""
 _NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 _NO_OBJECTION = Verdict()
 
@@ -74,6 +82,18 @@ log = structlog.get_logger(__name__)
 
 Reply = tuple[bytes, bytes]
 """A reply frame: everything before its body, and the body."""
+
+
+class Ask(NamedTuple):
+    """A call that the handler is to make."""
+
+    manager: str
+    request: m.Request | m.Confirm
+
+
+T = TypeVar("T")
+Asking: TypeAlias = Generator[Ask, Any, T]
+"""Work that asks managers on its way to a result."""
 
 
 class Refusal(Exception):
@@ -127,6 +147,11 @@ class Exchange(msgspec.Struct):
         """The request's name in Slurm's words."""
         return message_name(self.frame.msg_type)
 
+    @property
+    def message(self) -> str | None:
+        """What job submit plugins have to tell its sender."""
+        return self.verdict.message if self.verdict is not None else None
+
 
 class Service:
     """Everything that serving a frame needs and that outlives a handler."""
@@ -147,6 +172,8 @@ class Service:
     def open(self, data: bytes, peer: tuple[str, int], forwarded: Forwarded | None = None) -> Exchange:
         """Authenticate and decode a frame; one that another controller forwards is authentic. Raises Refusal,
         DecodeError."""
+        if len(data) > BRIEF_BYTES:
+            step_aside()
         frame = decode_frame(data, is_request=True)
         if not is_supported(frame.version):
             raise Refusal(
@@ -175,7 +202,7 @@ class Service:
             reply = self._return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
             raise Refusal(type(error).__name__, str(error), reply) from error
 
-    def answer(self, exchange: Exchange, system: SystemPort) -> Reply | None:
+    def answer(self, exchange: Exchange, system: SystemPort) -> Asking[Reply | None]:
         """The reply to an authentic request; None to close without one.
 
         Raises OtpError when a manager is gone, StorageError when a script cannot be read, NotInCharge where
@@ -191,12 +218,12 @@ class Service:
                 if answer is not None:
                     return answer.parts
             try:
-                return self._answer_here(exchange, system)
+                return (yield from self._answer_here(exchange, system))
             except LeadershipLost as lost:  # whoever leads next knows by the request's id what has become of it
                 begun = begun or lost.unavailable.reason is RejectReason.LEADERSHIP_LOST
                 if self._clock.monotonic() > deadline_s:
                     return None if begun else self._return_code(exchange.frame, _errno_of(lost.unavailable))
-                self._clock.sleep(RESTART_POLL_S)
+                _sleep(self._clock, RESTART_POLL_S)
 
     def _is_mine(self, exchange: Exchange) -> bool:
         """Whether this controller answers: the one in charge answers everything, the others what they know as well."""
@@ -212,6 +239,7 @@ class Service:
         """
         identity = exchange.identity
         request = Forwarded(exchange.request_id, exchange.data, identity.uid, identity.gid, exchange.peer)
+        step_aside()
         with self.pool.waiting(system):
             try:
                 return forwarder.ask(request, through_others=not exchange.is_forwarded)
@@ -223,25 +251,27 @@ class Service:
             except TooLong:  # clients of 22.05 would ask the second controller again and again
                 return Answer(True, self._return_code(exchange.frame, errno_of_unavailable("TOO_LARGE")))
 
-    def _confirm(self, exchange: Exchange, system: SystemPort) -> None:
+    def _confirm(self, exchange: Exchange, system: SystemPort) -> Asking[None]:
         """Before a read that must be current: make sure that this controller still leads, and has applied all that was
         committed when it was asked. Raises LeadershipLost, Overloaded, OtpError."""
         if self._forwarder is None or find(exchange.frame.msg_type).by is not By.SURE:
             return
         with self.pool.waiting(system):
-            sure = _ask(CONFIRMS, m.Confirm(), system, self._clock)
+            sure = yield from _ask(CONFIRMS, m.Confirm(), system, self._clock)
             if isinstance(sure, Reject) and sure.reason is RejectReason.BUSY:
                 raise Overloaded(CONFIRMS, len(self.door))
             if isinstance(sure, Reject):
                 raise LeadershipLost(m.Unavailable(RejectReason.NOT_LEADER, sure.detail))
             deadline_s = self._clock.monotonic() + CALL_TIMEOUT_S
             while self.published.cluster_index < sure.index and self._clock.monotonic() < deadline_s:
-                self._clock.sleep(APPLIED_POLL_S)
+                _sleep(self._clock, APPLIED_POLL_S)
 
-    def _answer_here(self, exchange: Exchange, system: SystemPort) -> Reply | None:
-        self._confirm(exchange, system)
-        context = self._context(exchange)
+    def _answer_here(self, exchange: Exchange, system: SystemPort) -> Asking[Reply | None]:
+        yield from self._confirm(exchange, system)
         frame, request = exchange.frame, find(exchange.frame.msg_type)
+        if not request.is_brief:
+            step_aside()
+        context = self._context(exchange)
         refused = refusal(frame.msg_type, context)
         if refused is not None:
             return self._reply(frame, *replies.to_wire(request.form, refused, context))
@@ -264,11 +294,18 @@ class Service:
         if isinstance(exchange.record, NodeRegistration):
             self._loads[exchange.record.node_name or ""] = Load(exchange.record.cpu_load, exchange.record.free_mem)
         if isinstance(call, Order):
+            step_aside()
             if not isinstance(call, Notify | ReadAccounts):
                 self._leave_trace(call, context, system)
             outcome = self.env.control.carry_out(call)
             return self._reply(frame, *replies.to_wire(request.form, outcome, context))
-        command = call.command
+        return (yield from self._have_carried_out(call, exchange, context, system))
+
+    def _have_carried_out(
+        self, call: Call, exchange: Exchange, context: Context, system: SystemPort
+    ) -> Asking[Reply | None]:
+        """Give a command to its manager, and make the reply of what has come of it."""
+        frame, request, command = exchange.frame, find(exchange.frame.msg_type), call.command
         if exchange.request_id:
             command = msgspec.structs.replace(command, request_id=exchange.request_id)
         if type(command) in ACTIONS:
@@ -280,7 +317,7 @@ class Service:
             system.cast(call.manager, m.Request(command))
             return None
         with self.pool.waiting(system), self.door.admitted(call.manager):
-            reply = _ask(call.manager, m.Request(command), system, self._clock)
+            reply = yield from _ask(call.manager, m.Request(command), system, self._clock)
         if isinstance(reply, m.Unavailable):
             if self._forwarder is not None and reply.reason in routing.LEADERSHIP:
                 raise LeadershipLost(reply)
@@ -292,16 +329,20 @@ class Service:
         if isinstance(reply, StepCreated):  # its place stands in the state as it is now
             return self._reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
         if isinstance(reply, Submitted) and request.form is Form.ALLOCATION:
-            self._await_decision(reply.job_id, system)
-            context = self._context(exchange)
-            if (withdrawn := allocations.withdrawal(reply.job_id, context)) is not None:
-                with self.pool.waiting(system):
-                    _ask(call.manager, m.Request(withdrawn), system, self._clock)
-                return self._return_code(frame, Errno.ESLURM_NODES_BUSY)
-            return self._reply(frame, *allocations.answer(reply.job_id, context, verdict.message))
-        if isinstance(reply, Submitted) and verdict.message:
-            reply = Submitted(reply.job_id, verdict.message)
+            return (yield from self._allocation(call.manager, exchange, system))
+        if isinstance(reply, Submitted) and exchange.message:
+            reply = Submitted(reply.job_id, exchange.message)
         return self._reply(frame, *replies.to_wire(request.form, reply, context))
+
+    def _allocation(self, manager: str, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
+        """What srun and salloc hear of a job that they have just submitted."""
+        self._await_decision(exchange.job_id, system)
+        context = self._context(exchange)
+        if (withdrawn := allocations.withdrawal(exchange.job_id, context)) is not None:
+            with self.pool.waiting(system):
+                yield from _ask(manager, m.Request(withdrawn), system, self._clock)
+            return self._return_code(exchange.frame, Errno.ESLURM_NODES_BUSY)
+        return self._reply(exchange.frame, *allocations.answer(exchange.job_id, context, exchange.message))
 
     def _leave_trace(self, order: Order, context: Context, system: SystemPort) -> None:
         """Have an order stand in the audit trail; that takes the controller in charge."""
@@ -317,13 +358,14 @@ class Service:
             while not allocations.is_decided(self.published.cluster.jobs.get(job_id)):
                 if self._clock.monotonic() > deadline_s:
                     break
-                self._clock.sleep(APPLIED_POLL_S)
+                _sleep(self._clock, APPLIED_POLL_S)
 
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
         """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
         if exchange.verdict is None:
             verdict = _NO_OBJECTION
             for record, job in to_look_at(exchange.frame.msg_type, exchange.record, context):
+                step_aside()
                 with self.pool.waiting(system):
                     verdict = self._hooks.look(record, job, context)
                 if verdict.failure is not None:
@@ -403,7 +445,7 @@ class Service:
         return self._return_code(answer, Errno.SLURM_PROTOCOL_VERSION_ERROR)
 
 
-def _ask(manager: str, request: m.Request | m.Confirm, system: SystemPort, clock: Clock) -> Any:
+def _ask(manager: str, request: m.Request | m.Confirm, system: SystemPort, clock: Clock) -> Asking[Any]:
     """Call a manager, one that is just being restarted too: what nobody has taken was certainly not carried out.
 
     Raises OtpError; of a manager that dies while it has the request nobody knows how far it came.
@@ -412,7 +454,7 @@ def _ask(manager: str, request: m.Request | m.Confirm, system: SystemPort, clock
     while True:
         _await_process(manager, system, clock)
         try:
-            return system.call(manager, request, CALL_TIMEOUT_S)
+            return (yield Ask(manager, request))
         except NoProcess:
             if clock.monotonic() > deadline_s:
                 raise
@@ -427,7 +469,12 @@ def _await_process(name: str, system: SystemPort, clock: Clock) -> None:
     """Give the supervisors a moment to bring back a process that is not there."""
     deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
     while system.whereis(name) is None and clock.monotonic() < deadline_s:
-        clock.sleep(RESTART_POLL_S)
+        _sleep(clock, RESTART_POLL_S)
+
+
+def _sleep(clock: Clock, seconds: float) -> None:
+    step_aside()
+    clock.sleep(seconds)
 
 
 def _errno_of(unavailable: m.Unavailable) -> int:

@@ -87,6 +87,11 @@ class Request(NamedTuple):
     stores: bool = False
     """Its function stores contents, so it is turned away before that where the controller is busy."""
 
+    @property
+    def is_brief(self) -> bool:
+        """Whether its function takes the same short time in a cluster of any size, so that others may wait for it."""
+        return self.by is By.IN_CHARGE or self.function in _BRIEF_READS
+
 
 def find(msg_type: int) -> Request:
     """What becomes of a message of this type."""
@@ -102,6 +107,8 @@ _EINVAL = errno.EINVAL
 _NOT_BUILT = Refused(Errno.ESLURM_NOT_SUPPORTED, "not built")
 _NO_FEDERATION = Refused(Errno.ESLURM_ACCESS_DENIED, "there is no federation")
 _NO_PERSISTENCE = Refused(_EINVAL, "there is no federation, and srun keeps no connection")
+
+_BRIEF_READS = frozenset({queries.ping, job_queries.job_ready, job_queries.allocation_info})
 
 _UNKNOWN = Request(ANYBODY, Refused(_EINVAL, "unknown"), By.ASKED)
 

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
+from flurm.threads import step_aside
 from protocol.messages.common import UserIdentity
 
 __all__ = ["group_name", "groups_of", "has_group", "host_of", "identity_of", "ids_of", "uid_of", "user_name"]
@@ -130,6 +131,7 @@ def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     known = _kept.get(key)
     if known is not None and known[0] > now_s:
         return known[1]
+    step_aside()
     value = look_up()
     with _lock:
         if len(_kept) >= _MOST:

@@ -15,7 +15,11 @@ BEGIN_THREADS = {"threading.Thread", "threading.Timer", "ThreadPoolExecutor"}
 
 def counted(row):
     """Threads that a row of the tree and all below it account for."""
-    return (row["pid"] is not None) + sum(row["threads"].values()) + sum(map(counted, row["children"]))
+    return (
+        (row["pid"] is not None and not row["dispatched"])
+        + sum(row["threads"].values())
+        + sum(map(counted, row["children"]))
+    )
 
 
 def test_the_tree_accounts_for_every_thread_that_the_kernel_knows_of():

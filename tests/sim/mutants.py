@@ -137,7 +137,7 @@ def skips_an_entry(patch: Patch) -> None:
 
 def answers_current_reads_without_asking(patch: Patch) -> None:
     """A controller that has led answers what must be current from its state, whoever leads by now."""
-    patch.setattr(Service, "_confirm", lambda self, exchange, system: None)
+    patch.setattr(Service, "_confirm", lambda self, exchange, system: ())
 
 
 def trusts_its_lease_too_long(patch: Patch) -> None:

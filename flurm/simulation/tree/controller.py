@@ -16,7 +16,7 @@ import msgspec
 
 from actors.environment import ControllerEnvironment
 from actors.net import agent, blob_exchange, forwarding
-from actors.net.serving import Service
+from actors.net.serving import Asking, Service
 from actors.published import Published
 from flurm.bridge.requests import By, find
 from flurm.config import Config
@@ -102,9 +102,9 @@ class WatchedService(Service):
         super().__init__(*what, **how)
         self._watch = watch
 
-    def _confirm(self, exchange: Any, system: Any) -> None:
+    def _confirm(self, exchange: Any, system: Any) -> Asking[None]:
         known = self._watch.highest
-        super()._confirm(exchange, system)
+        yield from super()._confirm(exchange, system)
         index = self.published.cluster_index
         if find(exchange.frame.msg_type).by is By.SURE and index < known:
             self._watch.violated(f"{exchange.name} is answered from entry {index}, when {known} was applied elsewhere")
@@ -178,7 +178,7 @@ class Controller:
         authority: Any = Authority()
         control: Any = self
         published = Watched(lambda name, value: self.world.watch.published(self, name, value))
-        listener: Any = SimListener(self.scheduler, published)
+        listener: Any = SimListener(published)
         peers: Any = SimPeers(self.network, self.name, self.world.controller)
         env = furnish(
             system,

@@ -10,21 +10,22 @@ from collections.abc import Sequence
 
 from actors.net.forwarding import Forwarded, ForwardedConnection
 from actors.net.listener import Arrival
+from actors.net.reception import Idle
 from actors.net.request_memory import Account
 from actors.published import Published
-from flurm.otp.runtime.sim import Scheduler, Task
+from flurm.otp.ports import ProcessPort
 from flurm.simulation.tree.network import Exchange
 
 CLIENT = ("10.1.0.1", 40_000)
 
 
 class SimListener:
-    """Has what connection handlers use of `actors.net.listener.Listener`. It ends with its machine."""
+    """Has what connection handlers use of `actors.net.reception.Reception`. It ends with its machine."""
 
-    def __init__(self, scheduler: Scheduler, published: Published) -> None:
-        self._scheduler, self._published = scheduler, published
+    def __init__(self, published: Published) -> None:
+        self._published = published
         self._arrivals: deque[Arrival] = deque()
-        self._waiting: list[Task] = []
+        self._idle = Idle()
         self._open: dict[Exchange, None] = {}
         self._has_power = True
 
@@ -41,17 +42,21 @@ class SimListener:
 
     def _give(self, arrival: Arrival) -> None:
         self._arrivals.append(arrival)
-        if self._waiting:
-            self._scheduler.wake(self._waiting.pop())
+        self._idle.wake_one()
 
-    def next(self, wait_s: float) -> Arrival | None:
-        """The next request; None where none comes in time."""
-        arrivals = self._arrivals
-        return arrivals.popleft() if self._scheduler.wait_for(lambda: arrivals, wait_s, self._waiting) else None
+    def take(self, handler: ProcessPort) -> Arrival | None:
+        """The next request; where there is none, the handler will be told of one."""
+        if not self._arrivals:
+            self._idle.add(handler)
+            return None
+        self._idle.discard(handler)
+        return self._arrivals.popleft()
 
-    def give_back(self, arrival: Arrival) -> None:
-        """Have somebody else serve it."""
-        self._arrivals.appendleft(arrival)
+    def goes(self, handler: ProcessPort) -> None:
+        """What it was woken for is another's."""
+        self._idle.discard(handler)
+        if self._arrivals:
+            self._idle.wake_one()
 
     def served(self, arrival: Arrival) -> None:
         """Nothing is held for it here."""
