@@ -6,6 +6,7 @@ READY := $(VENV)/.ready
 RUNS := $(VENV)/.runs
 PROGRAMS := $(VENV)/programs/.ready
 GENERATOR := $(VENV)/generator/.ready
+NATIVE := $(VENV)/.native
 SECONDS ?= 60
 MODEL ?= default
 SEEDS ?= 1000
@@ -18,7 +19,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run compiled test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo run native compiled test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -31,16 +32,23 @@ $(RUNS): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV) observer
 	@touch $@
 
-demo: $(RUNS) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
+$(NATIVE): $(wildcard protocol/native/*.[ch]) protocol/native/build.py | $(RUNS)
+	@$(PY) protocol/native/build.py
+	@touch $@
+
+native: $(RUNS) ## build the native core anew (other targets do when its C has changed)
+	@$(PY) protocol/native/build.py
+
+demo: $(RUNS) $(NATIVE) ## start a cluster, run `echo Hello FLURM` on it, show its output and the queue, stop it
 	@$(PY) -m flurm.cli.demo
 
-run: $(RUNS) ## the same, and stay in the foreground until interrupted
+run: $(RUNS) $(NATIVE) ## the same, and stay in the foreground until interrupted
 	@$(PY) -m flurm.cli.demo --stay
 
 slurm: ## install the Debian packages that tests with real Slurm need (as root; otherwise those tests are skipped)
 	@.ci/setup-debian
 
-compiled: $(READY)  # for the thousands of processes that may not write bytecode
+compiled: $(READY) $(NATIVE)  # for the thousands of processes that may not write bytecode
 	@$(PY) -m compileall -q $(SOURCES)
 
 test: compiled slurm ## all tests, WORKERS=4 files of them at a time
@@ -97,7 +105,7 @@ roots: $(READY) slurm ## Debian roots with Slurm 24.11 and 26.05, for tests agai
 sim: $(READY) ## the whole tree of three controllers in simulation (SEEDS=1000 of MINUTES=5 each, in JOBS=2 processes)
 	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
 
-fuzz: $(READY) ## mutated input for every decoder, coverage-guided (SECONDS=60; a failing input is saved here)
+fuzz: $(READY) $(NATIVE) ## mutated input for every decoder, coverage-guided (SECONDS=60; a failing input is saved here)
 	$(VENV)/bin/pip install -q -e '.[fuzz]' || echo 'no atheris here: mutations without guidance'
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
 
@@ -108,4 +116,4 @@ tla: $(READY) ## the TLA+ specs on their models (MODEL=large for larger ones), b
 	$(PY) -m specs --all --model $(MODEL)
 
 clean: ## remove what the targets made here
-	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist
+	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist protocol/native/*.so

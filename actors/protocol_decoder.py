@@ -16,8 +16,7 @@ import structlog
 
 from actors.environment import ControllerEnvironment
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
-from protocol import compiler
-from protocol.codec import body_class, decode_body, message_name
+from protocol.codec import body_class, decode_body, message_name, prepare
 from protocol.constants import MessageType
 from protocol.errors import DecodeError
 from protocol.schema import Record
@@ -82,7 +81,7 @@ class ProtocolDecoder(GenServer[ControllerEnvironment]):
         for msg_type in FIRST_NEEDED:
             body = body_class(msg_type)
             if body is not None:
-                compiler.compiled(body, Version.V22_05)
+                prepare(body, Version.V22_05)
         return NoReply(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:

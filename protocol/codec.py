@@ -3,6 +3,8 @@
 What arrives is never trusted: anything that is not a complete, well-formed body raises DecodeError with the message's
 name, the path of the field and its offset; no other exception leaves this module. A body that goes on behind its layout
 is refused unless the caller tolerates it, as Slurm's daemons do with requests.
+
+The native core is asked first (`protocol.programs`); what it declines, all errors with that, is the compiled code's.
 """
 
 from __future__ import annotations
@@ -12,13 +14,24 @@ from typing import TypeVar
 
 import protocol.messages  # noqa: F401  (registers every body)
 from protocol import versions
-from protocol.compiler import Codec, compiled, locate
+from protocol.compiler import compiled, locate
 from protocol.constants import MESSAGE_BOUNDS, DbdMessageType, MessageType
 from protocol.errors import DecodeError, EncodeError
 from protocol.message_types import FORMER_NAMES
+from protocol.programs import program_of
 from protocol.schema import BODIES, Record
 
-__all__ = ["body_class", "decode_body", "decode_body_at", "encode_body", "message_name", "pack", "unpack", "unpack_at"]
+__all__ = [
+    "body_class",
+    "decode_body",
+    "decode_body_at",
+    "encode_body",
+    "message_name",
+    "pack",
+    "prepare",
+    "unpack",
+    "unpack_at",
+]
 
 _R = TypeVar("_R", bound=Record)
 _NAMES: dict[int, str] = {int(number): number.name for enum in (DbdMessageType, MessageType) for number in enum}
@@ -49,7 +62,7 @@ def encode_body(msg_type: int, record: Record | None, version: int) -> bytes:
     if not isinstance(record, expected):
         reason = f"takes a {expected.__name__}, not a {type(record).__name__}"
         raise EncodeError(message_name(msg_type), reason=reason)
-    return _pack(message_name(msg_type), record, version)
+    return _pack(msg_type, record, version)
 
 
 def decode_body(msg_type: int, data: bytes | memoryview, version: int, *, trailing: bool = False) -> Record | None:
@@ -67,21 +80,21 @@ def decode_body_at(msg_type: int, data: bytes | memoryview, offset: int, version
     expected = _body_class(msg_type, version, DecodeError)
     if expected is None:
         return None, offset
-    return _unpack(message_name(msg_type), expected, bytes(data), offset, version)
+    return _unpack(msg_type, expected, bytes(data), offset, version)
 
 
 def pack(record: Record, version: int) -> bytes:
     """One record alone, e.g. a job as it stands in a list. Raises EncodeError."""
     if not versions.is_supported(version):
         raise EncodeError(type(record).__name__, reason=f"unknown protocol version {versions.name(version)}")
-    return _pack(type(record).__name__, record, version)
+    return _pack(None, record, version)
 
 
 def unpack(record: type[_R], data: bytes | memoryview, version: int) -> _R:
     """One record alone, which must fill `data`. Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
-    value, end = _unpack(record.__name__, record, bytes(data), 0, version)
+    value, end = _unpack(None, record, bytes(data), 0, version)
     if end != len(data):
         raise DecodeError(record.__name__, "", end, f"{len(data) - end} bytes behind the layout")
     return value
@@ -91,26 +104,44 @@ def unpack_at(record: type[_R], data: bytes, offset: int, version: int) -> tuple
     """The record that starts at `offset` and the offset behind it. Raises DecodeError."""
     if not versions.is_supported(version):
         raise DecodeError(record.__name__, reason=f"unknown protocol version {versions.name(version)}")
-    return _unpack(record.__name__, record, data, offset, version)
+    return _unpack(None, record, data, offset, version)
 
 
-def _pack(name: str, record: Record, version: int) -> bytes:
-    codec: Codec = compiled(type(record), version)
+def prepare(record: type[Record], version: int) -> None:
+    """Make now what the first such record would have to wait for."""
+    if program_of(record, version) is None:
+        compiled(record, version)
+
+
+def _pack(msg_type: int | None, record: Record, version: int) -> bytes:
+    program = program_of(type(record), version)
+    if program is not None and (packed := program.pack(record)) is not None:
+        return packed
+    codec = compiled(type(record), version)
     out = bytearray()
     try:
         codec.pack(record, out)
     except _ENCODING as error:
-        raise EncodeError(name, locate(error)[0], str(error)) from error
+        raise EncodeError(_name(msg_type, type(record)), locate(error)[0], str(error)) from error
     return bytes(out)
 
 
-def _unpack(name: str, record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
+def _unpack(msg_type: int | None, record: type[_R], data: bytes, offset: int, version: int) -> tuple[_R, int]:
+    program = program_of(record, version)
+    if program is not None and (found := program.unpack(data, offset)) is not None:
+        return found
     codec = compiled(record, version)
     try:
         return codec.unpack(data, offset)
     except _DECODING as error:
         field, where = locate(error)
-        raise DecodeError(name, field, offset if where is None else where, _reason(error)) from error
+        place = offset if where is None else where
+        raise DecodeError(_name(msg_type, record), field, place, _reason(error)) from error
+
+
+def _name(msg_type: int | None, record: type[Record]) -> str:
+    """What an error calls a body, or a record alone."""
+    return record.__name__ if msg_type is None else message_name(msg_type)
 
 
 def _reason(error: BaseException) -> str:

@@ -13,6 +13,7 @@ from functools import cache
 from itertools import compress, repeat
 from typing import Any
 
+from protocol.native import core
 from protocol.schema import Record
 
 __all__ = ["change_texts", "make_readable"]
@@ -23,7 +24,8 @@ _KEPT_AS_BYTES = frozenset({"script", "environment"})
 
 def make_readable(record: Record) -> None:
     """Replace what is no such text in a request."""
-    change_texts(record, _text)
+    if core is None or not core.is_plain(record, Record):
+        change_texts(record, _text)
 
 
 def change_texts(record: Record, change: Callable[[str], str]) -> None:

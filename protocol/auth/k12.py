@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from Crypto.Hash import KangarooTwelve
+from protocol.native import core
 
 __all__ = ["DIGEST_SIZE", "body_digest"]
 
@@ -34,13 +34,15 @@ _large: dict[int, tuple[bytes, bytes]] = {}
 
 
 def _digest(msg_type: int, body: bytes) -> bytes:
+    if core is not None and (digest := core.k12(msg_type, body)) is not None:
+        return digest
+    from Crypto.Hash import KangarooTwelve
+
     custom = msg_type.to_bytes(2, "big")
-    if _in_one_go is not None:
-        return _in_one_go(body, length=DIGEST_SIZE, custom=custom)
+    if hasattr(KangarooTwelve, "digest"):  # faster for short bodies; older releases of the library lack it
+        return KangarooTwelve.digest(body, length=DIGEST_SIZE, custom=custom)
     return KangarooTwelve.new(body, custom=custom).read(DIGEST_SIZE)
 
 
 _remembered = lru_cache(256)(_digest)
 """For pings and return codes, which are ever the same."""
-_in_one_go = getattr(KangarooTwelve, "digest", None)
-"""Faster for short bodies; older releases of the library do not have it."""

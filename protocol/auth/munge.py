@@ -9,7 +9,8 @@ that all hosts of a cluster share. Its text is `MUNGE:<base64>:`, inside are
 
 with k1 = SHA-1(key "1"), k2 = SHA-1(key "2"), MAC = HMAC(k2, clear part + inner part), cipher key = HMAC(k1, MAC).
 What is written here unless told otherwise is what munged writes by default (AES-128-CBC, SHA-256, no compression); the
-other means are in `munge_means`. The caller tells the time and keeps the `ReplayCache` (`replays`).
+other means are in `munge_means`. The native core seals and opens such usual ones, and declines all others. The caller
+tells the time and keeps the `ReplayCache` (`replays`).
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from protocol.auth.munge_means import (
     decompress,
 )
 from protocol.errors import ProtocolError
+from protocol.native import core
 
 __all__ = [
     "ANY",
@@ -71,6 +73,8 @@ _SALT = 8
 _INNER = Struct(">6I")
 _U32 = Struct(">I")
 _MAX_INNER = (1 << 20) + 1024
+_USUAL_MEANS = (CipherType.AES128, MacType.SHA256, ZipType.NONE)
+_USUAL_NOISE = 16 + _SALT
 
 
 class CredentialError(ProtocolError):
@@ -161,12 +165,16 @@ def seal(
 
     What compression does not make smaller stays as it is. Raises UnsupportedMeans.
     """
+    told = (int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
+    if core is not None and not realm and (cipher, mac, compression) == _USUAL_MEANS:
+        given = None if random is os.urandom else random(_USUAL_NOISE)
+        if (text := core.munge_seal(key.cipher_key, key.mac_key, payload, addr, given, *told)) is not None:
+            return text
     check_means(cipher, mac, compression)
     block = CIPHERS[cipher].block if cipher else 0
     noise = random(block + _SALT)
     iv, salt = noise[:block], noise[block:]
-    numbers = _INNER.pack(int(now_s), ttl_s, uid, gid, uid_restriction, gid_restriction)
-    inner = b"".join((salt, bytes((len(addr),)), addr, numbers, _U32.pack(len(payload)), payload))
+    inner = b"".join((salt, bytes((len(addr),)), addr, _INNER.pack(*told), _U32.pack(len(payload)), payload))
     if compression:
         packed = compress(compression, inner)
         inner, compression = (packed, compression) if len(packed) < len(inner) else (inner, ZipType.NONE)
@@ -194,7 +202,8 @@ def unseal(
     A reader's uid or gid that is not None is compared with the credential's restriction.
     """
     credential = inspect(key, text)
-    check_reader(credential, reader_uid, None if reader_gid is None else (reader_gid,))
+    if reader_uid is not None or reader_gid is not None:
+        check_reader(credential, reader_uid, None if reader_gid is None else (reader_gid,))
     check_age(credential, now_s, max_ttl_s)
     return credential
 
@@ -233,6 +242,8 @@ def check_means(cipher: int, mac: int, compression: int) -> None:
 
 def inspect(key: MungeKey, text: str | None) -> Credential:
     """What a genuine credential says, whatever its age and whoever may read it. For tools and tests, not for trust."""
+    if core is not None and (fields := core.munge_open(key.cipher_key, key.mac_key, text)) is not None:
+        return Credential(*fields)
     return _open(key, _unarmor(text))
 
 
@@ -241,6 +252,8 @@ def serial_of(text: str | None) -> str:
 
     Whether it is genuine is not looked at. Raises MalformedCredential.
     """
+    if core is not None and (serial := core.munge_serial(text)) is not None:
+        return serial
     _, mac, _ = _parted(_unarmor(text))
     return binascii.b2a_base64(mac[:16], newline=False).decode().rstrip("=")
 

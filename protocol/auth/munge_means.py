@@ -13,12 +13,10 @@ import importlib
 import zlib
 from collections.abc import Callable
 from enum import IntEnum
-from functools import lru_cache
+from functools import cache, lru_cache
 from struct import Struct
 from struct import error as StructError
 from typing import Any, NamedTuple
-
-from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
 __all__ = ["CIPHERS", "MACS", "ZIPS", "CipherKind", "CipherType", "Mac", "MacType", "ZipType", "compress", "decompress"]
 
@@ -75,13 +73,21 @@ class Mac(NamedTuple):
 
 
 def _aes(size: int) -> CipherKind:
-    algorithm = algorithms.AES128 if size == 16 else algorithms.AES256
+    """The library is imported when it is first needed: beside the native core, hardly ever."""
+
+    @cache
+    def library() -> tuple[Any, Any, Any]:
+        from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
+
+        return Cipher, algorithms.AES128 if size == 16 else algorithms.AES256, modes.CBC
 
     def encrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
-        return Cipher(algorithm(key), modes.CBC(iv)).encryptor().update(data)
+        cipher, algorithm, mode = library()
+        return cipher(algorithm(key), mode(iv)).encryptor().update(data)
 
     def decrypt(key: bytes, iv: bytes, data: bytes) -> bytes:
-        return Cipher(algorithm(key), modes.CBC(iv)).decryptor().update(data)
+        cipher, algorithm, mode = library()
+        return cipher(algorithm(key), mode(iv)).decryptor().update(data)
 
     return CipherKind(size, 16, encrypt, decrypt)
 

@@ -1,0 +1,53 @@
+"""The native core: C that reads and writes messages, opens and seals MUNGE credentials, and hashes bodies.
+
+It is optional. `core` is the extension or None, and whoever uses it has Python for the same work: that runs where there
+is no core and wherever the core declines, which it does with all that is wrong or unusual. So errors have one source.
+
+The last line names the C sources that this Python is written for, by their digest; `make native` keeps it true. A build
+of other sources is not used. A release with other C thereby has another last line, and a controller that takes it while
+it runs goes on in Python until its next start. See docs/decisions/017-the-native-core-declines.md.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any
+
+__all__ = ["core", "state"]
+
+
+def state() -> str:
+    """Whether the core is in use, and why not, for `flurm status`."""
+    return _state
+
+
+def _load(sources: str) -> tuple[Any, str]:
+    if os.environ.get("FLURM_NATIVE") == "0":
+        return None, "off (FLURM_NATIVE=0): all runs in Python"
+    try:
+        from protocol.native import _core
+    except ImportError as error:
+        if error.name == __name__:
+            return None, "not built (installing had no C compiler or no Python headers): all runs in Python"
+        return None, f"cannot be loaded ({error}): all runs in Python"
+    if sources != _core.SOURCES:
+        return None, "of another release (install or build it anew, and restart): all runs in Python"
+    if not any(_core.use_libcrypto(os.fsencode(library)) for library in _libraries()):
+        return _core, "in use, but credentials are left to Python (no libcrypto was found)"
+    return _core, "in use"
+
+
+def _libraries() -> list[str]:
+    """Where libcrypto may be: behind Python's own hashlib, or with the system. A Mac would look for a bare name in the
+    working directory."""
+    try:
+        import _hashlib
+
+        found = [_hashlib.__file__]
+    except (ImportError, AttributeError):
+        found = []
+    return found + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
+
+
+core, _state = _load(sources="432312074b276e5c")

@@ -1,0 +1,172 @@
+/* From bytes to a record, by its program. The bytes are a stranger's: they are read through `take` alone, and a count
+ * is believed only where the bytes for so many elements are there. Every function gives a new reference or NULL. */
+#include "program.h"
+
+#include <math.h>
+
+typedef struct {
+    PyObject *data;
+    Span left;
+    size_t work;
+} Reader;
+
+static PyObject *read_record(Reader *reader, const Program *program);
+static PyObject *read_list(Reader *reader, const Scope *scope, const Step *step);
+
+static Py_ssize_t offset_of(const Reader *reader)
+{
+    return PyBytes_GET_SIZE(reader->data) - (Py_ssize_t)reader->left.size;
+}
+
+static bool go_to(Reader *reader, PyObject *offset)
+{
+    uint64_t number;
+    return as_bytes(reader->data, &reader->left) && as_unsigned(offset, 8, &number) && take(&reader->left, number);
+}
+
+/* Most numbers of a request say "not given", the last but one of their width: that is made once. */
+static inline PyObject *read_unsigned(Reader *reader, size_t width)
+{
+    static PyObject *not_given[9];
+    uint64_t number;
+    if (!take_number(&reader->left, width, &number))
+        return NULL;
+    if (number != (UINT64_MAX >> (64 - 8 * width)) - 1)
+        return PyLong_FromUnsignedLongLong(number);
+    if (!not_given[width])
+        not_given[width] = PyLong_FromUnsignedLongLong(number);
+    return Py_XNewRef(not_given[width]);
+}
+
+/* As `wire.read_real`. */
+static PyObject *real_of(uint64_t bits)
+{
+    double scaled;
+    memcpy(&scaled, &bits, sizeof scaled);
+    double value = scaled / REAL_FACTOR;
+    double near[] = {value, nextafter(value, INFINITY), nextafter(value, -INFINITY)};
+    for (int i = 0; i < 3; i++)
+        if (near[i] * REAL_FACTOR == scaled)
+            return PyFloat_FromDouble(near[i]);
+    return PyFloat_FromDouble(value);
+}
+
+static PyObject *read_text(Reader *reader)
+{
+    uint64_t size;
+    if (!take_number(&reader->left, 4, &size))
+        return NULL;
+    if (!size)
+        Py_RETURN_NONE;
+    const uint8_t *text = take(&reader->left, size);
+    if (!text || text[size - 1])
+        return NULL;
+    reader->work += size / 64;
+    return PyUnicode_DecodeUTF8((const char *)text, (Py_ssize_t)size - 1, "surrogateescape");
+}
+
+static PyObject *read_bytes(Reader *reader, uint64_t size)
+{
+    const uint8_t *bytes = take(&reader->left, size);
+    return bytes ? PyBytes_FromStringAndSize((const char *)bytes, (Py_ssize_t)size) : NULL;
+}
+
+static PyObject *read_by_call(Reader *reader, const Scope *scope, const Step *step)
+{
+    Span none, ahead = reader->left;
+    const uint8_t *next;
+    if (as_bytes(PyTuple_GET_ITEM(step->with, 2), &none) && (next = take(&ahead, none.size)) &&
+        !memcmp(next, none.at, none.size)) {
+        reader->left = ahead;
+        Py_RETURN_NONE;
+    }
+    PyObject *offset = PyLong_FromSsize_t(offset_of(reader)), *value = NULL;
+    PyObject *found = offset ? call(scope, step, PyTuple_GET_ITEM(step->with, 0), reader->data, offset) : NULL;
+    if (found && PyTuple_Check(found) && PyTuple_GET_SIZE(found) == 2 && go_to(reader, PyTuple_GET_ITEM(found, 1)))
+        value = Py_NewRef(PyTuple_GET_ITEM(found, 0));
+    Py_XDECREF(found);
+    Py_XDECREF(offset);
+    return value;
+}
+
+static inline PyObject *read_value(Reader *reader, const Scope *scope, const Step *step)
+{
+    uint64_t number;
+    switch (step->operation) {
+    case U8: return read_unsigned(reader, 1);
+    case U16: return read_unsigned(reader, 2);
+    case U32: return read_unsigned(reader, 4);
+    case U64: return read_unsigned(reader, 8);
+    case EPOCH: return take_number(&reader->left, 8, &number) ? PyLong_FromLongLong((int64_t)number) : NULL;
+    case BOOLEAN: return take_number(&reader->left, 1, &number) ? PyBool_FromLong(number != 0) : NULL;
+    case REAL: return take_number(&reader->left, 8, &number) ? real_of(number) : NULL;
+    case TEXT: return read_text(reader);
+    case MEMORY: return take_number(&reader->left, 4, &number) ? read_bytes(reader, number) : NULL;
+    case REST: return read_bytes(reader, reader->left.size);
+    case RECORD: return read_record(reader, (const Program *)step->with);
+    case CALL: return read_by_call(reader, scope, step);
+    default: return read_list(reader, scope, step);
+    }
+}
+
+static PyObject *read_list(Reader *reader, const Scope *scope, const Step *step)
+{
+    uint64_t count;
+    if (step->operation == REPEAT ? !repeats(scope, step, &count)
+                                  : !take_number(&reader->left, step->operation == ARRAY16 ? 2 : 4, &count))
+        return NULL;
+    if (step->operation == LIST && count == NO_VAL)
+        Py_RETURN_NONE;
+    if (count * step->number > reader->left.size) /* 32 bits times 31 */
+        return NULL;
+    PyObject *list = PyList_New(0);
+    for (; list && count; count--) {
+        PyObject *element = worked(scope->program, &reader->work, 1) ? read_value(reader, scope, step + 1) : NULL;
+        if (!element || PyList_Append(list, element) < 0)
+            Py_CLEAR(list);
+        Py_XDECREF(element);
+    }
+    return list;
+}
+
+static bool read_fields(Reader *reader, const Scope *scope)
+{
+    const Program *program = scope->program;
+    const Step *step = program->steps, *end = step + program->step_count;
+    while (step != end) {
+        if (step->operation >= IF) {
+            if (!(step = behind(scope, step)))
+                return false;
+            continue;
+        }
+        PyObject *value = read_value(reader, scope, step);
+        if (!value)
+            return false;
+        Py_XSETREF(scope->values[step->field], value);
+        step += step->length;
+    }
+    for (Py_ssize_t i = 0; i < program->field_count; i++)
+        if (!scope->values[i] && !(scope->values[i] = absent_value(&program->fields[i])))
+            return false;
+    return true;
+}
+
+static PyObject *read_record(Reader *reader, const Program *program)
+{
+    PyObject *values[MOST_FIELDS], *record = NULL;
+    size_t count = (size_t)program->field_count;
+    memset(values, 0, count * sizeof *values);
+    reader->work += count;
+    if (read_fields(reader, &(Scope){program, NULL, values}))
+        record = PyObject_Vectorcall((PyObject *)program->record, values, count, NULL);
+    for (size_t i = 0; i < count; i++)
+        Py_XDECREF(values[i]);
+    return record;
+}
+
+PyObject *program_unpack(PyObject *self, PyObject *const *args, Py_ssize_t count)
+{
+    Reader reader = {.data = count == 2 ? args[0] : Py_None};
+    PyObject *record = count == 2 && go_to(&reader, args[1]) ? read_record(&reader, (const Program *)self) : NULL;
+    return record ? Py_BuildValue("Nn", record, offset_of(&reader)) : declined();
+}
