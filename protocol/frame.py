@@ -6,7 +6,8 @@ bytes: whoever serves the message checks the credential (`protocol.auth`) before
 
 The header names further nodes in `forward` (the receiver passes header, credential and body on) and brings their
 answers in `ret_list`. Versions below 22.05 have the same header with one more u16 behind the flags; such a frame can
-be read as far as its body.
+be read as far as its body. Nearly every frame has none of all this, no address, and a MUNGE credential or none: such a
+usual one is read and written in one step.
 """
 
 from __future__ import annotations
@@ -37,6 +38,12 @@ __all__ = ["AuthSection", "Forward", "Frame", "FrameReader", "RetItem", "decode_
 _LENGTH = Struct(">I")
 _HEADER = Struct(">HHHIH")
 _OLD_HEADER = Struct(">HHHHIH")
+_USUAL = Struct(">HHHI10sI")
+_USUAL_OUT = Struct(">IHHHI10sI")
+_USUAL_UNSIGNED = Struct(">IHHHI6x")
+_ONLY_MUNGE = bytes(6) + AUTH_PLUGIN_MUNGE.to_bytes(4, "big")
+"""No forwards, no answers, no address; the plugin."""
+_NOWHERE = Address()
 _FORWARD = Struct(">IH")
 _RET = Struct(">IH")
 _U16 = Struct(">H")
@@ -158,6 +165,8 @@ def frame_parts(frame: Frame) -> tuple[bytes, bytes]:
         raise EncodeError("frame", "auth", "a frame has either a credential or the flag that says it has none")
     out = bytearray(4)
     try:
+        if (head := _usual_head(frame)) is not None:
+            return head, frame.body
         _write_header(out, frame)
         if frame.auth is not None:
             _write_auth(out, frame.auth)
@@ -173,6 +182,8 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
     A request carries no answers of others: who reads one need not read thousands of them for a stranger.
     """
     data = bytes(data)
+    if (frame := _usual_frame(data)) is not None:
+        return frame
     try:
         frame, offset, body_length = _read_header(data, 0 if is_request else 0xFFFF)
         if not frame.flags & _NO_AUTH:
@@ -184,6 +195,34 @@ def decode_frame(data: bytes | memoryview, *, is_request: bool = False) -> Frame
         raise DecodeError("frame", "body_length", offset, reason)
     frame.body = data[offset:]
     return frame
+
+
+def _usual_frame(data: bytes) -> Frame | None:
+    """The frame, where it is a usual one with a credential and nothing is wrong with it."""
+    if len(data) < _USUAL.size:
+        return None
+    version, flags, msg_type, body_length, middle, token_length = _USUAL.unpack_from(data)
+    end = _USUAL.size + token_length
+    if middle != _ONLY_MUNGE or flags & _NO_AUTH or not token_length or end + body_length != len(data):
+        return None
+    if data[end - 1] or not versions.is_supported(version):
+        return None
+    token = data[_USUAL.size : end - 1].decode("utf-8", "surrogateescape")
+    return Frame(msg_type, version, flags, data[end:], AuthSection(AUTH_PLUGIN_MUNGE, token))
+
+
+def _usual_head(frame: Frame) -> bytes | None:
+    """All that stands before the body of a usual frame."""
+    if frame.forward is not None or frame.ret_list or frame.orig_addr != _NOWHERE:
+        return None
+    auth, size = frame.auth, len(frame.body)
+    if auth is None:
+        return _USUAL_UNSIGNED.pack(_USUAL_UNSIGNED.size - 4 + size, frame.version, frame.flags, frame.msg_type, size)
+    if auth.plugin_id != AUTH_PLUGIN_MUNGE or auth.token is None:
+        return None
+    token = auth.token.encode("utf-8", "surrogateescape") + b"\0"
+    length = _USUAL.size + len(token) + size
+    return _USUAL_OUT.pack(length, frame.version, frame.flags, frame.msg_type, size, _ONLY_MUNGE, len(token)) + token
 
 
 def _read_header(data: bytes, most_answers: int) -> tuple[Frame, int, int]:

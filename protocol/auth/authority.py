@@ -101,13 +101,13 @@ class Authority:
         plugin = auth.plugin_id
         if plugin == AUTH_PLUGIN_JWT and self.jwt_key is not None:
             return self._holder(auth, self.jwt_key, now_s)
-        match self.signer:
-            case Signer(key=key) if plugin == AUTH_PLUGIN_MUNGE:
-                return authenticate(frame, key, now_s, self._replays, reader_uids=self._reader_uids)
-            case TokenSigner(key=token_key) if plugin == AUTH_PLUGIN_SLURM:
-                return self._bearer(frame, auth, token_key, now_s)
-            case NoneSigner() if plugin == AUTH_PLUGIN_NONE:
-                return _neighbour(auth, peer)
+        signer = self.signer
+        if plugin == AUTH_PLUGIN_MUNGE and isinstance(signer, Signer):
+            return authenticate(frame, signer.key, now_s, self._replays, reader_uids=self._reader_uids)
+        if plugin == AUTH_PLUGIN_SLURM and isinstance(signer, TokenSigner):
+            return self._bearer(frame, auth, signer.key, now_s)
+        if plugin == AUTH_PLUGIN_NONE and isinstance(signer, NoneSigner):
+            return _neighbour(auth, peer)
         raise UnsupportedPlugin(f"authentication plugin {auth.plugin_id} is not accepted here")
 
     def signer_for(self, request: Frame) -> FrameSigner:

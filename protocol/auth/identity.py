@@ -49,6 +49,8 @@ __all__ = [
     "sign",
 ]
 
+_BY_K12 = bytes((HASH_K12,))
+
 
 class NoCredential(CredentialError):
     """The frame carries no credential at all."""
@@ -117,7 +119,7 @@ def sign(
     ttl_s: int = DEFAULT_TTL_S,
 ) -> AuthSection:
     """The auth section of a message from `uid`, tied to its body; the same in all versions."""
-    payload = bytes((HASH_K12,)) + body_digest(msg_type, body)
+    payload = _BY_K12 + body_digest(msg_type, body)
     token = seal(key, payload, uid=uid, gid=gid, now_s=now_s, ttl_s=ttl_s, uid_restriction=restrict_uid)
     return AuthSection(AUTH_PLUGIN_MUNGE, token)
 
