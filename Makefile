@@ -26,11 +26,11 @@ help: ## list the targets
 
 $(READY): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV)
-	@touch $@ $(RUNS)
+	@touch $@ $(RUNS) $(NATIVE)
 
 $(RUNS): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV) observer
-	@touch $@
+	@touch $@ $(NATIVE)
 
 $(NATIVE): $(wildcard protocol/native/*.[ch]) protocol/native/build.py | $(RUNS)
 	@$(PY) protocol/native/build.py
@@ -105,9 +105,10 @@ roots: $(READY) slurm ## Debian roots with Slurm 24.11 and 26.05, for tests agai
 sim: $(READY) ## the whole tree of three controllers in simulation (SEEDS=1000 of MINUTES=5 each, in JOBS=2 processes)
 	$(PY) -m flurm.cli.main simulate --seeds $(SEEDS) --minutes $(MINUTES) --jobs $(JOBS)
 
-fuzz: $(READY) $(NATIVE) ## mutated input for every decoder, coverage-guided (SECONDS=60; a failing input is saved here)
+fuzz: $(READY) $(NATIVE) ## mutated input for every decoder, coverage-guided, then under sanitizers (SECONDS=60; a failing input is saved here)
 	$(VENV)/bin/pip install -q -e '.[fuzz]' || echo 'no atheris here: mutations without guidance'
 	$(PY) -m tests.fuzz --seconds $(SECONDS)
+	$(PY) -m tests.fuzz.sanitized $(SECONDS)
 
 tla: $(READY) ## the TLA+ specs on their models (MODEL=large for larger ones), broken rules, the simulator's runs
 	@.ci/setup-java

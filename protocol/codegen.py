@@ -83,7 +83,7 @@ class Writer:
             "_write_address": wire.write_address,
             "_read_real": wire.read_real,
             "_count": _count,
-            "_flags": _flags,
+            "_flags": wire.flags_of,
             "_wrong_count": _wrong_count,
             **helpers,
         }
@@ -607,11 +607,6 @@ def _count(count: int, smallest: int, data: bytes, offset: int) -> None:
     """Refuse a count that cannot be true before it is believed."""
     if count * smallest > len(data) - offset:
         raise ValueError(f"{count} elements announced, {len(data) - offset} bytes left")
-
-
-def _flags(bitmap: wire.Bits | None) -> str:
-    """The bits as text, lowest first: looking at one of them does not cost a pass over all."""
-    return "" if bitmap is None else format(bitmap.mask, "b")[::-1]
 
 
 def _wrong_count(given: int, expected: int, name: str) -> None:

@@ -3,7 +3,7 @@
 The core knows no message. It knows numbers, texts, lists, records in records, and how to skip steps; for all else a
 step names a Python function: the expressions of the table, and the values of `protocol.wire`. A table with something
 that no step expresses has no program, and is left to the code of `protocol.compiler`; so is every message that its
-program declines. A program is made when it is first needed, in a twentieth of the time that such code takes.
+program declines. A program is made when it is first needed, in a seventh of the time that such code takes.
 """
 
 from __future__ import annotations
@@ -131,19 +131,20 @@ class _Steps:
                 raise _Inexpressible
 
     def count(self, of: WireType, known: set[str]) -> tuple[Any, tuple[int, ...]]:
-        """The expression for a list's length, if it has one. A list of which elements are absent is declined."""
+        """The expression for a list's length, if it has one, and for which of its elements are absent."""
         if not isinstance(of, Repeat):
             return None, ()
         if of.absent is None:
             return self.expression(of.count, known)
-        return self.expression(f"None if {of.absent} and {of.absent}.mask else {of.count}", known)
+        return self.expression(f"({of.count}, _flags({of.absent}))", known)
 
     def expression(self, text: str, known: set[str]) -> tuple[Callable[..., Any] | None, tuple[int, ...]]:
         """A function, and the fields to call it with; no function where the expression is just a field."""
         if text in known:
             return None, (self.places[text],)
         used = [name for name in compile(text, "<protocol>", "eval").co_names if name in known]
-        function = eval(f"lambda {', '.join(used)}: {text}", dict(EXPRESSION_NAMES))  # noqa: S307 from the tables
+        others = {**EXPRESSION_NAMES, "_flags": wire.flags_of}
+        function = eval(f"lambda {', '.join(used)}: {text}", others)  # noqa: S307 from the tables
         return function, tuple(self.places[name] for name in used)
 
 

@@ -13,7 +13,17 @@ from struct import Struct
 
 import msgspec
 
-__all__ = ["TOKEN_START", "Address", "Bits", "bits_form", "read_address", "read_bits", "read_real", "write_address"]
+__all__ = [
+    "TOKEN_START",
+    "Address",
+    "Bits",
+    "bits_form",
+    "flags_of",
+    "read_address",
+    "read_bits",
+    "read_real",
+    "write_address",
+]
 
 _U16 = Struct(">H")
 _U32 = Struct(">I")
@@ -83,6 +93,11 @@ def bits_form(bitmap: Bits | None) -> bytes:
     if not digits:
         return _EMPTY_BITS
     return b"%b0x%0*X\0" % (_TWO_U32.pack(size, digits + 3), digits, mask)
+
+
+def flags_of(bitmap: Bits | None) -> str:
+    """The bits as text, lowest first: looking at one of them does not cost a pass over all."""
+    return "" if bitmap is None else format(bitmap.mask, "b")[::-1]
 
 
 def read_address(data: bytes, offset: int) -> tuple[Address, int]:

@@ -50,4 +50,4 @@ def _libraries() -> list[str]:
     return found + (["libcrypto.so.3", "libcrypto.so.1.1"] if sys.platform == "linux" else [])
 
 
-core, _state = _load(sources="432312074b276e5c")
+core, _state = _load(sources="7b8b9716869717d4")

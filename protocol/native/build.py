@@ -41,7 +41,7 @@ def build(directory: Path = HERE, flags: Iterable[str] = ()) -> Path:
     target = directory / f"_core{sysconfig.get_config_var('EXT_SUFFIX')}"
     draft = directory / f"draft-{os.getpid()}.so"  # whoever runs the old file keeps it
     own = shlex.split(f"{os.environ.get('CFLAGS', '')} {os.environ.get('ARCHFLAGS', '')}")
-    command = [*_compiler(), *_FLAGS, *own, *flags, f"-I{headers}", f'-DSOURCES="{digest(directory)}"']
+    command = [*_compiler(), *_FLAGS, *own, f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags]
     command += [*map(str, sorted(directory.glob("*.c"))), *_LINKING, "-o", str(draft)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)

@@ -146,7 +146,8 @@ static bool begin(Raw *raw, PyObject *given)
 {
     uint8_t fresh[AES_BLOCK + SALT], no_mac[MAC_SIZE] = {0};
     Span noise = {fresh, sizeof fresh};
-    if (given == Py_None ? getentropy(fresh, sizeof fresh) != 0 : !as_bytes(given, &noise) || noise.size != sizeof fresh)
+    bool has_noise = given == Py_None ? getentropy(fresh, sizeof fresh) == 0 : as_bytes(given, &noise);
+    if (!has_noise || noise.size != sizeof fresh)
         return false;
     raw->size = 0;
     return append(raw, MEANS, sizeof MEANS) && append(raw, noise.at, AES_BLOCK) && append(raw, no_mac, MAC_SIZE) &&

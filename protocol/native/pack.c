@@ -140,6 +140,24 @@ static inline bool write_value(Writer *writer, const Scope *scope, const Step *s
     }
 }
 
+/* A record among them may be there as bytes already. */
+static bool write_elements(Writer *writer, const Scope *scope, const Step *of, PyObject *list, uint64_t count,
+                           Span absent)
+{
+    bool written = true;
+    for (uint64_t i = 0; written && i < count; i++) {
+        if (!worked(scope->program, &writer->work, 1) || (uint64_t)PySequence_Fast_GET_SIZE(list) != count)
+            return false;
+        if (is_absent(absent, i))
+            continue;
+        PyObject *element = Py_NewRef(PySequence_Fast_GET_ITEM(list, (Py_ssize_t)i));
+        bool is_packed = of->operation == RECORD && PyBytes_CheckExact(element);
+        written = is_packed ? write_bytes(writer, element) : write_value(writer, scope, of, element);
+        Py_DECREF(element);
+    }
+    return written;
+}
+
 static bool write_list(Writer *writer, const Scope *scope, const Step *step, PyObject *list)
 {
     size_t width = step->operation == ARRAY16 ? 2 : 4;
@@ -147,18 +165,13 @@ static bool write_list(Writer *writer, const Scope *scope, const Step *step, PyO
         return step->operation != REPEAT && put_number(writer, width, step->operation == LIST ? NO_VAL : 0);
     if (!PyList_CheckExact(list) && !PyTuple_CheckExact(list))
         return false;
-    Py_ssize_t count = PySequence_Fast_GET_SIZE(list);
-    uint64_t expected;
-    bool written = step->operation == REPEAT ? repeats(scope, step, &expected) && expected == (uint64_t)count
-                                             : put_number(writer, width, (uint64_t)count);
-    for (Py_ssize_t i = 0; written && i < count; i++) {
-        if (!worked(scope->program, &writer->work, 1) || PySequence_Fast_GET_SIZE(list) != count)
-            return false;
-        PyObject *element = Py_NewRef(PySequence_Fast_GET_ITEM(list, i));
-        bool is_packed = step[1].operation == RECORD && PyBytes_CheckExact(element);
-        written = is_packed ? write_bytes(writer, element) : write_value(writer, scope, step + 1, element);
-        Py_DECREF(element);
-    }
+    uint64_t count = (uint64_t)PySequence_Fast_GET_SIZE(list), expected;
+    Span absent = {NULL, 0};
+    if (step->operation != REPEAT)
+        return put_number(writer, width, count) && write_elements(writer, scope, step + 1, list, count, absent);
+    PyObject *held = repeats(scope, step, &expected, &absent);
+    bool written = held && expected == count && write_elements(writer, scope, step + 1, list, count, absent);
+    Py_XDECREF(held);
     return written;
 }
 

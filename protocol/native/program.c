@@ -50,12 +50,14 @@ const Step *behind(const Scope *scope, const Step *step)
     return holds < 0 ? NULL : step + 1 + (holds ? 0 : step->number);
 }
 
-bool repeats(const Scope *scope, const Step *step, uint64_t *count)
+PyObject *repeats(const Scope *scope, const Step *step, uint64_t *count, Span *absent)
 {
-    PyObject *said = call(scope, step, step->with, NULL, NULL);
-    bool is_count = said && as_unsigned(said, 4, count);
-    Py_XDECREF(said);
-    return is_count;
+    PyObject *said = call(scope, step, step->with, NULL, NULL), *number = said;
+    if (said && PyTuple_Check(said) && PyTuple_GET_SIZE(said) == 2 && as_ascii(PyTuple_GET_ITEM(said, 1), absent))
+        number = PyTuple_GET_ITEM(said, 0);
+    if (said && !as_unsigned(number, 4, count))
+        Py_CLEAR(said);
+    return said;
 }
 
 static bool refuse(const char *what)

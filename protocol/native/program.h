@@ -22,7 +22,7 @@ typedef enum {
     LIST,    /* from here to REPEAT lists, whose `number` is the fewest bytes of an element */
     ARRAY16,
     ARRAY32,
-    REPEAT,  /* `with` gives the count */
+    REPEAT,  /* `with` gives the count, or that and a text with a '1' for each element that is absent */
     IF,      /* skips `number` steps unless `with` gives something true */
     SKIP,
     OPERATIONS
@@ -71,8 +71,13 @@ PyObject *call(const Scope *scope, const Step *step, PyObject *function, PyObjec
 
 /* The step that follows an IF or a SKIP. */
 const Step *behind(const Scope *scope, const Step *step);
-/* How many elements a REPEAT has. */
-bool repeats(const Scope *scope, const Step *step, uint64_t *count);
+/* How many elements a REPEAT has, and which are absent; `absent` lives as long as the reference that is given. */
+PyObject *repeats(const Scope *scope, const Step *step, uint64_t *count, Span *absent);
+
+static inline bool is_absent(Span absent, uint64_t index)
+{
+    return index < absent.size && absent.at[index] == '1';
+}
 
 static inline PyObject *slot_of(PyObject *record, const Field *field)
 {

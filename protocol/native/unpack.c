@@ -109,24 +109,40 @@ static inline PyObject *read_value(Reader *reader, const Scope *scope, const Ste
     }
 }
 
-static PyObject *read_list(Reader *reader, const Scope *scope, const Step *step)
+static PyObject *read_elements(Reader *reader, const Scope *scope, const Step *step, uint64_t count, Span absent)
 {
-    uint64_t count;
-    if (step->operation == REPEAT ? !repeats(scope, step, &count)
-                                  : !take_number(&reader->left, step->operation == ARRAY16 ? 2 : 4, &count))
-        return NULL;
-    if (step->operation == LIST && count == NO_VAL)
-        Py_RETURN_NONE;
-    if (count * step->number > reader->left.size) /* 32 bits times 31 */
+    uint64_t present = count;
+    for (uint64_t i = 0; i < count && i < absent.size; i++)
+        present -= is_absent(absent, i);
+    if (present * step->number > reader->left.size) /* 32 bits times 31 */
         return NULL;
     PyObject *list = PyList_New(0);
-    for (; list && count; count--) {
-        PyObject *element = worked(scope->program, &reader->work, 1) ? read_value(reader, scope, step + 1) : NULL;
+    for (uint64_t i = 0; list && i < count; i++) {
+        PyObject *element = NULL;
+        if (worked(scope->program, &reader->work, 1))
+            element = is_absent(absent, i) ? Py_NewRef(Py_None) : read_value(reader, scope, step + 1);
         if (!element || PyList_Append(list, element) < 0)
             Py_CLEAR(list);
         Py_XDECREF(element);
     }
     return list;
+}
+
+static PyObject *read_list(Reader *reader, const Scope *scope, const Step *step)
+{
+    uint64_t count;
+    Span absent = {NULL, 0};
+    if (step->operation == REPEAT) {
+        PyObject *held = repeats(scope, step, &count, &absent);
+        PyObject *list = held ? read_elements(reader, scope, step, count, absent) : NULL;
+        Py_XDECREF(held);
+        return list;
+    }
+    if (!take_number(&reader->left, step->operation == ARRAY16 ? 2 : 4, &count))
+        return NULL;
+    if (step->operation == LIST && count == NO_VAL)
+        Py_RETURN_NONE;
+    return read_elements(reader, scope, step, count, absent);
 }
 
 static bool read_fields(Reader *reader, const Scope *scope)
