@@ -1,5 +1,5 @@
 """What is fuzzed: each target takes bytes that an attacker may send and may only end in a value or in the package's own
-error.
+error, the same with the native core and without it.
 
 An input is one byte that names the target and what the target is given. `run` carries an input out and raises
 `Broken` (or lets an unexpected exception through) where the promise is not kept; `seeds` are inputs to begin from:
@@ -9,6 +9,7 @@ recorded frames, bodies made at random, credentials, host lists.
 from __future__ import annotations
 
 from base64 import urlsafe_b64encode
+from binascii import b2a_base64
 from collections.abc import Callable, Iterator
 from functools import cache
 from hmac import digest
@@ -19,6 +20,8 @@ from typing import Any
 from protocol import versions
 from protocol.auth import CredentialError, Signer, authenticate, munged, seal, unseal
 from protocol.auth.jwt import token_user
+from protocol.auth.munge import inspect, serial_of
+from protocol.auth.munge_means import CIPHERS, CipherType
 from protocol.auth.slurm_token import check_token
 from protocol.auth.tokens import seal_token
 from protocol.codec import decode_body, decode_body_at, encode_body, message_name
@@ -34,9 +37,10 @@ from protocol.persist_events import Form, Opening
 from protocol.schema import BODIES, Field, If, Record, Scalar, Switch
 from protocol.stdio import IoInit, Packet, PacketType, SrunStreams, StepStreams, encode_init, encode_packet
 from protocol.versions import Version
+from tests.protocol.both import agreed
 from tests.protocol.wire_data import KEY, RECORDED_VERSIONS, TOKEN_KEY, Builder, bodies, recorded_frames
 
-__all__ = ["TARGETS", "Broken", "name_of", "run", "seeds"]
+__all__ = ["TARGETS", "Broken", "name_of", "native_seeds", "run", "seeds"]
 
 ALL = tuple(Version)
 _MOST_HOSTS = 2000
@@ -86,16 +90,30 @@ def seeds(random: Random, bodies_each: int = 1) -> Iterator[bytes]:
         )
     yield _input("munged", munged.encode_request(munged.EncodeRequest()))
     yield _input("munged", munged.encode_request(munged.DecodeRequest(b"MUNGE:abcd:")))
-    for payload in (b"", b"x" * 33, b"\2" + b"y" * 32):
-        text = seal(KEY, payload, uid=1001, gid=1001, now_s=_NOW_S)
-        yield _input("munge", text.encode())
-        yield _input("sealed", bytes(8) + b"\4\x7f\0\0\1" + bytes(24) + len(payload).to_bytes(4, "big") + payload)
+    yield from _credentials()
     times = {"exp": _NOW_S + 60, "iat": _NOW_S}
     for claims in ({"sun": "alice"}, {"context": "auth", "ver": 1, "uid": 0, "gid": 0, "payload": "AQ=="}):
         yield _input("token", seal_token(TOKEN_KEY, {**times, **claims}).encode())
         yield _input("token", dumps({**times, **claims}).encode())
     for text in ("n[1-3,07-09],login", "a[1-2]b[3-4]", "n1,n2,n03", "[1-3]", "x[001-100]-ib"):
         yield _input("hosts", text.encode())
+
+
+def native_seeds() -> Iterator[bytes]:
+    """A few to begin from that keep the native core busy, and the compiler of codecs idle."""
+    yield from _credentials()
+    frames = {frame.msg_type: frame for frame in map(decode_frame, recorded_frames("26.05")) if len(frame.body) < 4000}
+    for number in (MessageType.REQUEST_SUBMIT_BATCH_JOB, MessageType.RESPONSE_NODE_INFO):
+        yield _input("frame", encode_frame(frames[number])[4:])
+        yield _input("body", _body_input(number, frames[number].version, frames[number].body))
+
+
+def _credentials() -> Iterator[bytes]:
+    for payload in (b"", b"x" * 33, b"\2" + b"y" * 32):
+        yield _input("munge", seal(KEY, payload, uid=1001, gid=1001, now_s=_NOW_S, random=bytes).encode())
+        inner = bytes(8) + b"\4\x7f\0\0\1" + bytes(24) + len(payload).to_bytes(4, "big") + payload
+        yield _input("sealed", inner)
+        yield _input("enciphered", b"\0" + inner)
 
 
 def _input(target: str, data: bytes) -> bytes:
@@ -131,7 +149,7 @@ def _frame(data: bytes) -> None:
     if frame.version >= versions.OLDEST and not frame.ret_list and encode_frame(frame)[4:] != data:
         raise Broken("a frame is written differently from how it was read")
     try:
-        authenticate(frame, KEY, _NOW_S)
+        agreed(authenticate, frame, KEY, _NOW_S)
     except CredentialError:
         pass
     _check_body(frame.msg_type, frame.body, frame.version)
@@ -149,14 +167,14 @@ def _body(data: bytes) -> None:
 def _check_body(number: int, body: bytes, version: int) -> None:
     """Any bytes give a DecodeError that names its place, or a record that is written again as it was read."""
     try:
-        record, end = decode_body_at(number, body, 0, version)
+        record, end = agreed(decode_body_at, number, body, 0, version)
     except DecodeError as error:
         _names_its_place(error)
         return
     if not 0 <= end <= len(body):
         raise Broken(f"{message_name(number)} ends at {end} of {len(body)}")
     _inside(record, version)
-    again = encode_body(number, record, version)
+    again = agreed(encode_body, number, record, version)
     if len(again) != end:
         raise Broken(f"{message_name(number)}: {end} bytes read, {len(again)} written")
     kind = BODIES[number]
@@ -310,8 +328,10 @@ def _fed(reader: FrameReader, pieces: list[bytes]) -> list[bytes] | None:
 
 
 def _munge(data: bytes) -> None:
+    text = data.decode("utf-8", "surrogateescape")
     try:
-        unseal(KEY, data.decode("utf-8", "surrogateescape"), now_s=_NOW_S)
+        agreed(serial_of, text)
+        agreed(unseal, KEY, text, now_s=_NOW_S)
     except CredentialError:
         pass
 
@@ -334,13 +354,23 @@ def _user_of(text: str) -> str:
 
 def _sealed(data: bytes) -> None:
     """What is inside a credential that holds the right MAC: only whoever has the key gets this far."""
-    from binascii import b2a_base64
-
     zip_ = (0, 2, 3)[data[0] % 3] if data else 0
     outer = bytes((3, 0, 5, zip_, 0))
     raw = outer + digest(KEY.mac_key, outer + data[1:], "sha256") + data[1:]
     try:
         unseal(KEY, f"MUNGE:{b2a_base64(raw, newline=False).decode()}:", now_s=_NOW_S)
+    except CredentialError:
+        pass
+
+
+def _enciphered(data: bytes) -> None:
+    """The same with the usual means, which are the native core's; the first byte may spoil the padding."""
+    outer, inner, pad = bytes((3, 4, 5, 0, 0)) + bytes(16), data[1:], 16 - len(data[1:]) % 16
+    mac = digest(KEY.mac_key, outer + inner, "sha256")
+    padding = bytes((pad ^ (data[0] if data else 0),)) + bytes((pad,)) * (pad - 1)
+    hidden = CIPHERS[CipherType.AES128].encrypt(digest(KEY.cipher_key, mac, "sha256")[:16], bytes(16), inner + padding)
+    try:
+        agreed(inspect, KEY, f"MUNGE:{b2a_base64(outer + mac + hidden, newline=False).decode()}:")
     except CredentialError:
         pass
 
@@ -372,6 +402,7 @@ TARGETS: dict[str, Callable[[bytes], None]] = {
     "sealed": _sealed,
     "token": _token,
     "hosts": _hosts,
+    "enciphered": _enciphered,
 }
 """Name -> target; an input's first byte is an index into them."""
 _BY_NUMBER = tuple(TARGETS.values())
