@@ -1,6 +1,8 @@
 """What the wire costs per message of the hot paths: CPU time in this process, no sockets. Run: python -m bench --wire
 
-Messages are recorded ones of real programs, the largest of each type; a listing's cost is given per record. Beside them
+Messages are recorded ones of real programs, the largest of each type; a listing's cost is given per record. A "whole"
+ping or submission is all that `protocol` does for it: frame, credential, hash and body of the request and of the reply,
+without the check for replays. Where there is a native core, these rows stand a second time, "in Python". Beside them
 the answer of 10,000 job records, three ways:
 
 cold     from finished records, each packed once, with nothing looked up before. They are the recorded ones again and
@@ -18,6 +20,7 @@ import statistics
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import Any
@@ -36,14 +39,16 @@ from flurm.bridge.shown.kept import KeptForms
 from flurm.bridge.shown.stats import Counters
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
-from protocol import versions
-from protocol.auth import Authority, Identity, Signer
+from protocol import native, versions
+from protocol.auth import Authority, Identity, Signer, credential_id
 from protocol.codec import decode_body, encode_body
 from protocol.constants import NO_VAL, MessageType
+from protocol.exchange import make_reply, make_request
 from protocol.forms import forget
 from protocol.frame import Frame, decode_frame
-from protocol.messages import JobInfo, JobInfoRequest, JobInfoResponse
+from protocol.messages import JobInfo, JobInfoRequest, JobInfoResponse, ReturnCode, SubmitResponse
 from protocol.versions import Version
+from tests.protocol.both import in_python
 from tests.protocol.wire_data import KEY, recorded_frames
 
 REAL = "libslurmfull"
@@ -65,7 +70,8 @@ def measure(progress: Callable[[str], None], *, repeats: int = 15, jobs: int = J
     rows: list[Row] = []
     for version in VERSIONS:
         progress(f"messages of {versions.name(version)}")
-        rows += _messages(version, repeats)
+        for name, count, work in _works(version):
+            rows += _both_ways(f"{versions.name(version)} {name}", count, work, repeats, _BUDGETS.get(name))
     for version in VERSIONS:
         progress(f"{jobs:,} job records in {versions.name(version)}")
         rows += _listings(version, jobs, max(3, repeats // 3), progress)
@@ -77,24 +83,54 @@ def table(rows: list[Row]) -> str:
     notes = (
         "CPU time, the median of several runs; libslurmfull: its own functions packing the same values field by field,",
         "without the looking up that slurmctld does (it has no function that packs a job's record)",
+        f"native core {native.state()}",
     )
     return "\n".join((*notes, "", *rows_table(rows, REAL, OURS)))
 
 
-def _messages(version: Version, repeats: int) -> Iterator[Row]:
+def _both_ways(what: str, count: int, work: Callable[[], object], repeats: int, budget: Budget | None) -> Iterator[Row]:
+    def took_us() -> float:
+        work()
+        return cpu_ms(work, repeats, times=max(1, 200 // count)) * 1000 / count
+
+    yield Row(what, "us", None, took_us(), budget)
+    if native.core is not None:
+        with in_python():
+            row = Row(f"{what}, in Python", "us", None, took_us(), budget)
+        yield row
+
+
+def _works(version: Version) -> Iterator[tuple[str, int, Callable[[], object]]]:
+    """Name, how many records it is about, and the work."""
     frames = [decode_frame(data) for data in recorded_frames(versions.name(version))]
     for what, msg_type in _HOT.items():
         frame = max((f for f in frames if f.msg_type == msg_type), key=lambda f: len(f.body))
         record = decode_body(msg_type, frame.body, version)
         count = getattr(record, "record_count", 1)
-        works: dict[str, Callable[[], object]] = {
-            "decode": lambda frame=frame: decode_body(frame.msg_type, frame.body, version),
-            "encode": lambda frame=frame, record=record: encode_body(frame.msg_type, record, version),
-        }
-        for direction, work in works.items():
-            name = f"{what}, {direction}"
-            took_us = cpu_ms(work, repeats, times=max(1, 200 // count)) * 1000 / count
-            yield Row(f"{versions.name(version)} {name}", "us", None, took_us, _BUDGETS.get(name))
+        yield f"{what}, decode", count, partial(decode_body, msg_type, frame.body, version)
+        yield f"{what}, encode", count, partial(encode_body, msg_type, record, version)
+        if msg_type == MessageType.REQUEST_SUBMIT_BATCH_JOB:
+            answer = SubmitResponse(job_id=1)
+            yield (
+                "whole submission",
+                1,
+                _whole(msg_type, record, MessageType.RESPONSE_SUBMIT_BATCH_JOB, answer, version),
+            )
+    yield "whole ping", 1, _whole(MessageType.REQUEST_PING, None, MessageType.RESPONSE_SLURM_RC, ReturnCode(), version)
+
+
+def _whole(msg_type: int, record: Any, reply_type: int, reply: Any, version: Version) -> Callable[[], object]:
+    signer = Signer(KEY, 0, 0)
+    authority, data = Authority(signer), make_request(msg_type, record, version, signer, 0)[4:]
+
+    def serve() -> bytes:
+        frame = decode_frame(data, is_request=True)
+        sender = authority.identify(frame, 0)
+        credential_id(frame)
+        decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
+        return make_reply(frame, reply_type, reply, signer=signer, peer_uid=sender.uid)
+
+    return serve
 
 
 def _listings(version: Version, jobs: int, repeats: int, progress: Callable[[str], None]) -> Iterator[Row]:

@@ -30,6 +30,8 @@ def command(config_path: Path | None, as_json: bool) -> None:
         role = status.get("consensus", "unknown")
         click.echo(f"controller  {status['controller']} on {status['address']}, pid {status['pid']}, {role}")
         click.echo(f"up          {status['uptime_s']:.0f} s, version {status['version']}")
+        if native := status.get("native_core"):
+            click.echo(f"native core {native}")
         if nodes := status.get("nodes"):
             click.echo(f"nodes       {nodes['up']} up, {nodes['down']} down, {nodes['total']} in all")
         for what, count in status.get("unconfined", {}).items():

@@ -28,6 +28,7 @@ from flurm.web import console, control, page, rest
 from flurm.web.headers import Careful
 from flurm.web.metrics import TreeCollector
 from flurm.web.viewer import ADMINISTRATOR, STRANGER, Viewer
+from protocol import native
 
 
 def create(system: ControllerSystem) -> Starlette:
@@ -61,6 +62,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
         page = system.env.published.page
         own = {
             "state_dir": config.state_dir,
+            "native_core": native.state(),
             "page": page.address,
             "page_failure": page.failure,
             "serves": system.env.listener.is_open,

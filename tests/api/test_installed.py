@@ -126,6 +126,19 @@ def test_the_main_job_runs_from_an_empty_folder(environment, built, source, tmp_
     assert environment.runs(MAIN_JOB, tmp_path / "empty") == "Hello FLURM\n['HELLO']\n"
 
 
+def test_the_wheel_has_a_native_core_of_its_own_and_the_controller_uses_it(built, installed, tmp_path):
+    names = zipfile.ZipFile(built["wheel"]).namelist()
+    assert len([name for name in names if name.endswith(".so")]) == 1 and "none-any" not in built["wheel"].name
+    assert "\nnative core in use\n" in installed.runs(f"{STARTED}; flurm status", tmp_path / "work")
+
+
+def test_without_a_compiler_all_runs_in_python_and_status_says_so(environment, tmp_path):
+    done(sys.executable, "-m", "build", "--wheel", "--outdir", tmp_path, TODAY, env=os.environ | {"CC": "no-such-cc"})
+    environment.install(next(tmp_path.glob("*-py3-none-any.whl")))
+    printed = environment.runs(f"{MAIN_JOB}\nflurm status", tmp_path / "work")
+    assert printed.startswith("Hello FLURM\n") and "\nnative core not built" in printed
+
+
 def test_documented_imports_give_the_very_same_modules_and_cost_others_nothing(installed, tmp_path):
     installed.runs('python -c "$SOURCE"', tmp_path / "work", SOURCE=DOCUMENTED)
     loaded = installed.runs("python -c 'import sys; print(*sys.modules)'", tmp_path / "work").split()

@@ -12,6 +12,7 @@ from bench import clib, load, profile, wire
 from bench.checkout import HERE
 from bench.differences import Difference, Differences
 from bench.report import AHEAD, HALF, NO_MORE, Report, Row, at_most
+from protocol import native
 from protocol.messages import JobResources
 from protocol.versions import Version
 from protocol.wire import Bits
@@ -93,7 +94,7 @@ def test_a_profile_adds_up_what_functions_cost_alone_and_with_what_they_call():
 def test_a_short_run_of_the_wire_measures_every_message_and_listing(capsys):
     assert bench.main(["--wire", "--quick", "--json", "-"]) == 0
     rows = json.loads(capsys.readouterr().out)
-    assert len(rows) == 2 * (2 * 4 + 3)
+    assert len(rows) == 2 * ((2 * 4 + 2) * (1 if native.core is None else 2) + 3)
     assert all(row["flurm"] > 0 for row in rows)
     cold = [row for row in rows if row["what"].endswith("cold")]
     assert all((row[wire.REAL] is not None) == clib.is_here() for row in cold)

@@ -14,6 +14,7 @@ from flurm.cli import main as cli
 from flurm.cli.catalogue import entry_of
 from flurm.client.help import ABOUT
 from flurm.client.main import _without_config
+from protocol import native
 
 PYTHONS = re.compile(r"Traceback|\w+(Error|Exception|Failed|Refused):|flurm\.\w+\.|Errno")
 
@@ -74,6 +75,10 @@ def test_what_the_controller_refuses_is_told_without_pythons_names(flurm, served
     line = done.err.splitlines()[-1]
     assert (done.status, line[:7]) == (1, "Error: ")
     assert not PYTHONS.search(line), line
+
+
+def test_status_tells_whether_there_is_a_native_core(flurm, served):
+    assert f"\nnative core {native.state()}\n" in flurm("--config", served, "status").out
 
 
 def test_a_fault_of_flurms_own_is_a_line_and_a_private_file(flurm, monkeypatch, tmp_path):
