@@ -33,7 +33,7 @@ def run(place: Path, seconds: int, planted: tuple[str, str] = ("", "")) -> subpr
     library = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
     options = "detect_leaks=0:malloc_context_size=0:quarantine_size_mb=16"
     variables = {"LD_PRELOAD": library, "ASAN_OPTIONS": options, "PYTHONMALLOC": "malloc", "FLURM_NATIVE": "1"}
-    variables["FLURM_THOROUGH"] = ""
+    variables |= {"FLURM_THOROUGH": "", "PYCRYPTODOME_DISABLE_DEEPBIND": "1"}  # ASan refuses to load it otherwise
     command = [*_at_fixed_addresses(), "env", *map("=".join, variables.items()), sys.executable, "-m", __spec__.name]
     root = Path(__file__).parents[2]
     return subprocess.run([*command, str(seconds), built], cwd=root, capture_output=True, text=True, check=False)
@@ -63,7 +63,7 @@ def _inside(seconds: int, built: str) -> None:
 
         if (result := fuzz(seconds, seed=2)).error is not None:
             raise result.error
-        if pytest.main(["-q", "-p", "no:cacheprovider", "tests/protocol/test_native.py", "-k", "not leak"]):
+        if pytest.main(["-qs", "-p", "no:cacheprovider", "tests/protocol/test_native.py", "-k", "not leak"]):
             sys.exit(1)
     print("nothing found")
 
