@@ -42,7 +42,8 @@ def fuzz(seconds: float, seed: int, progress_s: float = 60) -> Result:
     random = Random(seed)
     inputs: Counter[str] = Counter()
     begin = list(seeds(random, bodies_each=3))
-    random.shuffle(begin)  # so that no decoder waits for the others, however slow this machine is
+    random.shuffle(begin)
+    begin[:0] = {name_of(data): data for data in begin}.values()  # no decoder waits, however slow this machine is
     started = said = time.monotonic()
     for data in mutations(begin, random):
         before = time.monotonic()
