@@ -23,7 +23,7 @@ from bench.members import Members
 from bench.sides import Flurm
 from flurm.accounting.outbox import LOT
 
-WARMING = 4 * LOT
+WARMING = measures.FULL.warming
 _PASSES = "from bench import measures; print(*measures.scheduling_passes(3))"
 
 

@@ -10,6 +10,8 @@ import functools
 import os
 import platform
 import statistics
+import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -18,8 +20,9 @@ from tempfile import mkdtemp
 from bench import crowd, measures, sched_pass, steps
 from bench.load import BenchError, build
 from bench.measures import Sizes
-from bench.report import AHEAD, HALF, NO_MORE, OURS, REAL, Budget, Report, Row, at_most
+from bench.report import AHEAD, HALF, NO_MORE, OURS, REAL, Budget, Report, Row, at_most, times
 from bench.sides import Flurm, Side, StockSlurm
+from protocol import native
 
 Progress = Callable[[str], None]
 STOCK_STARTS = 3
@@ -39,7 +42,8 @@ class Comparison:
     def run(self) -> None:
         """Take every measurement."""
         self._on_new_clusters(self._starts, self._short_jobs, self._pings, self._steps)
-        self._on_new_clusters(self._queue)
+        self._on_new_clusters(self._submissions)
+        self._listings()
         self._crowds()
         self._scheduling_pass()
 
@@ -63,21 +67,21 @@ class Comparison:
                 seen[side.name].append(measures.start(side))
         running = {name: statistics.median(one.running_ms for one in starts) for name, starts in seen.items()}
         sbatch = {name: statistics.median(one.sbatch_ms for one in starts) for name, starts in seen.items()}
-        self._row("idle cluster, sbatch to running", "ms", running, at_most(50, "ms"))
+        self._row("idle cluster, sbatch to running", "ms", running, at_most(15, "ms"))
         self._row("  of that, the sbatch program", "ms", sbatch)
 
     def _short_jobs(self) -> None:
         jobs = self.sizes.short_jobs
         self.progress(f"{jobs} x true")
         took = functools.partial(measures.short, jobs=jobs)
-        seen = measures.alternating(self.sides, self.sizes.short_repeats, took)
-        self._row(f"{jobs} x true on a 2-CPU node", "s", seen, at_most(4, "s"))
+        seen = measures.alternating(self.sides, self.sizes.repeats, took)
+        self._row(f"{jobs} x true on a 2-CPU node", "s", seen, at_most(1.5, "s"))
 
     def _pings(self) -> None:
         self.progress("pings")
         rate = functools.partial(measures.pings, count=self.sizes.pings)
         seen = measures.alternating(self.sides, self.sizes.repeats, rate)
-        self._row(f"ping, {measures.PING_THREADS} clients", "/s", seen, AHEAD)
+        self._row(f"ping, {measures.PING_THREADS} clients", "/s", seen, times(1.5))
 
     def _steps(self) -> None:
         self.progress("steps")
@@ -85,19 +89,37 @@ class Comparison:
             seen = measures.alternating(self.sides, self.sizes.repeats, take)
             self._row(what, unit, seen, AHEAD if unit.endswith("/s") else NO_MORE)
 
-    def _queue(self) -> None:
-        jobs = self.sizes.jobs
-        self.progress(f"{jobs} held jobs")
-        queued = measures.fill(self.sides, jobs, self.sizes.repeats)
+    def _submissions(self) -> None:
+        jobs, turns = self.sizes.jobs, self.sizes.repeats
+        self.progress(f"{self.sizes.warming} held jobs, then {jobs} more")
+        measures.fill(self.sides, self.sizes.warming, 1)
+        queued = measures.fill(self.sides, jobs, turns)
+        alone = functools.partial(measures.submissions, count=jobs // 10, threads=1)
+        self._row("submit, held jobs, 1 client", "/s", measures.alternating(self.sides, turns, alone), times(1.2))
         rates = {name: statistics.median(one.per_second) for name, one in queued.items()}
-        self._row(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", rates, AHEAD)
-        self._row("memory per pending job", "KiB", {name: one.kib_per_job for name, one in queued.items()}, NO_MORE)
-        self.progress(f"listing {jobs} jobs")
+        self._row(f"submit, held jobs, {measures.SUBMIT_THREADS} clients", "/s", rates, times(1.2))
+        sizes = {name: one.kib_per_job for name, one in queued.items()}
+        self._row("memory per pending job", "KiB", sizes, at_most(1.5, "KiB"))
+
+    def _listings(self) -> None:
+        jobs = self.sizes.jobs
         listing = functools.partial(measures.listing, at_least=jobs)
-        first = measures.alternating(self.sides, 1, listing)
-        later = measures.alternating(self.sides, self.sizes.listings, listing)
-        self._row(f"all job records, {jobs:,} jobs, first time", "ms", first, HALF)
-        self._row(f"all job records, {jobs:,} jobs, again", "ms", later, HALF)
+        first: dict[str, list[float]] = defaultdict(list)
+        again: dict[str, list[float]] = defaultdict(list)
+
+        def turn() -> None:
+            self.progress(f"listing {jobs} new jobs")
+            for side in self.sides:
+                measures.submissions(side, jobs, measures.SUBMIT_THREADS)
+                first[side.name].append(listing(side))
+            for name, took_ms in measures.alternating(self.sides, self.sizes.listings, listing).items():
+                again[name].append(took_ms)
+
+        for _ in range(self.sizes.repeats):
+            self._on_new_clusters(turn)
+        for when, seen, budget in (("first time", first, NO_MORE), ("again", again, HALF)):
+            medians = {name: statistics.median(took_ms) for name, took_ms in seen.items()}
+            self._row(f"all job records, {jobs:,} jobs, {when}", "ms", medians, budget)
 
     def _crowds(self) -> None:
         """What FLURM promises of many nodes that cannot be reached: that a job elsewhere starts as ever."""
@@ -116,7 +138,7 @@ class Comparison:
         self.progress("scheduling pass")
         took_ms = statistics.median(measures.scheduling_passes(self.sizes.repeats))
         what = f"scheduling pass, {sched_pass.PENDING:,} pending x {sched_pass.NODES:,} nodes"
-        self._row(what, "ms", {OURS: took_ms}, at_most(100, "ms"))
+        self._row(what, "ms", {OURS: took_ms}, at_most(50, "ms"))
 
     def stock(self, side: Side) -> None:
         """What a site sees that tunes nothing; short jobs would take minutes."""
@@ -136,7 +158,9 @@ class Comparison:
 
 def host() -> str:
     """What the figures were taken on."""
-    return f"{platform.node()}: {os.cpu_count()} CPUs, Linux {platform.release()}, Python {platform.python_version()}"
+    python = f"Python {platform.python_version()} ({os.path.realpath(sys.executable)})"
+    core = "without" if native.core is None else "with"
+    return f"{platform.node()}: {os.cpu_count()} CPUs, Linux {platform.release()}, {python}, {core} the native core"
 
 
 @contextmanager

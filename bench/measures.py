@@ -5,11 +5,12 @@ starting    from the start of the `sbatch` program to the first line that the jo
 short       from the first submission to the end of the last of many `true` jobs on the one node of two CPUs, submitted
             by 8 threads; the last job is asked for every 20 ms, and all jobs once it has ended.
 pings       slurm_ping by 16 threads of one process.
-submissions slurm_submit_batch_job of held jobs by 8 threads of one process. FLURM has each on disk before it answers;
-            slurmctld writes its state some seconds later.
+submissions slurm_submit_batch_job of held jobs by 1 and 8 threads of one process. FLURM has each on disk before it
+            answers; slurmctld writes its state some seconds later.
 pass        one whole scheduling pass in this process, by bench/sched_pass.py's cluster.
-memory      what the controller's resident memory grew by, per submitted job.
-listing     slurm_load_jobs of every record with details: the first after the submissions, and the median of later ones.
+memory      what the controller's resident memory grew by, per job beyond the first 8,000.
+listing     slurm_load_jobs of every record with details: the first after the submissions, each time on new
+            clusters, and later ones.
 """
 
 from __future__ import annotations
@@ -49,12 +50,13 @@ echo "$begun $returned $(cat start.out)"
 class Sizes:
     """How much of everything; `judged` where the figures may be held against the budgets."""
 
-    repeats: int = 3
+    repeats: int = 5
     starts: int = 7
     short_jobs: int = 200
-    short_repeats: int = 2
     pings: int = 8_000
     jobs: int = 10_000
+    warming: int = 8_000
+    """Jobs after which a controller has opened its database and filled its buffers."""
     listings: int = 7
     steps: int = 100
     output_mb: int = 200
@@ -66,9 +68,9 @@ QUICK = Sizes(
     repeats=1,
     starts=2,
     short_jobs=4,
-    short_repeats=1,
     pings=300,
     jobs=100,
+    warming=8,
     listings=2,
     steps=2,
     output_mb=1,
@@ -99,6 +101,11 @@ def short(side: Side, jobs: int) -> float:
     return side.load("short", jobs, SUBMIT_THREADS).last_end_s
 
 
+def submissions(side: Side, count: int, threads: int) -> float:
+    """Held jobs per second."""
+    return side.load("submit", count, threads).per_second
+
+
 def pings(side: Side, count: int) -> float:
     """Pings per second."""
     return side.load("ping", count, PING_THREADS).per_second
@@ -119,7 +126,7 @@ def fill(sides: list[Side], jobs: int, parts: int) -> dict[str, Queued]:
     for part in range(parts):
         size = jobs * (part + 1) // parts - jobs * part // parts
         for side in sides:
-            rates[side.name].append(side.load("submit", size, SUBMIT_THREADS).per_second)
+            rates[side.name].append(submissions(side, size, SUBMIT_THREADS))
     return {
         side.name: Queued(tuple(rates[side.name]), (side.resident_kib() - before[side.name]) / jobs) for side in sides
     }

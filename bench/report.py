@@ -23,6 +23,11 @@ def at_most(limit: float, unit: str) -> Budget:
     return Budget(f"< {limit:g} {unit}", lambda ours, real: ours < limit, relative=False)
 
 
+def times(factor: float) -> Budget:
+    """So many times slurmctld's figure, at least."""
+    return Budget(f"{factor:g} x", lambda ours, real: real is not None and ours >= factor * real)
+
+
 AHEAD = Budget("ahead", lambda ours, real: real is not None and ours > real)
 HALF = Budget("half", lambda ours, real: real is not None and ours <= real / 2)
 NO_MORE = Budget("no more", lambda ours, real: real is not None and ours <= real)

@@ -11,7 +11,7 @@ from bench import __main__ as bench
 from bench import clib, load, profile, wire
 from bench.checkout import HERE
 from bench.differences import Difference, Differences
-from bench.report import AHEAD, HALF, NO_MORE, Report, Row, at_most
+from bench.report import AHEAD, HALF, NO_MORE, Report, Row, at_most, times
 from protocol import native
 from protocol.messages import JobResources
 from protocol.versions import Version
@@ -30,6 +30,8 @@ def report(*rows: Row) -> Report:
     [
         (AHEAD, 3700.0, 3701.0, "met"),
         (AHEAD, 3700.0, 3700.0, "missed"),
+        (times(1.5), 2000.0, 3000.0, "met"),
+        (times(1.5), 2000.0, 2999.0, "missed"),
         (HALF, 186.0, 93.0, "met"),
         (HALF, 186.0, 94.0, "missed"),
         (NO_MORE, 6.2, 6.2, "met"),
@@ -167,7 +169,7 @@ def test_a_short_run_measures_both_sides(tmp_path):
     assert bench.main(["--quick", "--json", str(file)]) == 0
     said = json.loads(file.read_text())
     measured = {row["what"]: row for row in said["rows"]}
-    assert len(measured) == 12 and not said["failures"]
+    assert len(measured) == 13 and not said["failures"]
     for what, row in measured.items():
         assert row["verdict"] is None, f"a short run judges nothing: {what}"
         if not what.startswith("memory"):
