@@ -25,7 +25,6 @@ from actors.net.reception import SERVE, Reception
 from actors.net.serving import CALL_TIMEOUT_S, Ask, Asking, Exchange, NotInCharge, Refusal, Reply, Service
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (
-    TIMEOUT,
     CallTimeout,
     GenServer,
     NoProcess,
@@ -37,6 +36,7 @@ from flurm.otp import (
     Response,
     ResponseDown,
     Stop,
+    Timeout,
 )
 from flurm.storage.errors import StorageError
 from flurm.threads import step_aside
@@ -53,16 +53,23 @@ SPARE_IDLE_S = 10.0
 log = structlog.get_logger(__name__)
 
 
-class State(msgspec.Struct):
-    """What this handler has done, whether it is one of the spare ones, and the request that waits for a manager."""
+class Desk(msgspec.Struct):
+    """What a handler works with, and what it has done."""
 
     listener: Reception
     service: Service
-    spare: bool
     served: int = 0
     spans: list[Span] = msgspec.field(default_factory=list)
     """Requests served that the tracer has not been told of."""
+
+
+class State(msgspec.Struct):
+    """Whether this handler is one of the spare ones, and the request that waits for a manager."""
+
+    desk: Desk
+    spare: bool
     work: Asking[None] | None = None
+    """It knows the desk and not this state: so it ends with a handler that is killed, and closes its connection."""
     ask: Ask | None = None
     """What that work waits for; the tag of its call."""
     until_s: float = 0.0
@@ -75,41 +82,41 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
-        state = State(self.system.env.listener, self.system.env.service, spare=bool(args.get("spare")))
+        state = State(Desk(self.system.env.listener, self.system.env.service), spare=bool(args.get("spare")))
         if state.spare:
-            state.service.pool.spare_began(self.pid)
+            state.desk.service.pool.spare_began(self.pid)
         self.info(self.pid, SERVE)
         return Ok(state)
 
     def handle_info(self, message: Any, state: State) -> NoReply | Stop:
         if state.work is not None:
             self._hear(message, state.work, state)
-        elif message is TIMEOUT and state.spans:
-            self._tell_tracer(state)
-        elif message is TIMEOUT and state.spare:
+        elif isinstance(message, Timeout) and state.desk.spans:
+            self._tell_tracer(state.desk)
+        elif isinstance(message, Timeout) and state.spare:
             return Stop("normal", state)
         for _ in range(IN_A_ROW):
             if state.work is not None:
                 return NoReply(state, timeout_s=state.until_s - self.monotonic_s())
             if (arrival := self._next(state)) is None:
-                return NoReply(state, timeout_s=TELL_S if state.spans else SPARE_IDLE_S if state.spare else None)
-            state.work = work = self._work(arrival, state)
+                return NoReply(state, timeout_s=TELL_S if state.desk.spans else SPARE_IDLE_S if state.spare else None)
+            state.work = work = self._work(arrival, state.desk)
             self._go_on(work.send, None, state)
         self.info(self.pid, SERVE)
         return NoReply(state)
 
     def terminate(self, reason: Any, state: State) -> None:
-        state.listener.goes(self._process)
+        state.desk.listener.goes(self._process)
         if state.work is not None:
             state.work.close()
 
     def _next(self, state: State) -> Arrival | None:
-        return None if self.told_to_exit() else state.listener.take(self._process)
+        return None if self.told_to_exit() else state.desk.listener.take(self._process)
 
     def _hear(self, message: Any, work: Asking[None], state: State) -> None:
         """Have the work go on where this is what it waits for."""
         assert state.ask is not None
-        if message is TIMEOUT:
+        if isinstance(message, Timeout):
             self._go_on(work.throw, CallTimeout(state.ask.manager, CALL_TIMEOUT_S), state)
         elif isinstance(message, Response) and message.tag is state.ask:
             self._go_on(work.send, message.value, state)
@@ -131,11 +138,11 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             state.until_s = self.monotonic_s() + CALL_TIMEOUT_S
             self.send_request(ask.manager, ask.request, ask)
 
-    def _work(self, arrival: Arrival, state: State) -> Asking[None]:
+    def _work(self, arrival: Arrival, desk: Desk) -> Asking[None]:
         with self.system.env.failures.of("requests"):
-            yield from self._serve(arrival, state)
+            yield from self._serve(arrival, desk)
 
-    def _serve(self, arrival: Arrival, state: State) -> Asking[None]:
+    def _serve(self, arrival: Arrival, desk: Desk) -> Asking[None]:
         began_s = time.monotonic()
         connection = arrival.connection
         try:
@@ -143,18 +150,18 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 step_aside()
                 admit(arrival, form, self.system)
                 return
-            exchange = state.service.open(arrival.data, arrival.peer, arrival.forwarded)
-            reply = yield from self._answer(exchange, state)
+            exchange = desk.service.open(arrival.data, arrival.peer, arrival.forwarded)
+            reply = yield from self._answer(exchange, desk)
             self.ensure_alive()
             if reply is not None:
-                with state.service.pool.waiting():
+                with desk.service.pool.waiting():
                     self._send(connection, reply)
-            self._count(exchange, time.monotonic() - began_s, state)
+            self._count(exchange, time.monotonic() - began_s, desk)
         except DecodeError as error:
-            state.service.count_refusal("undecodable")
+            desk.service.count_refusal("undecodable")
             log.warning("request undecodable", peer=arrival.peer[0], reason=str(error))
         except Refusal as refusal:
-            state.service.count_refusal(refusal.kind)
+            desk.service.count_refusal(refusal.kind)
             log.warning("request refused", peer=arrival.peer[0], kind=refusal.kind, reason=refusal.detail)
             if refusal.reply is not None:
                 self._send_quietly(connection, refusal.reply)
@@ -164,8 +171,8 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         except OSError as error:
             log.debug("client gone", peer=arrival.peer[0], reason=str(error))
         finally:
-            state.served += 1
-            state.listener.served(arrival)
+            desk.served += 1
+            desk.listener.served(arrival)
             connection.close()
 
     def _opens(self, arrival: Arrival) -> Form | None:
@@ -173,31 +180,31 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         form, keeper = form_of(arrival.data), self.system.env.accounts
         return form if form is Form.ACCOUNTING or (keeper is not None and form is keeper.form) else None
 
-    def _count(self, exchange: Exchange, duration_s: float, state: State) -> None:
-        state.service.count(exchange, duration_s)
+    def _count(self, exchange: Exchange, duration_s: float, desk: Desk) -> None:
+        desk.service.count(exchange, duration_s)
         attributes: dict[str, str | int] = {"uid": exchange.identity.uid, "peer": exchange.peer[0]}
         if exchange.job_id:
             attributes["job"] = exchange.job_id
-        state.spans.append(Span(exchange.name, time.time() - duration_s, int(duration_s * 1e6), attributes))
-        if len(state.spans) >= SPANS_AT_ONCE:
-            self._tell_tracer(state)
+        desk.spans.append(Span(exchange.name, time.time() - duration_s, int(duration_s * 1e6), attributes))
+        if len(desk.spans) >= SPANS_AT_ONCE:
+            self._tell_tracer(desk)
 
-    def _tell_tracer(self, state: State) -> None:
-        if state.spans:
-            self.cast(TRACER, Spans(tuple(state.spans)))
-            state.spans.clear()
+    def _tell_tracer(self, desk: Desk) -> None:
+        if desk.spans:
+            self.cast(TRACER, Spans(tuple(desk.spans)))
+            desk.spans.clear()
 
-    def _answer(self, exchange: Exchange, state: State) -> Asking[Reply | None]:
+    def _answer(self, exchange: Exchange, desk: Desk) -> Asking[Reply | None]:
         """The reply's bytes; a manager that died or a full disk is an error to the client, not to this handler."""
         try:
-            return (yield from state.service.answer(exchange, self.system))
+            return (yield from desk.service.answer(exchange, self.system))
         except Overloaded as error:
-            state.service.count_refusal("overloaded")
+            desk.service.count_refusal("overloaded")
             log.warning("request refused", peer=exchange.peer[0], kind="overloaded", reason=str(error))
-            return state.service.failure(exchange, error)
+            return desk.service.failure(exchange, error)
         except (OtpError, StorageError) as error:
             log.error("request failed", message=exchange.name, reason=str(error))
-            return state.service.failure(exchange, error)
+            return desk.service.failure(exchange, error)
 
     def _send(self, connection: Any, reply: Reply) -> None:
         """To the client, or to the controller that has forwarded its request. Raises OSError."""
@@ -217,4 +224,4 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         return float(self.system.env.config.message_timeout)
 
     def format_status(self, state: State) -> Any:
-        return {"served": state.served, "spare": state.spare}
+        return {"served": state.desk.served, "spare": state.spare}

@@ -7,9 +7,9 @@ So such work ends its process once; when it fails again soon, it costs only itse
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Callable
 
+import msgspec
 import structlog
 
 SOON_S = 60.0
@@ -25,20 +25,21 @@ class Failures:
         self._failed: dict[str, tuple[float, str]] = {}
         self._lasting: set[str] = set()
 
-    @contextmanager
-    def of(self, work: str) -> Iterator[None]:
+    def of(self, work: str) -> _Work:
         """Do some of this `work`, of which there are few kinds. What it raises is passed on, unless it failed a moment
         ago."""
-        try:
-            yield
-        except Exception as error:
-            again = work in self._recent()
-            self._failed[work] = self._now_s(), f"{type(error).__name__}: {error}"
-            if not again:
-                self._lasting.discard(work)
-                raise
-            self._lasting.add(work)
-            log.exception("fails again and is left out", work=work)
+        return _Work(self, work)
+
+    def is_left_out(self, work: str, error: Exception) -> bool:
+        """Note that some work has failed; whether it did so a moment ago as well."""
+        again = work in self._recent()
+        self._failed[work] = self._now_s(), f"{type(error).__name__}: {error}"
+        if not again:
+            self._lasting.discard(work)
+            return False
+        self._lasting.add(work)
+        log.exception("fails again and is left out", work=work)
+        return True
 
     def tell(self, work: str, why: str) -> None:
         """Have it known that some work has failed which costs no process."""
@@ -52,3 +53,14 @@ class Failures:
     def _recent(self) -> dict[str, str]:
         since_s = self._now_s() - SOON_S
         return {work: why for work, (failed_s, why) in self._failed.copy().items() if failed_s > since_s}
+
+
+class _Work(msgspec.Struct):
+    failures: Failures
+    name: str
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> bool:
+        return isinstance(error, Exception) and self.failures.is_left_out(self.name, error)

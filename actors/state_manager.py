@@ -319,12 +319,14 @@ class StateManager(GenServer[ControllerEnvironment]):
 
     def _maybe_snapshot(self, state: State) -> None:
         """Every so many entries; members at different ones, for all are slower while they write a large state out."""
-        config, members = self.system.env.config, sorted(self.system.env.published.members.members)
+        config = self.system.env.config
         every = config.raft_snapshot_interval
+        if state.index - state.snapshot_index <= every // 2:
+            return
+        members = sorted(self.system.env.published.members.members)
         place = members.index(config.member_name) if config.member_name in members else 0
         offset = every * place // max(len(members), 1)
-        due = (state.index + offset) // every > (state.snapshot_index + offset) // every
-        if due and state.index - state.snapshot_index > every // 2:
+        if (state.index + offset) // every > (state.snapshot_index + offset) // every:
             self._snapshot(state)
 
     def _snapshot(self, state: State) -> None:

@@ -9,10 +9,9 @@ not been carried out.
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 from flurm.otp import Overloaded
 from flurm.threads import step_aside
@@ -30,7 +29,9 @@ class Door:
         self.most = most
         self._clock = clock
         self._since_s: dict[object, float] = {}  # when each request inside came in; the oldest is first
-        self._changed = threading.Condition()
+        self._guard = threading.Lock()
+        self._changed = threading.Condition(self._guard)
+        self._queueing = 0
 
     def __len__(self) -> int:
         return len(self._since_s)
@@ -38,7 +39,9 @@ class Door:
     @property
     def is_shut(self) -> bool:
         """Whether all places are taken and none will be free soon."""
-        with self._changed:
+        if self._has_place():
+            return False
+        with self._guard:
             return not self._has_place() and self._stands_still()
 
     def check(self, to: str) -> None:
@@ -46,30 +49,48 @@ class Door:
         if self.is_shut:
             raise self._refusal(to)
 
-    @contextlib.contextmanager
-    def admitted(self, to: str) -> Iterator[None]:
-        """Wait inside for the process `to`. Raises Overloaded."""
-        ticket = object()
-        with self._changed:
+    def admitted(self, to: str) -> _Ticket:
+        """For `with`: wait inside for the process `to`. Raises Overloaded."""
+        ticket = _Ticket(self)
+        with self._guard:
             if not self._has_place() and (self._stands_still() or not self._await_place()):
                 raise self._refusal(to)
             self._since_s[ticket] = self._clock()
-        try:
-            yield
-        finally:
-            with self._changed:
-                del self._since_s[ticket]
+        return ticket
+
+    def leave(self, ticket: _Ticket) -> None:
+        """Give a place back."""
+        with self._guard:
+            del self._since_s[ticket]
+            if self._queueing:
                 self._changed.notify()
 
     def _refusal(self, to: str) -> Overloaded:
         return Overloaded(f"the door to {to}", len(self))
 
     def _has_place(self) -> bool:
-        return len(self) < self.most
+        return len(self._since_s) < self.most
 
     def _stands_still(self) -> bool:
         return self._clock() - next(iter(self._since_s.values())) > STANDS_STILL_S
 
     def _await_place(self) -> bool:
         step_aside()
-        return self._changed.wait_for(self._has_place, PATIENCE_S)
+        self._queueing += 1
+        try:
+            return self._changed.wait_for(self._has_place, PATIENCE_S)
+        finally:
+            self._queueing -= 1
+
+
+class _Ticket:
+    __slots__ = ("door",)
+
+    def __init__(self, door: Door) -> None:
+        self.door = door
+
+    def __enter__(self) -> None:
+        pass
+
+    def __exit__(self, *_error: object) -> None:
+        self.door.leave(self)

@@ -30,6 +30,9 @@ class HostNames:
         return users.group_name(gid)
 
 
+_HOST_NAMES = HostNames()
+
+
 def _no_load(name: str) -> show_nodes.Load | None:
     return None
 
@@ -52,7 +55,7 @@ class Context:
     gid: int
     now_s: int
     config: Config = field(default_factory=Config)
-    names: Names = field(default_factory=HostNames)
+    names: Names = _HOST_NAMES
     loads: show_nodes.Loads = _no_load
     read_blob: Callable[[str], bytes] = _no_blob
     introduce_blobs: Callable[[list[bytes]], tuple[list[str], dict[str, bytes]]] = _no_store

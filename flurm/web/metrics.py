@@ -21,6 +21,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
+from flurm.otp import Dispatcher
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
 from protocol.constants import PrivateData
@@ -249,6 +250,9 @@ def _tree(system: ControllerSystem) -> Iterator[Metric]:
     yield restarts
     yield mailbox
     yield from _messages(system)
+    if isinstance(system, Dispatcher):
+        about = "Turns of processes that took so long that another thread went on with the others"
+        yield CounterMetricFamily("flurm_dispatcher_overruns", about, system.turns.overruns)
 
 
 def _messages(system: ControllerSystem) -> Iterator[Metric]:

@@ -10,6 +10,6 @@ def test_the_examples_of_the_documentation_run(capsys):
     for example in examples:
         exec(compile(example, "docs/otp.md", "exec"), names)
     printed = capsys.readouterr().out
-    assert len(examples) == 4
+    assert len(examples) == 5
     assert "kitchen is down: ValueError: what is that?" in printed
     assert "walked through" in printed

@@ -116,8 +116,8 @@ class Counters(msgspec.Struct):
 
     def count_request(self, msg_type: int, uid: int, duration_us: int) -> None:
         """Count one served request."""
-        self.by_type.setdefault(int(msg_type), Calls()).add(duration_us)
-        self.by_user.setdefault(uid, Calls()).add(duration_us)
+        for table, key in ((self.by_type, msg_type), (self.by_user, uid)):
+            (table.get(key) or table.setdefault(int(key), Calls())).add(duration_us)
 
     def reset(self, now_s: int) -> None:
         """Begin again (sdiag --reset): everything but what backfill has started since the controller began."""
