@@ -9,6 +9,7 @@ from __future__ import annotations
 import hashlib
 import os
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from flurm.node.cards.granted import NO_EQUIPMENT, Equipment, sight_of
 from flurm.node.cpu_bind import Layout, bind
@@ -47,20 +48,71 @@ def srun_spec(
 ) -> SrunSpec:
     """What this node shall run for the srun on `host`; raises DecodeError where the request contradicts itself,
     CpuBindError where its tasks cannot be bound as it wants, and CardsDiffer."""
-    named = message.complete_nodelist or credential.step_hostlist or ""
-    nodes = expand(named) if count(named) == len(message.node_tasks) else []
-    if is_unattended := bool(message.flags & LaunchFlag.LOCAL_IO):
+    if message.flags & LaunchFlag.LOCAL_IO:
         message.io_port = message.resp_port = [0]
-    if node_name not in nodes or not (message.io_port and message.resp_port):
-        raise DecodeError("LaunchTasks", "complete_nodelist", None, f"no tasks for {node_name}")
+    nodes = _nodes(message, credential, node_name)
     node_id = nodes.index(node_name)
     task_ids = tuple(message.node_tasks[node_id].global_task_ids)
     argv = tuple(present(message.argv))
     if not argv or not task_ids or max(map(len, _names(message))) > LONGEST_NAME:
         raise DecodeError("LaunchTasks", "argv", None, "no program, no task, or too long a name of a file")
-    own, identity = expand(credential.job_hostlist or node_name), credential.id
+    own = expand(credential.job_hostlist or node_name)
     index = own.index(node_name) if node_name in own else 0
-    uid, gid = owner_of(credential)
+    return SrunSpec(
+        task_ids=task_ids,
+        argv=argv,
+        node_id=node_id,
+        pmi=_pmi(message),
+        pmix=_pmix(message, nodes, addresses) if mpi_of(message) == "pmix" else None,
+        kill_wait_s=kill_wait_s,
+        **_granted(credential, index, node_name),
+        **_placed(message, credential, index, len(task_ids), core_cpus, equipment),
+        **_streams(message, host, version, node_id, task_ids),
+        **_wishes(message, version),
+    )
+
+
+def _nodes(message: LaunchTasks, credential: CredentialBody, node_name: str) -> list[str]:
+    """Those of the step. Raises DecodeError where this one has no tasks, or srun no ports."""
+    named = message.complete_nodelist or credential.step_hostlist or ""
+    nodes = expand(named) if count(named) == len(message.node_tasks) else []
+    if node_name not in nodes or not (message.io_port and message.resp_port):
+        raise DecodeError("LaunchTasks", "complete_nodelist", None, f"no tasks for {node_name}")
+    return nodes
+
+
+def _granted(credential: CredentialBody, index: int, node_name: str) -> dict[str, Any]:
+    """Whose step it is and how much it has, here on the job's node of that index."""
+    identity, (uid, gid) = credential.id, owner_of(credential)
+    of_job = _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index)
+    of_step = _at(credential.step_mem_alloc, credential.step_mem_alloc_rep_count, _place(credential, node_name))
+    return {
+        "job_id": credential.step_id.job_id,
+        "step_id": credential.step_id.step_id,
+        "restart_count": credential.job_restart_cnt,
+        "uid": uid,
+        "gid": gid,
+        "gids": tuple(credential.gids or identity.gids),
+        "user_name": credential.pw_name or identity.pw_name or "",
+        "home": credential.pw_dir or identity.pw_dir or "",
+        "shell": credential.pw_shell or identity.pw_shell or "",
+        "cpus_on_node": _cpus_on_node(credential, index),
+        "job_memory_mib": of_job,
+        "memory_mib": of_step or of_job,
+        "start_s": credential.job_start_time,
+        "end_s": credential.job_end_time,
+    }
+
+
+def _placed(
+    message: LaunchTasks,
+    credential: CredentialBody,
+    index: int,
+    tasks: int,
+    core_cpus: Sequence[Sequence[int]],
+    equipment: Equipment,
+) -> dict[str, Any]:
+    """The CPUs, memory and cards of each task."""
     cpu_ids = allocated_cpus(credential, index, core_cpus, of_step=True)
     is_launcher = credential.step_id.step_id == SpecialStep.INTERACTIVE or message.flags & LaunchFlag.EXT_LAUNCHER
     binds = cpu_ids and not is_launcher  # what that starts would take its binding for a wish
@@ -69,66 +121,51 @@ def srun_spec(
     layout = Layout(
         core_cpus, *sockets_and_domains(tuple(cpu for core in core_cpus for cpu in core)), message.task_dist
     )
-    binding = bind(*wish, cpu_ids, len(task_ids), message.cpus_per_task, layout) if binds else None
-    on_cpus = binding.cpu_ids if binding and equipment.cards else [()] * len(task_ids)
+    binding = bind(*wish, cpu_ids, tasks, message.cpus_per_task, layout) if binds else None
+    on_cpus = binding.cpu_ids if binding and equipment.cards else [()] * tasks
     on_cores = [sum(1 << core for core, cpus in enumerate(core_cpus) if {*cpus} & {*e}) if e else 0 for e in on_cpus]
-    job_memory_mib = _at(credential.job_mem_alloc, credential.job_mem_alloc_rep_count, index)
+    cards = credential.job_gres_list if is_launcher else credential.step_gres_list
+    return {
+        "cpu_ids": cpu_ids,
+        "binding": binding,
+        "mem_bind": _mem_bind(message) if binds and message.mem_bind_type else None,
+        "sight": sight_of(equipment, cards, index, on_cores, message.tres_bind),
+    }
+
+
+def _streams(message: LaunchTasks, host: str, version: int, node_id: int, task_ids: tuple[int, ...]) -> dict[str, Any]:
+    """Where each task reads and writes."""
     if message.flags & LaunchFlag.PTY:  # the first task alone, and its errors are output
         message.ifname = message.ofname = message.efname = "0"
     outputs = _files(message.ofname, task_ids, message.ntasks)
     errors = _files(message.efname, task_ids, message.ntasks)
-    return SrunSpec(
-        job_id=credential.step_id.job_id,
-        step_id=credential.step_id.step_id,
-        restart_count=credential.job_restart_cnt,
-        uid=uid,
-        gid=gid,
-        gids=tuple(credential.gids or identity.gids),
-        user_name=credential.pw_name or identity.pw_name or "",
-        home=credential.pw_dir or identity.pw_dir or "",
-        shell=credential.pw_shell or identity.pw_shell or "",
-        srun=_srun(message, host, version, node_id, outputs.count(None), errors.count(None)),
-        task_ids=task_ids,
-        argv=argv,
-        is_multi_prog=bool(message.flags & LaunchFlag.MULTI_PROG),
-        environment=tuple(present(message.env)),
-        work_dir=message.cwd or "/tmp",  # noqa: S108 the user's, as in Slurm
-        std_in=_files(message.ifname, task_ids, message.ntasks),
-        std_out=outputs,
-        std_err=errors,
-        open_mode=OpenMode(message.open_mode) if message.open_mode in tuple(OpenMode) else OpenMode.DEFAULT,
-        pmi=_pmi(message),
-        pmix=_pmix(message, nodes, addresses) if mpi_of(message) == "pmix" else None,
-        mem_bind=_mem_bind(message) if binds and message.mem_bind_type else None,
-        kills_on_bad_exit=is_unattended and bool(message.flags & LaunchFlag.KILL_ON_BAD_EXIT),
-        container=message.container or "",
-        label_width=len(str(message.ntasks - 1)) if message.flags & LaunchFlag.LABEL_IO else 0,
-        terminal=_terminal(message) if message.flags & LaunchFlag.PTY else None,
-        first_task=0 if message.het_job_task_offset == NO_VAL else message.het_job_task_offset,
-        first_node=0 if message.het_job_node_offset == NO_VAL else message.het_job_node_offset,
-        het_job_id=0 if message.het_job_id == NO_VAL else message.het_job_id,
-        is_unbuffered=not message.flags & LaunchFlag.BUFFERED_IO,
-        task_prolog=message.task_prolog or "",
-        task_epilog=message.task_epilog or "",
-        node_id=node_id,
-        cpus_on_node=_cpus_on_node(credential, index),
-        cpu_ids=cpu_ids,
-        binding=binding,
-        sight=sight_of(
-            equipment,
-            credential.job_gres_list if is_launcher else credential.step_gres_list,
-            index,
-            on_cores,
-            message.tres_bind,
-        ),
-        job_memory_mib=job_memory_mib,
-        memory_mib=_at(credential.step_mem_alloc, credential.step_mem_alloc_rep_count, _place(credential, node_name))
-        or job_memory_mib,
-        kill_wait_s=kill_wait_s,
-        start_s=credential.job_start_time,
-        end_s=credential.job_end_time,
-        oom_kill_step=message.oom_kill_step if version >= Version.V24_11 else None,
-    )
+    return {
+        "srun": _srun(message, host, version, node_id, outputs.count(None), errors.count(None)),
+        "std_in": _files(message.ifname, task_ids, message.ntasks),
+        "std_out": outputs,
+        "std_err": errors,
+        "open_mode": OpenMode(message.open_mode) if message.open_mode in tuple(OpenMode) else OpenMode.DEFAULT,
+        "label_width": len(str(message.ntasks - 1)) if message.flags & LaunchFlag.LABEL_IO else 0,
+        "terminal": _terminal(message) if message.flags & LaunchFlag.PTY else None,
+        "is_unbuffered": not message.flags & LaunchFlag.BUFFERED_IO,
+    }
+
+
+def _wishes(message: LaunchTasks, version: int) -> dict[str, Any]:
+    """What is taken as srun says it."""
+    return {
+        "is_multi_prog": bool(message.flags & LaunchFlag.MULTI_PROG),
+        "environment": tuple(present(message.env)),
+        "work_dir": message.cwd or "/tmp",  # noqa: S108 the user's, as in Slurm
+        "kills_on_bad_exit": bool(message.flags & LaunchFlag.LOCAL_IO and message.flags & LaunchFlag.KILL_ON_BAD_EXIT),
+        "container": message.container or "",
+        "first_task": 0 if message.het_job_task_offset == NO_VAL else message.het_job_task_offset,
+        "first_node": 0 if message.het_job_node_offset == NO_VAL else message.het_job_node_offset,
+        "het_job_id": 0 if message.het_job_id == NO_VAL else message.het_job_id,
+        "task_prolog": message.task_prolog or "",
+        "task_epilog": message.task_epilog or "",
+        "oom_kill_step": message.oom_kill_step if version >= Version.V24_11 else None,
+    }
 
 
 def _srun(message: LaunchTasks, host: str, version: int, node_id: int, outputs: int, errors: int) -> SrunAddress:
