@@ -132,9 +132,15 @@ def _resources(config: Config, name: str, hostname: str, gres: str | None) -> di
     return {
         "equipment": Equipment(cards, "devices" in confines and said.get("ConstrainDevices", "").lower() not in _NO),
         "confines": confines,
-        "swap_percent": float(f"0{re.split(r'[^0-9]', said.get('AllowedSwapSpace', ''))[0]}"),
+        "swap_percent": percent_in(said.get("AllowedSwapSpace", "")),
         "private_dirs": private_dirs(config, folder, name, hostname),
     }
+
+
+def percent_in(text: str) -> float:
+    """The number that a value begins with, as in `12.5%`; 0 where there is none."""
+    number = re.match(r"[0-9]*\.?[0-9]+", text)
+    return float(number[0]) if number else 0.0
 
 
 def release_text(version: int) -> str:

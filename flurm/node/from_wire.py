@@ -69,6 +69,7 @@ def launch_spec(
         std_err=message.std_err or "",
         open_mode=OpenMode(message.open_mode) if message.open_mode in tuple(OpenMode) else OpenMode.DEFAULT,
         node_list=message.nodes or "",
+        node_aliases=message.alias_list or ("(null)" if message.cred_version <= Version.V23_02 else ""),
         node_id=node_index,
         ntasks=message.ntasks,
         cpus_per_task=0 if message.cpus_per_task in _UNSET_CPUS else message.cpus_per_task,

@@ -129,6 +129,7 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     std_err: str = ""
     open_mode: OpenMode = OpenMode.DEFAULT
     node_list: str = ""
+    node_aliases: str = ""
     node_id: int = 0
     ntasks: int = 0
     cpus_per_task: int = 0

@@ -5,6 +5,7 @@ import shutil
 
 import pytest
 
+from actors.node_daemon.settings import percent_in
 from flurm.node import cgroups
 
 
@@ -108,3 +109,7 @@ def test_a_job_is_told_and_charged_what_the_kernel_has_counted_in_its_group(node
     assert ended.wait_status == 253
     assert "Detected 2 oom_kill events in StepId=1.batch." in node.output(1)
     assert node.run(2, "true").wait_status == 0
+
+
+def test_allowed_swap_space_keeps_its_decimals():
+    assert [percent_in(text) for text in ("12.5", "12.5%", ".5", "50", "", "much")] == [12.5, 12.5, 0.5, 50, 0, 0]

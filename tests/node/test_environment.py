@@ -4,6 +4,7 @@ import base64
 import json
 from pathlib import Path
 
+import msgspec
 import pytest
 
 from flurm.node import environment
@@ -50,3 +51,12 @@ def test_what_a_user_writes_into_the_carriers_of_limits_is_no_number_for_the_dae
 def test_thousands_of_millions_of_tasks_are_spread_without_counting_them_one_by_one():
     spec = LaunchSpec(job_id=1, uid=1, gid=1, script=b"", ntasks=4_000_000_001, overcommit=True)
     assert environment.tasks_per_node(spec.ntasks, spec.cpus_per_task, [2, 1]) == [2_000_000_001, 2_000_000_000]
+
+
+def test_aliases_of_nodes_are_told_where_there_are_any_and_their_absence_only_as_22_05_does():
+    def aliases(**changes):
+        spec = launch_spec(msgspec.structs.replace(launch_of(RECORDED[0]), **changes))
+        return environment.batch_environment(spec, "n1").get("SLURM_NODE_ALIASES")
+
+    assert aliases(alias_list="n1:[10.0.0.1]:n1") == "n1:[10.0.0.1]:n1"
+    assert (aliases(), aliases(cred_version=Version.V24_11)) == ("(null)", None)
