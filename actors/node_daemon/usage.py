@@ -37,7 +37,9 @@ def step_pids(spool_dir: str, key: StepKey) -> list[int]:
     manager = record.get("manager_pid", 0)
     if not manager or processes.start_time(manager) != record.get("manager_start"):
         return []
-    return processes.descendants(manager)
+    found = processes.descendants(manager)
+    has_gone_on = (Path(spool_dir) / key.name / spool.STATUS).exists() or not _started(spool_dir, key)
+    return [] if has_gone_on else found
 
 
 def so_far(spool_dir: str, key: StepKey, pids: list[int]) -> tuple[Usage, int]:

@@ -47,7 +47,7 @@ class Child:
         return self.channel is not None and self.stderr < 0 and self.failure is None
 
     def let_go(self) -> None:
-        """Has a task begin that waits for the others."""
+        """Has a task go on that waits for that."""
         if self.channel is not None:
             with contextlib.suppress(OSError):
                 send_message(self.channel, b"go")

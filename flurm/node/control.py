@@ -57,6 +57,17 @@ class Control:
         for follower in list(self._followers):
             follower.tell(event)
 
+    def close(self, kept: socket.socket | None) -> bool:
+        """Closes all connections but one; whether that is open, with no half of a line on it in either direction."""
+        self._listener.close()
+        is_kept = False
+        for follower in self._followers:
+            if follower.connection is kept:
+                is_kept = follower.is_between_lines
+            else:
+                follower.connection.close()
+        return is_kept
+
     def _accept(self, events: int) -> None:
         with contextlib.suppress(OSError):
             self.join(self._listener.accept()[0])
@@ -67,10 +78,15 @@ class _Follower:
 
     def __init__(self, connection: socket.socket, loop: Loop, obey: Obey, leave: Callable[[_Follower], None]) -> None:
         connection.setblocking(False)
-        self._connection, self._loop, self._obey, self._leave = connection, loop, obey, leave
+        self.connection, self._loop, self._obey, self._leave = connection, loop, obey, leave
         self._received = b""
         self._unsent = bytearray()
         self._watch()
+
+    @property
+    def is_between_lines(self) -> bool:
+        """Whether all is sent, and no order has come in part."""
+        return not (self._received or self._unsent)
 
     def tell(self, event: dict[str, Any]) -> None:
         """Sends an event."""
@@ -79,7 +95,7 @@ class _Follower:
 
     def _watch(self) -> None:
         events = select.POLLIN | (select.POLLOUT if self._unsent else 0)
-        self._loop.watch(self._connection.fileno(), events, self._serve)
+        self._loop.watch(self.connection.fileno(), events, self._serve)
 
     def _serve(self, events: int) -> None:
         if events & select.POLLOUT:
@@ -90,19 +106,19 @@ class _Follower:
     def _send(self) -> None:
         with contextlib.suppress(OSError):  # who is gone is noticed by reading
             while self._unsent:
-                del self._unsent[: self._connection.send(self._unsent, NO_SIGNAL)]
+                del self._unsent[: self.connection.send(self._unsent, NO_SIGNAL)]
         self._watch()
 
     def _receive(self) -> None:
         try:
-            data = self._connection.recv(65536)
+            data = self.connection.recv(65536)
         except BlockingIOError:
             return
         except OSError:
             data = b""
         if not data:
-            self._loop.leave(self._connection.fileno())
-            self._connection.close()
+            self._loop.leave(self.connection.fileno())
+            self.connection.close()
             self._leave(self)
             return
         *lines, self._received = (self._received + data).split(b"\n")

@@ -65,7 +65,8 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
     """Writes down how a step ended that was never begun."""
     try:
         spool.write_record(directory, spool.STARTED, {})
-        spool.write_record(directory, spool.STATUS, status, durable=True)
+        spool.write_record(directory, spool.STATUS, status)
+        spool.make_durable(directory, spool.STATUS)
     except OSError as error:
         log.error("cannot write down that a step failed", directory=str(directory), error=str(error))
 

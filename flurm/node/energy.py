@@ -6,6 +6,7 @@ As in Slurm it is the whole node's, whoever else works there. Only root may read
 from __future__ import annotations
 
 import contextlib
+import functools
 from pathlib import Path
 
 __all__ = ["Energy"]
@@ -19,7 +20,7 @@ class Energy:
     def __init__(self, powercap: Path = POWERCAP) -> None:
         self._drawn_uj = 0
         self._last_uj: dict[Path, int] = {}
-        for zone in powercap.glob("intel-rapl:*"):
+        for zone in _zones(powercap):
             with contextlib.suppress(OSError, ValueError):
                 if (zone / "name").read_text().startswith(("package", "dram")):  # the others overlap these
                     self._last_uj[zone] = int((zone / "energy_uj").read_text())
@@ -32,3 +33,8 @@ class Energy:
                 self._drawn_uj += (now_uj - last_uj) % (most_uj + 1)
                 self._last_uj[zone] = now_uj
         return self._drawn_uj // 10**6
+
+
+@functools.cache
+def _zones(powercap: Path) -> list[Path]:
+    return list(powercap.glob("intel-rapl:*"))

@@ -17,18 +17,30 @@ from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
 from flurm.portable import files, kernel
 
-__all__ = ["become_user", "enter_job", "fork", "let_go", "reset_signals", "set_oom_score"]
+__all__ = ["become_user", "enter_job", "fork", "ignore_signals", "let_go", "reset_signals", "set_oom_score"]
+
+_IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
+_INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}
+_UNUSUAL = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
+"""All signals to which zygote or manager may have another disposition than the usual one."""
 
 
 def set_oom_score(score: int) -> None:
     """Tells the kernel whom to spare when memory runs out; needs privileges to go down."""
-    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "w") as stream:
-        stream.write(str(score))
+    with contextlib.suppress(OSError), open("/proc/self/oom_score_adj", "wb", buffering=0) as stream:
+        stream.write(b"%d" % score)
+
+
+def ignore_signals() -> None:
+    """Has what ends other programs pass a step manager by, and lets it wait for its children."""
+    for signum in _IGNORED:
+        signal.signal(signum, signal.SIG_IGN)
+    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
 
 
 def fork() -> int:
-    """Forks; the child holds all signals back until it has dispositions of its own, so that none is lost on its way."""
-    pid, before = -1, signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+    """Forks; the child holds signals back until it has dispositions of its own, so that none is lost on its way."""
+    pid, before = -1, signal.pthread_sigmask(signal.SIG_BLOCK, _UNUSUAL)
     try:
         pid = os.fork()
     finally:
@@ -77,9 +89,8 @@ def become_user(plan: dict[str, Any]) -> None:
 
 def reset_signals() -> None:
     """Gives this process the usual dispositions, and whatever signal has waited for it."""
-    for signum in signal.valid_signals() - {signal.SIGKILL, signal.SIGSTOP}:
-        with contextlib.suppress(OSError, ValueError):
-            signal.signal(signum, signal.SIG_DFL)
+    for signum in _UNUSUAL:
+        signal.signal(signum, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 

@@ -1,8 +1,9 @@
 """Starts, follows, signals and recovers the steps of one node.
 
-`launch` writes the step into the spool and asks the zygote for a manager; from then on the step belongs to its manager
-(see `stepd`), to which this process holds one connection. Each connection tells when the script runs and that it has
-ended; an end of file without that means that the manager died. One thread listens to all of them and calls `on_event`.
+`launch` writes the step into the spool and gives it to a manager that rests, or asks the zygote for one; from then on
+the step belongs to its manager (see `stepd`), to which this process holds one connection. Each connection tells when
+the script runs and that it has ended; an end of file without that means that the manager died. One thread listens to
+all of them and calls `on_event`.
 
 A step may have to wait for its job's prolog: `launch` then only enters it, and `begin` or `refuse` decides.
 
@@ -15,7 +16,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
-import queue
+import os
 import selectors
 import socket
 import threading
@@ -28,6 +29,7 @@ import structlog
 
 from flurm.node import cgroups, ends, outputs, private_dirs, spool
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
+from flurm.node.resting import Resting
 from flurm.node.spec import (
     Event,
     FinishedStep,
@@ -64,17 +66,21 @@ def _any_step(key: StepKey) -> bool:
 
 
 class _Step:
-    """A step that is not known to have ended: its connection, and what was heard over it."""
+    """A step that is not known to have ended: its connection, and what was heard over it. With the `uid` of its user,
+    its manager may be given another."""
 
-    def __init__(self, key: StepKey, channel: socket.socket, attempts: int) -> None:
+    def __init__(self, key: StepKey, channel: socket.socket, attempts: int, uid: int | None) -> None:
         self.key = key
+        self.uid = uid
         self.channel = channel
         self.received = b""
         self.unsent = bytearray()
         self.script_pid = 0
-        self.announced = False
+        self.announced = self.rests = False
         self.status: dict[str, Any] | None = None
         self.attempts = attempts
+        self.has_left = False
+        """Whether the connection is closed, or no longer this step's."""
 
 
 class Launcher:
@@ -98,17 +104,16 @@ class Launcher:
         root = cgroups.delegated_root() if use_cgroups else None
         self._cgroup_root = str(root) if root else ""
         self._steps: dict[StepKey, _Step] = {}
+        self._resting = Resting()
         self._lock = threading.RLock()
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
-        self._joining: queue.SimpleQueue[_Step] = queue.SimpleQueue()
         self._thread: threading.Thread | None = None
         self._stopping = False
 
     def start(self) -> None:
         """Makes the spool, starts the zygote and the listening thread."""
         spool.prepare(self.spool_dir)
-        self._wakeup.setblocking(False)
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
             self.zygote.start()
@@ -118,13 +123,15 @@ class Launcher:
     def stop(self) -> None:
         """Lets go of everything; steps run on under their managers, for the next `recover`."""
         self._stopping = True
-        self._wake()
+        with contextlib.suppress(OSError):
+            self._waker.send(b"\0")
         if self._thread and self._thread is not threading.current_thread():
             self._thread.join()
         with self._lock:
             self.zygote.stop()
+            self._resting.dismiss()
             for step in self._steps.values():
-                step.channel.close()
+                self._leave(step)
             self._steps.clear()
 
     def launch(
@@ -146,7 +153,7 @@ class Launcher:
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
             if prolog is None:
-                self._request_manager(key)
+                self._request_manager(key, spec.uid)
             if not key.is_sruns:
                 outputs.note(self.spool_dir, plan)
         return True
@@ -168,8 +175,9 @@ class Launcher:
         with self._lock:
             if key in self._steps:
                 return
-            (self.spool_dir / key.name / spool.WAITS).unlink(missing_ok=True)
-            self._request_manager(key)
+            directory = self.spool_dir / key.name
+            (directory / spool.WAITS).unlink(missing_ok=True)
+            self._request_manager(key, (spool.read_record(directory, spool.PLAN) or {}).get("uid"))
 
     def refuse(self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0) -> StepFailedToStart:
         """Ends a step that has waited, without starting it; durable. Returns its story, which nobody announces."""
@@ -207,8 +215,8 @@ class Launcher:
 
     def forget(self, job_id: int, *, of: Which = _any_step) -> None:
         """Removes a job's ended steps from the spool, or some of them, once the controller knows how they ended."""
-        for key in self._entries():
-            if key.job_id == job_id and of(key):
+        for key in self._entries(StepKey(job_id).name.partition(".")[0] + "."):
+            if of(key):
                 with self._lock:
                     if key not in self._steps:
                         spool.remove(self.spool_dir, key.name)
@@ -238,8 +246,8 @@ class Launcher:
                     found.append(FinishedStep(key, ends.story(directory, key, status), ends.told(key, status)))
         return found
 
-    def _entries(self) -> list[StepKey]:
-        keys = (StepKey.parse(entry.name) for entry in self.spool_dir.iterdir())
+    def _entries(self, prefix: str = "") -> list[StepKey]:
+        keys = (StepKey.parse(name) for name in os.listdir(self.spool_dir) if name.startswith(prefix))  # noqa: PTH208
         return sorted(key for key in keys if key is not None)
 
     def _take_up(self, key: StepKey, directory: Path) -> bool:
@@ -277,21 +285,18 @@ class Launcher:
                 return False
             return True
 
-    def _request_manager(self, key: StepKey, attempts: int = 1) -> None:
-        ours, theirs = socket.socketpair()
-        with theirs:
-            self.zygote.ask(key.name, [theirs.fileno()])
-        self._follow(key, ours, attempts)
+    def _request_manager(self, key: StepKey, uid: int | None = None, attempts: int = 1) -> None:
+        ours = self._resting.engage(uid, key.name) if uid is not None and attempts == 1 else None
+        if ours is None:
+            ours, theirs = socket.socketpair()
+            with theirs:
+                self.zygote.ask(key.name, [theirs.fileno()])
+        self._follow(key, ours, attempts, uid)
 
-    def _follow(self, key: StepKey, channel: socket.socket, attempts: int = 1) -> None:
-        step = _Step(key, channel, attempts)
+    def _follow(self, key: StepKey, channel: socket.socket, attempts: int = 1, uid: int | None = None) -> None:
+        step = _Step(key, channel, attempts, uid)
         self._steps[key] = step
-        self._joining.put(step)
-        self._wake()
-
-    def _wake(self) -> None:
-        with contextlib.suppress(OSError):
-            self._waker.send(b"\0")
+        self._selector.register(channel, selectors.EVENT_READ, step)  # epoll and kqueue take that while they wait
 
     def _command(self, job_id: int, command: dict[str, Any], of: Which = _any_step) -> bool:
         """Gives each manager of a job an order. One that is busy gets it later, and holds up nobody meanwhile."""
@@ -308,25 +313,28 @@ class Launcher:
     def _send(self, step: _Step) -> bool:
         """Sends what a manager takes now; the listening thread sends the rest. False where there is no manager."""
         with self._lock:
+            if step.has_left:
+                return False
             try:
                 while step.unsent:
                     del step.unsent[: step.channel.send(step.unsent, NO_SIGNAL | socket.MSG_DONTWAIT)]
             except BlockingIOError:
-                self._joining.put(step)
-                self._wake()
+                pass
             except OSError:
+                step.unsent.clear()
                 return False
+            finally:
+                events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
+                self._selector.modify(step.channel, events, step)
             return True
 
     def _listen(self) -> None:
         while not self._stopping:
             for ready, events in self._selector.select():
                 if ready.data is None:
-                    self._admit()
-                    continue
+                    return
                 try:
                     if events & selectors.EVENT_WRITE:
-                        self._selector.modify(ready.data.channel, selectors.EVENT_READ, ready.data)
                         self._send(ready.data)
                     if events & selectors.EVENT_READ:
                         self._hear(ready.data)
@@ -335,30 +343,21 @@ class Launcher:
                     self._drop(ready.data)
 
     def _drop(self, step: _Step) -> None:
-        with contextlib.suppress(KeyError, ValueError):
-            self._selector.unregister(step.channel)
-        step.channel.close()
         with self._lock:
+            self._leave(step)
             if self._steps.get(step.key) is step:
                 del self._steps[step.key]
 
-    def _admit(self) -> None:
-        with contextlib.suppress(BlockingIOError):
-            self._wakeup.recv(4096)
-        with contextlib.suppress(queue.Empty):
-            while True:
-                step = self._joining.get_nowait()
-                self._watch(step)
-
-    def _watch(self, step: _Step) -> None:
-        """Listens to a manager, and for its readiness where something is still to be sent."""
-        if step.channel.fileno() < 0:  # it has ended meanwhile
+    def _leave(self, step: _Step) -> None:
+        """Takes its connection from a step: no order that is meant for it may reach the manager's next one."""
+        if step.has_left:
             return
-        events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
-        if step.channel in self._selector.get_map():
-            self._selector.modify(step.channel, events, step)
+        step.has_left = True
+        self._selector.unregister(step.channel)
+        if step.status and step.uid is not None and not (step.received or step.unsent or self._stopping):
+            self._resting.add(step.uid, step.channel, rests=step.rests)
         else:
-            self._selector.register(step.channel, events, step)
+            step.channel.close()
 
     def _hear(self, step: _Step) -> None:
         try:
@@ -377,22 +376,23 @@ class Launcher:
                 self._announce(StepGivesUp(step.key))
             elif event["event"] == "ended":
                 step.status = event["status"]
+            elif event["event"] == "rests":
+                step.rests = True
         if not data or step.status:
             self._lose(step)
 
     def _lose(self, step: _Step) -> None:
         """The step has ended, was never begun, or has lost its manager."""
         directory = self.spool_dir / step.key.name
-        self._selector.unregister(step.channel)
         with self._lock:
-            step.channel.close()
+            self._leave(step)
             if self._stopping or self._steps.get(step.key) is not step:
                 return
             status = step.status or spool.read_record(directory, spool.STATUS)
             if status is None and not (directory / spool.STARTED).exists():
                 if step.attempts < _MAX_ATTEMPTS:
                     log.warning("step was never begun, asking again", step=step.key.name, attempts=step.attempts)
-                    self._request_manager(step.key, step.attempts + 1)
+                    self._request_manager(step.key, step.uid, step.attempts + 1)
                     return
                 status = ends.give_up(directory)
         story = ends.story(directory, step.key, status)

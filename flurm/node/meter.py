@@ -45,10 +45,13 @@ def reading_of(pid: int) -> Reading:
 
 
 class Meter:
-    """Of the step manager's children. `most` has the highest readings of tasks, by process."""
+    """Of the step manager's children. `most` has the highest readings of tasks, by process; the times and the peak
+    are those of all that were reaped."""
 
     def __init__(self) -> None:
         self.most: dict[int, Reading] = {}
+        self.user_s = self.system_s = 0.0
+        self.peak_bytes = 0
         self.energy = Energy()
         self._began_s = time.monotonic()
         self._look_at_s = self._began_s + FIRST_LOOK_S
@@ -84,6 +87,9 @@ class Meter:
         if (ended := table.reap()) is None:
             return None
         pid, status, used, moved = ended
+        self.user_s += used.ru_utime
+        self.system_s += used.ru_stime
+        self.peak_bytes = max(self.peak_bytes, used.ru_maxrss * table.MAX_RSS_BYTES)
         is_its_own = used.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
         cpu_ms = int((used.ru_utime + used.ru_stime) * 1000)
         return (

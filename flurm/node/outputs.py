@@ -29,9 +29,9 @@ def note(spool_dir: Path, plan: dict[str, Any]) -> None:
     record = {name: plan[name] for name in ("job_id", "uid", "gid", "gids", "work_dir", "stdout")}
     record["stderr"] = plan["stderr"] or plan["stdout"]
     with contextlib.suppress(OSError):
-        (spool_dir / FOLDER).mkdir(0o700, exist_ok=True)
-        if _is_ours(spool_dir):
-            spool.write_record(spool_dir / FOLDER, str(plan["job_id"] % KEPT), record)
+        if not _is_ours(spool_dir):
+            (spool_dir / FOLDER).mkdir(0o700)
+        spool.write_record(f"{spool_dir}/{FOLDER}", str(plan["job_id"] % KEPT), record)
 
 
 def noted(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
@@ -51,4 +51,7 @@ def read_piece(order: dict[str, Any], block: int) -> None:
 
 def _is_ours(spool_dir: Path) -> bool:
     """A note says as whom a file is read, so none counts that was put there while the spool was somebody else's."""
-    return (spool_dir / FOLDER).exists() and (spool_dir / FOLDER).lstat().st_uid == os.geteuid()
+    try:
+        return os.lstat(f"{spool_dir}/{FOLDER}").st_uid == os.geteuid()
+    except FileNotFoundError:
+        return False

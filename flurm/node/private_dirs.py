@@ -10,7 +10,6 @@ import contextlib
 import ctypes
 import os
 import subprocess
-import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
@@ -29,6 +28,8 @@ def of_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str,
         return {}
     noted = spool.read_record(spool_dir, f"private{job_id}")
     if noted is None or noted["uid"] != uid or not all(map(os.path.isdir, noted["places"].values())):
+        import tempfile  # it brings `random`, which has work to do at each fork of a manager
+
         noted = {"uid": uid, "gid": gid, "places": {}}
         for seen_as, base in bases.items():
             own = Path(tempfile.mkdtemp(prefix=f"flurm-job{job_id}-", dir=base), "own")

@@ -4,10 +4,10 @@
         plan              what to execute, as JSON (written before the directory gets its name)
         slurm_script      the script, for the user to read and execute, and for no other; a step of srun has none
         waits             there while the job's prolog runs: what that needs to run again after a crash
-        lock              locked (flock) by the step's manager for as long as it lives
+        lock              locked (flock) by the step's manager until the step is over
         control           unix socket of the manager, for a daemon that comes back
         started           manager's and script's process, their start times, the boot they belong to
-        status            how it ended; of a batch script durable before anybody is told
+        status            how it ended; of a batch script made durable at once
         heard, attached   of a step of srun: what that has been told, and where each sattach listens
     outputs/              where the last jobs have written (see `outputs`)
 
@@ -15,6 +15,9 @@ A directory gets its final name by one rename when its content is complete, so w
 `started` means: may be handed to a manager. `started`, no `status` and no lock means: the manager died or the machine
 was restarted. Standard library only: the step manager is forked from a small process.
 """
+
+# Making a Path costs more than most of the calls here.
+# ruff: noqa: PTH101, PTH102, PTH104, PTH106, PTH108, PTH208, S103
 
 from __future__ import annotations
 
@@ -68,50 +71,52 @@ def create(
 ) -> bool:
     """Enters a step; False where it was entered before. What is there afterwards is complete. `waits`: what must be
     done before it may begin, None where it may at once."""
-    final = spool / name
-    if final.exists():
+    final, fresh = f"{spool}/{name}", f"{spool}/{_UNFINISHED}{name}-{os.getpid()}"
+    if os.access(final, os.F_OK):
         return False
-    fresh = spool / f"{_UNFINISHED}{name}-{os.getpid()}"
-    shutil.rmtree(fresh, ignore_errors=True)
+    _remove(fresh)
     try:
-        fresh.mkdir(mode=0o711)
-        fresh.chmod(0o711)
-        _write(fresh / PLAN, json.dumps(plan).encode(), 0o600)
+        os.mkdir(fresh, 0o711)
+        os.chmod(fresh, 0o711)
+        _write(f"{fresh}/{PLAN}", json.dumps(plan).encode(), 0o600)
         if waits is not None:
-            _write(fresh / WAITS, json.dumps(waits).encode(), 0o600)
+            _write(f"{fresh}/{WAITS}", json.dumps(waits).encode(), 0o600)
         if script is not None:
-            _write(fresh / SCRIPT, script, 0o700)
+            _write(f"{fresh}/{SCRIPT}", script, 0o700)
             if os.geteuid() == 0:
-                _let_execute(fresh / SCRIPT, uid, gid)
-        fresh.rename(final)
+                _let_execute(f"{fresh}/{SCRIPT}", uid, gid)
+        os.rename(fresh, final)
     except OSError:
-        shutil.rmtree(fresh, ignore_errors=True)
+        _remove(fresh)
         raise
     return True
 
 
 def remove(spool: Path, name: str) -> None:
     """Forgets a step."""
-    shutil.rmtree(spool / name, ignore_errors=True)
+    _remove(f"{spool}/{name}")
 
 
-def write_record(directory: Path, name: str, record: Mapping[str, Any], durable: bool = False) -> None:
-    """Writes one record of a step in one piece; with `durable` it survives a power cut once this returns."""
-    fresh = directory / f".{name}"
-    _write(fresh, json.dumps(record).encode(), 0o600, durable)
-    fresh.rename(directory / name)
-    if durable:
-        handle = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+def write_record(directory: Path | str, name: str, record: Mapping[str, Any]) -> None:
+    """Writes one record of a step in one piece."""
+    _write(f"{directory}/.{name}", json.dumps(record).encode(), 0o600)
+    os.rename(f"{directory}/.{name}", f"{directory}/{name}")
+
+
+def make_durable(directory: Path | str, name: str) -> None:
+    """Has a record survive a power cut once this returns."""
+    for path in (f"{directory}/{name}", directory):
+        handle = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
         try:
             os.fsync(handle)
         finally:
             os.close(handle)
 
 
-def read_record(directory: Path, name: str) -> dict[str, Any] | None:
+def read_record(directory: Path | str, name: str) -> dict[str, Any] | None:
     """One record of a step; None where it was not written, or a power cut has left none of it but its name."""
     try:
-        return json.loads((directory / name).read_bytes())
+        return json.loads(files.content(f"{directory}/{name}"))
     except (FileNotFoundError, ValueError):
         return None
 
@@ -141,7 +146,7 @@ def has_manager(directory: Path) -> bool:
     return False
 
 
-def _let_execute(script: Path, uid: int, gid: int) -> None:
+def _let_execute(script: str, uid: int, gid: int) -> None:
     """Lets a user read and execute a script that stays root's: who may write here can fill the disk, and no job of
     anybody would begin. Where the file system has no access control lists the script becomes the user's."""
     entries = ((_OWNER, 7, _NOBODY), (_USER, 5, uid), (_GROUP, 0, _NOBODY), (_MASK, 5, _NOBODY), (_OTHERS, 0, _NOBODY))
@@ -151,11 +156,24 @@ def _let_execute(script: Path, uid: int, gid: int) -> None:
         os.chown(script, uid, gid, follow_symlinks=False)
 
 
-def _write(path: Path, content: bytes, mode: int, durable: bool = False) -> None:
+def _write(path: str, content: bytes, mode: int) -> None:
     handle = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC | os.O_NOFOLLOW, mode)
-    with open(handle, "wb") as stream:
+    try:
         os.fchmod(handle, mode)
-        stream.write(content)
-        if durable:
-            stream.flush()
-            os.fsync(handle)
+        while content:
+            content = content[os.write(handle, content) :]
+    finally:
+        os.close(handle)
+
+
+def _remove(directory: str) -> None:
+    """Removes the directory of a step, in which nobody else can write."""
+    try:
+        for name in os.listdir(directory):
+            os.unlink(f"{directory}/{name}")
+        os.rmdir(directory)
+    except FileNotFoundError as error:
+        if error.filename != directory:
+            shutil.rmtree(directory, ignore_errors=True)
+    except OSError:
+        shutil.rmtree(directory, ignore_errors=True)

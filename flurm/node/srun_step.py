@@ -59,8 +59,14 @@ class SrunStep(StepManager):
         self.untold: list[Child] = []
         self.tell_at_s: float | None = None
 
+    def close(self) -> bool:
+        """As of any step."""
+        self.streams.close()
+        return super().close()
+
     def _start(self) -> None:
         """Connects to srun, starts the tasks, and lets them go once all of them are ready."""
+        self._record_started()
         self._connect()
         self._make_room()
         if self.srun.get("pmix") and not self._is_off():

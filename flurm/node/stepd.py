@@ -1,9 +1,9 @@
-"""The step manager: one small process per step, which owns the step's processes from the first to the last.
+"""The step manager: a small process (`tenure`) that owns one step's processes from the first to the last.
 
 It starts the tasks (`task`), waits, does what the daemon asks of it, kills what the tasks
-left behind, writes down durably how the step ended, tells the daemon and is gone. The user's files and programs are the
-tasks' business alone, so nothing that a user does keeps it from answering. It depends on nobody: daemon and zygote may
-die at any time, and a daemon that comes back connects to `control` in the step's directory (see `control`).
+left behind, writes down how the step ended, tells the daemon and makes it durable. The user's files and programs are
+the tasks' business alone, so nothing that a user does keeps it from answering. It depends on nobody: daemon and zygote
+may die at any time, and a daemon that comes back connects to `control` in the step's directory (see `control`).
 
     from the daemon   {"do": "signal", "signum": 10, "target": "script"|"children"|"all"}
                       {"do": "terminate", "grace_s": 30, "reason": "DUE TO TIME LIMIT"}   CONT, TERM, later KILL
@@ -17,7 +17,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import resource
 import select
 import signal
 import socket
@@ -34,7 +33,7 @@ from flurm.node.ending import Ending
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter
 from flurm.portable.machine import boot_id
-from flurm.portable.processes import MAX_RSS_BYTES, orphans_of
+from flurm.portable.processes import orphans_of
 
 WRITE_AGAIN_MS = 1000
 START_PATIENCE_S = 0.5
@@ -43,6 +42,7 @@ MUTE_S = 60.0
 """So long nothing is said in an error output that took a message no more."""
 OUT_OF_MEMORY = 253
 """Wait status that stands for 'killed for its memory' in Slurm (printed as 0:125)."""
+_BOOT = boot_id()
 
 
 class StepManager:
@@ -64,13 +64,13 @@ class StepManager:
         self.meter = Meter()
         self.announced = self.unkillable = False
         self.started_s = time.time()
+        self._channel = channel
         if channel is not None:
             self.control.join(channel)
 
     def run(self) -> None:
         """The step's whole life."""
         self._listen()
-        self._record_started()
         self._start()
         while any(child.lives for child in self.tasks) and not self.ending.is_defied:
             self._serve()
@@ -80,6 +80,16 @@ class StepManager:
                 self._run_epilog(child)
         self._clean_up()
         self._finish()
+
+    def close(self) -> bool:
+        """Closes what the step has had open; whether this process and its daemon could go on with another."""
+        signal.set_wakeup_fd(-1)
+        self.wakeup.close()
+        self.waker.close()
+        for child in self.tasks:
+            if child.stderr >= 0:
+                os.close(child.stderr)
+        return self.control.close(self._channel) and not (self.unkillable or self._has_children())
 
     def _listen(self) -> None:
         self.control.listen()
@@ -92,7 +102,7 @@ class StepManager:
     def _record_started(self) -> None:
         pid, first = os.getpid(), self.tasks[0].pid
         record = {
-            "boot": boot_id(),
+            "boot": _BOOT,
             "manager_pid": pid,
             "manager_start": processes.start_time(pid),
             "session": os.getsid(0),
@@ -102,15 +112,17 @@ class StepManager:
             "node_id": self.plan.get("node_id", 0),
             "tasks": [(child.plan.get("id", 0), child.pid) for child in self.tasks],
         }
-        spool.write_record(Path(), spool.STARTED, record)
+        spool.write_record(os.curdir, spool.STARTED, record)
 
     def _start(self) -> None:
-        """Starts the tasks. Orders wait while they are set up, for a moment at most, so that they find a program."""
-        until_s = time.monotonic() + START_PATIENCE_S
-        for child in self.tasks:
-            self._spawn(child)
-            while child.channel and select.select([child.channel], [], [], max(0.0, until_s - time.monotonic()))[0]:
-                self._hear(child)
+        """Starts the script, which touches nothing of the user's before that is written down. Orders wait while it is
+        set up, for a moment at most, so that they find a program."""
+        until_s, child = time.monotonic() + START_PATIENCE_S, self.tasks[0]
+        self._spawn(child)
+        self._record_started()
+        child.let_go()
+        while child.channel and select.select([child.channel], [], [], max(0.0, until_s - time.monotonic()))[0]:
+            self._hear(child)
 
     def _spawn(self, child: Child, streams: task.Streams = task.NO_STREAMS) -> None:
         """Starts a task, and listens to it."""
@@ -136,8 +148,6 @@ class StepManager:
                 self._has_started(child)
 
     def _has_started(self, child: Child) -> None:
-        with contextlib.suppress(OSError):
-            self._record_started()
         self.control.tell({"event": "started", "pid": child.pid})
 
     def _has_ended(self, child: Child) -> None:
@@ -254,14 +264,13 @@ class StepManager:
         self._kill_the_rest()
 
     def _finish(self) -> None:
-        usage = resource.getrusage(resource.RUSAGE_CHILDREN)
         status = {
             "slurm_rc": 0,
             "stage": None,
             "error": None,
-            "user_s": usage.ru_utime,
-            "system_s": usage.ru_stime,
-            "max_rss_kib": usage.ru_maxrss * MAX_RSS_BYTES >> 10,
+            "user_s": self.meter.user_s,
+            "system_s": self.meter.system_s,
+            "max_rss_kib": self.meter.peak_bytes >> 10,
             "used": [(child.plan.get("id", 0), self.meter.most.get(child.pid, ())) for child in self.tasks],
             "started_s": self.started_s,
             "ended_s": time.time(),
@@ -279,10 +288,13 @@ class StepManager:
         return {"wait_status": wait_status or 0} | (self.tasks[0].failure or {})
 
     def _report(self, status: dict[str, Any]) -> None:
-        """Writes down how the step ended and tells it; with a full disk tells it first and keeps trying to write."""
+        """Writes down how the step ended and tells it; with a full disk tells it first and keeps trying to write.
+
+        It goes to the disk while the news travels: which of the two outlives a power cut makes no difference.
+        """
         while True:
             try:
-                spool.write_record(Path(), spool.STATUS, status, durable=self.outlives_power)
+                spool.write_record(os.curdir, spool.STATUS, status)
             except FileNotFoundError:
                 return
             except OSError as error:
@@ -292,7 +304,10 @@ class StepManager:
                 self._serve(WRITE_AGAIN_MS)
             else:
                 self._tell_end(status)
-                return
+                break
+        if self.outlives_power:
+            with contextlib.suppress(FileNotFoundError):  # a controller knows already
+                spool.make_durable(os.curdir, spool.STATUS)
 
     def _tell_end(self, status: dict[str, Any]) -> None:
         self.control.tell({"event": "ended", "status": status})

@@ -107,6 +107,12 @@ class Streams:
         for link in (self.srun, *self._attached):
             link.lose()
 
+    def close(self) -> None:
+        """Closes all that is open."""
+        self.give_up()
+        for handle in list(self._inputs):
+            self._close(handle, self._inputs)
+
     def _send(self, packets: bytes) -> None:
         self.srun.send(packets)
         for link in self._attached:

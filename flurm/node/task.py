@@ -100,6 +100,8 @@ def _be_the_task(
         stage = "identity"
         become_user(plan)
         stage = "io"
+        if "tasks" not in plan:
+            _await_go(manager)
         environment = plan["environment"] | own.get("environment", {})
         open_files(plan, own, streams, speaker)
         if own.get("labelled"):
@@ -107,8 +109,8 @@ def _be_the_task(
         if "TMPDIR" in environment:
             environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
         _tell(manager, {"opened": environment.get("TMPDIR", "")}, 2)
-        if "tasks" in plan and not receive_message(manager, MESSAGE_BYTES)[0]:
-            os._exit(status)
+        if "tasks" in plan:
+            _await_go(manager)
         if own.get("notice"):
             os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
         environment |= _grant_wishes(plan, own)
@@ -140,6 +142,12 @@ def _be_the_task(
         _fail(manager, stage, repr(error))
     finally:
         os._exit(status)
+
+
+def _await_go(manager: socket.socket) -> None:
+    """A script waits until the spool knows of it, a task of srun for the others; neither outlives its manager here."""
+    if not receive_message(manager, 16)[0]:
+        os._exit(1)
 
 
 def _enter(plan: dict[str, Any], cgroup: StepGroup | None) -> None:

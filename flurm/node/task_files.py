@@ -10,7 +10,6 @@ from __future__ import annotations
 import contextlib
 import os
 import time
-from pathlib import Path
 from typing import Any
 
 __all__ = ["SetupError", "complain", "enter_directory", "make_tmpdir", "open_files"]
@@ -68,7 +67,7 @@ def enter_directory(work_dir: str) -> str:
 def make_tmpdir(path: str, speaker: str) -> str:
     """The job's TMPDIR, made where it is missing; /tmp where it cannot be made."""
     try:
-        Path(path).mkdir(0o700)
+        os.mkdir(path, 0o700)  # noqa: PTH102 (a task starts without pathlib)
     except FileExistsError:
         return path
     except (OSError, ValueError) as error:

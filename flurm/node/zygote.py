@@ -1,4 +1,4 @@
-"""The zygote: a small single-threaded process that forks a step manager per step.
+"""The zygote: a small single-threaded process that forks step managers (`tenure`).
 
 A daemon with threads must not fork, and starting an interpreter takes tens of milliseconds; this process is started
 once, imports what a step manager needs and then only forks. A request is one message: the name of the step's
@@ -10,7 +10,6 @@ Standard library only.
 
 from __future__ import annotations
 
-import fcntl
 import gc
 import json
 import os
@@ -20,11 +19,8 @@ import sys
 import traceback
 from pathlib import Path
 
-from flurm.node import identity, spool
 from flurm.node.errands import run_errand
-from flurm.node.srun_step import SrunStep
-from flurm.node.stepd import StepManager
-from flurm.portable import kernel
+from flurm.node.tenure import manage_steps
 from flurm.portable.sockets import receive_message
 
 REQUEST_BYTES = 1 << 16
@@ -58,7 +54,7 @@ def _fork(request: str, handles: list[int], requests: socket.socket, directory: 
             if request.startswith("{"):
                 run_errand(json.loads(request), handles[0], socket.socket(fileno=handles[1]))
             else:
-                _manage(directory / request, socket.socket(fileno=handles[0]))
+                manage_steps(directory, request, socket.socket(fileno=handles[0]))
             status = 0
         except BaseException:
             traceback.print_exc()
@@ -66,31 +62,6 @@ def _fork(request: str, handles: list[int], requests: socket.socket, directory: 
             os._exit(status)
     for handle in handles:
         os.close(handle)
-
-
-def _manage(directory: Path, channel: socket.socket) -> None:
-    """Locks a step for as long as this process lives and manages it to its end; nothing where it was started before."""
-    _become_manager()
-    os.chdir(directory)
-    lock = os.open(spool.LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-    fcntl.flock(lock, fcntl.LOCK_EX)
-    if Path(spool.STARTED).exists():
-        return
-    plan = spool.read_record(Path(), spool.PLAN)
-    if plan is None:
-        raise RuntimeError(f"{directory} holds no plan")
-    manager = SrunStep if "srun" in plan else StepManager
-    manager(plan, directory, channel).run()
-
-
-def _become_manager() -> None:
-    for signum in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP):
-        signal.signal(signum, signal.SIG_IGN)
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
-    os.setsid()
-    os.umask(0o077)
-    kernel.adopt_orphans()
-    identity.set_oom_score(-1000)
 
 
 if __name__ == "__main__":

@@ -9,6 +9,7 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+from flurm.portable.files import content
 from flurm.portable.processes.records import Facts, Use
 
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -140,9 +141,9 @@ def reap() -> tuple[int, int, resource.struct_rusage, tuple[int, int]] | None:
 
 
 def _stat(pid: int) -> list[bytes]:
-    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+    return content(f"/proc/{pid}/stat").rpartition(b")")[2].split()
 
 
 def _numbers(pid: int, name: str) -> dict[bytes, int]:
-    lines = (line.split() for line in Path(f"/proc/{pid}/{name}").read_bytes().splitlines())
+    lines = (line.split() for line in content(f"/proc/{pid}/{name}").splitlines())
     return {words[0].rstrip(b":"): int(words[1]) for words in lines if words[1:] and words[1].isdigit()}

@@ -1,0 +1,57 @@
+"""The daemon's side of managers whose step has ended, and who may take another of the same user (see `tenure`)."""
+
+from __future__ import annotations
+
+import json
+import socket
+
+import msgspec
+
+from flurm.portable.sockets import NO_SIGNAL
+
+__all__ = ["Resting"]
+
+MOST = 64
+
+
+class _Manager(msgspec.Struct, eq=False):
+    uid: int
+    channel: socket.socket
+    rests: bool
+
+
+class Resting:
+    """Their connections, to which nobody listens meanwhile; for one thread at a time."""
+
+    def __init__(self) -> None:
+        self._managers: list[_Manager] = []
+
+    def add(self, uid: int, channel: socket.socket, *, rests: bool) -> None:
+        """Keeps one, who has said already that it `rests`, or may yet. One whose connection is closed ends."""
+        self._managers.append(_Manager(uid, channel, rests))
+        if len(self._managers) > MOST:
+            self._managers.pop(0).channel.close()
+
+    def engage(self, uid: int, step: str) -> socket.socket | None:
+        """Gives a step to the user's manager that has had one last: its connection. None where none rests."""
+        order = json.dumps({"do": "manage", "step": step}).encode() + b"\n"
+        for manager in [each for each in reversed(self._managers) if each.uid == uid]:
+            try:
+                if not (manager.rests or manager.channel.recv(4096, socket.MSG_DONTWAIT)):
+                    raise ConnectionResetError
+                if manager.channel.send(order, NO_SIGNAL | socket.MSG_DONTWAIT) < len(order):
+                    raise ConnectionResetError
+            except BlockingIOError:
+                continue
+            except OSError:
+                manager.channel.close()
+                self._managers.remove(manager)
+            else:
+                self._managers.remove(manager)
+                return manager.channel
+        return None
+
+    def dismiss(self) -> None:
+        """Has all of them end."""
+        while self._managers:
+            self._managers.pop().channel.close()
