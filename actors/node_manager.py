@@ -30,11 +30,12 @@ from actors.net.agents import Agents
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
-from flurm.core.effects import AskAgain, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
+from flurm.core.effects import AskAgain, CallMoreSruns, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
 from flurm.core.nodes import dynamic
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import Node
+from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
@@ -47,6 +48,8 @@ RETRY_S = (0.5, 1.0, 2.0, 5.0, 10.0)
 LAUNCHED_S = 5.0
 """How long a launch that was taken is not sent again, though the state may still ask for it until it has been told:
 real slurmd fails a job that is launched a second time while it begins."""
+CALM_S, CALM_LOOKS = 0.1, 10
+"""Further sruns are called when their job's steps have not changed for so long, or have changed so often."""
 
 log = structlog.get_logger(__name__)
 
@@ -64,6 +67,14 @@ class Launched(msgspec.Struct, frozen=True):
     task: agent.Task
 
 
+class Calm(msgspec.Struct, frozen=True):
+    """Timer: look whether the steps of a job are still these."""
+
+    job_id: int
+    steps: JobSteps
+    looks: int = 1
+
+
 class State(msgspec.Struct):
     """Tasks under way, missed heartbeats by node, and the agents that send."""
 
@@ -72,6 +83,8 @@ class State(msgspec.Struct):
     failures: dict[str, int] = msgspec.field(default_factory=dict)
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
+    calling: set[int] = msgspec.field(default_factory=set)
+    """Jobs of which further sruns are to be called."""
     waiting: dict[int, Sender] = msgspec.field(default_factory=dict)
     requests: int = 0
     beats: int = 1
@@ -140,6 +153,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case AskAgain(name):
                 state.in_doubt.discard(name)
                 self._send(agent.Task(agent.Kind.REGISTER, name), state)
+            case Calm():
+                self._call_more(message, state)
             case Launched(task):
                 state.busy.discard(task)
             case Retry(task, attempt):
@@ -170,9 +185,21 @@ class NodeManager(GenServer[ControllerEnvironment]):
             if isinstance(effect, AskAgain) and effect.node not in state.in_doubt:
                 state.in_doubt.add(effect.node)
                 self.send_after(effect.after_s, effect)
+            if isinstance(effect, CallMoreSruns) and effect.job_id not in state.calling:
+                state.calling.add(effect.job_id)
+                self.send_after(CALM_S, Calm(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS)))
             with self._failures.of("what nodes are told"):
                 for task in agent.tasks_of(effect, self._cluster(), prologs=launches_prologs(self.system.env.config)):
                     self._send(task, state)
+
+    def _call_more(self, calm: Calm, state: State) -> None:
+        steps = self._cluster().steps.get(calm.job_id, NO_STEPS)
+        if steps is not calm.steps and calm.looks < CALM_LOOKS:
+            self.send_after(CALM_S, Calm(calm.job_id, steps, calm.looks + 1))
+            return
+        state.calling.discard(calm.job_id)
+        if self.system.env.published.in_charge and not all(each.called for each in steps.waiting):
+            self.cast(CONSENSUS, m.propose(c.CallWaitingSteps(calm.job_id, now_s=int(self.now_s()))))
 
     def _send(self, task: agent.Task, state: State, attempt: int = 0) -> None:
         """Give a task to an agent, unless it is under way already or the state no longer asks for it."""
@@ -197,6 +224,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self.cast(TRACER, Spans((Span(f"node {sent.task.kind.value}", began_s, sent.duration_us, facts),)))
         if sent.reached:
             self._heard(name, state)
+        if sent.load is not None:
+            self.system.env.published.loads[name] = sent.load
         for command in sent.commands:
             self.cast(CONSENSUS, m.propose(command))
         if sent.done:

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple, Protocol
 
 from actors.messages import Snapshots
 from flurm.bridge.shown.kept import KeptForms
+from flurm.bridge.shown.nodes import Load
 from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, Status
 from flurm.sched.verdict import Verdict
@@ -98,6 +99,8 @@ class Published:
     """Of the protocol decoder."""
     kept: KeptForms
     """Wire forms of records, of the protocol encoder."""
+    loads: dict[str, Load]
+    """What each node has said last: of whoever has heard it, in a registration or in the answer to a ping."""
     job_counters: JobCounters | None = None
     """Of the job manager."""
     verdicts: Mapping[int, Verdict] = {}
@@ -112,6 +115,7 @@ class Published:
 
     def __init__(self) -> None:
         self.written = Counters()
+        self.loads = {}
 
     def has_vote(self, member: str) -> bool:
         """Whether `member` belongs to the cluster of controllers, rather than waits to be added or is just learning."""

@@ -40,6 +40,8 @@ PLUGIN_TIMEOUT_S = 30.0
 SITE_TIMEOUT_S = 3.0
 """A site's own plugin has so long, and a millisecond for each job."""
 MAX_CYCLE_S = 60
+BRIEF_S = 0.005
+"""No rest follows a cycle that has started jobs and was briefer: the next ones would wait for it on idle CPUs."""
 REST_PER_CYCLE = 4.0
 """A cycle is followed by so many times its own length without one: planning takes a fifth of the time at most."""
 REST_UNASKED = 49.0
@@ -305,7 +307,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         ended, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
         duration_us = int((ended - began) * 1e6)
         state.failing_since_s = None
-        state.resume_s = ended + min(REST_PER_CYCLE * (ended - began), MAX_REST_S)
+        is_worth_it = started and ended - began < BRIEF_S
+        state.resume_s = ended + (0 if is_worth_it else min(REST_PER_CYCLE * (ended - began), MAX_REST_S))
         state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)
         figures: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
         self.cast(TRACER, Spans((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, figures),)))

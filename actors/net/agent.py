@@ -19,6 +19,9 @@ from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import launch, step_launch
+from flurm.bridge.nodes.programs import launches_prologs
+from flurm.bridge.nodes.reports import ENDS_AT_ONCE, ends_at_once
+from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.records.cluster import Cluster
@@ -31,7 +34,7 @@ from flurm.threads import pool
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import ReturnCode, ShutdownRequest
+from protocol.messages import PingResponse, ReturnCode, ShutdownRequest
 from protocol.versions import OLDEST, Version
 
 __all__ = [
@@ -179,6 +182,9 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         job, cluster, version=_version(node), blobs=env.store.blobs, config=env.config,
         signer=env.authority.launch_signer, now_s=_now_s(env),
     )  # fmt: skip
+    if ends_at_once(cluster, node.name):
+        is_alone = len(job.node_names) == 1 and not job.parts and not launches_prologs(env.config)
+        record.profile = ENDS_AT_ONCE if is_alone else 0
     answer = yield from _call(node, MessageType.REQUEST_BATCH_JOB_LAUNCH, record, env)
     verdict = launch.verdict_of(answer.msg_type, answer.body)
     now_s = _now_s(env)
@@ -263,8 +269,9 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     if node.facts is None or node.state is not NodeState.IDLE:
         return (yield from _register(task, attempt, cluster, node, env))
-    yield from _call(node, MessageType.REQUEST_PING, None, env)
-    return Sent(task, attempt, reached=True, done=True)
+    said = (yield from _call(node, MessageType.REQUEST_PING, None, env)).body
+    load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None
+    return Sent(task, attempt, reached=True, done=True, load=load)
 
 
 def _register(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:

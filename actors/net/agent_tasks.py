@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flurm.bridge.shown.nodes import Load
 from flurm.core import commands as c
 from flurm.core.effects import (
     CallSruns,
@@ -81,6 +82,8 @@ class Sent(msgspec.Struct, frozen=True):
     error: str = ""
     retry_after_s: float | None = None
     duration_us: int = 0
+    load: Load | None = None
+    """What a node has said of it."""
 
 
 def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[Task]:

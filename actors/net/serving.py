@@ -162,7 +162,6 @@ class Service:
         self._clock = env.clock
         self.pool = HandlerPool(handlers, handlers_max)
         self.refused: dict[str, int] = {}
-        self._loads: dict[str, Load] = {}
         self.door = Door(max(handlers_max - KEPT_FREE, 1))
         self._authority = env.authority
         self._request_ids = env.request_ids
@@ -292,7 +291,9 @@ class Service:
                 call[1].job_submit_user_msg = verdict.message or call[1].job_submit_user_msg
             return self._reply(frame, *call)
         if isinstance(exchange.record, NodeRegistration):
-            self._loads[exchange.record.node_name or ""] = Load(exchange.record.cpu_load, exchange.record.free_mem)
+            self.published.loads[exchange.record.node_name or ""] = Load(
+                exchange.record.cpu_load, exchange.record.free_mem
+            )
         if isinstance(call, Order):
             step_aside()
             if not isinstance(call, Notify | ReadAccounts):
@@ -410,7 +411,7 @@ class Service:
             config=self.env.config,
             config_files=self.env.config_files,
             sackds=self.env.sackds,
-            loads=self._loads.get,
+            loads=self.published.loads.get,
             read_blob=store.blobs.get,
             introduce_blobs=store.blobs.introduce,
             counters=self.env.counters,

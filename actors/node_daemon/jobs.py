@@ -26,6 +26,8 @@ class Job(msgspec.Struct):
     epilog_rc: int | None = None
     is_announced: bool = False
     """Whether a controller has said that it has this node, whatever runs here."""
+    ends_at_once: bool = False
+    """Whether the last that was launched of it is a script whose end may be all that its controller needs."""
 
     @property
     def ending(self) -> bool:

@@ -22,6 +22,8 @@ class Launch(msgspec.Struct, frozen=True):
     prolog: dict[str, str] = {}
     """The environment of the job's prolog."""
     waits: bool = False
+    ends_at_once: bool = False
+    """Whether its controller would hear with the script's end that nothing of the job is left."""
 
 
 class PartOf(msgspec.Struct, frozen=True):
@@ -138,9 +140,10 @@ class Resend(msgspec.Struct, frozen=True):
 
 
 class Acknowledged(msgspec.Struct, frozen=True):
-    """A controller knows how a step ended."""
+    """A controller knows how a step ended; one that has heard that there is `nothing_left` may not come again."""
 
     key: StepKey
+    nothing_left: bool = False
 
 
 class TellSrun(msgspec.Struct, frozen=True):
@@ -188,3 +191,4 @@ class Ended(msgspec.Struct, frozen=True):
 
     event: StepEnded | StepFailedToStart
     uid: int
+    nothing_left: bool = False

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from actors.node_daemon import messages as m
 from actors.node_daemon.usage import gathered
+from flurm.bridge.nodes.reports import NOTHING_LEFT
 from flurm.node.spec import StepEnded, StepKey
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, NodeStateFlag
 from protocol.messages.common import StepId
@@ -26,13 +27,12 @@ def batch_complete(ended: m.Ended, node_name: str) -> m.Report:
         job_rc=event.wait_status,
         slurm_rc=event.slurm_rc,
         step_id=StepId(job_id=event.key.job_id, step_id=_BATCH_STEP, step_het_comp=NO_VAL),
-        user_id=ended.uid,
+        user_id=NOTHING_LEFT if ended.nothing_left else ended.uid,
         node_name=node_name,
     )
     name = f"end {event.key.restart_count} {event.key.step_id}"
-    return m.Report(
-        event.key.job_id, name, MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, record, m.Acknowledged(event.key)
-    )
+    done = m.Acknowledged(event.key, ended.nothing_left)
+    return m.Report(event.key.job_id, name, MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, record, done)
 
 
 def step_complete(ended: m.Ended, node_id: int) -> m.Report:

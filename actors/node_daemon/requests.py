@@ -23,6 +23,7 @@ from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.rights import Who, refusal
 from actors.node_daemon.settings import VERSIONS, Settings
 from flurm.accounting.registry import shown
+from flurm.bridge.nodes.reports import ENDS_AT_ONCE
 from flurm.core.records.registry import FIRST, STANDARD_TRES
 from flurm.net import rpc
 from flurm.node import from_wire, inventory
@@ -166,7 +167,8 @@ def _launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
     facts = from_wire.job_facts(
         credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
     )
-    return code(system.call(m.STEPS, m.Launch(spec, allocated_s, _prolog(facts, settings)), CALL_TIMEOUT_S))
+    request = m.Launch(spec, allocated_s, _prolog(facts, settings), ends_at_once=record.profile == ENDS_AT_ONCE)
+    return code(system.call(m.STEPS, request, CALL_TIMEOUT_S))
 
 
 def _proven(

@@ -2,14 +2,15 @@
 
 Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
          OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id
-Casts    Resend, Acknowledged(key), EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
-Infos    the launcher's StepStarted, StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
+Casts    Resend, Acknowledged, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
+Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
          what sruns are to know to who tells them
 
 An ended step stays in the spool until a controller has acknowledged its end and has then ended the job, so that a
 launch that arrives twice runs once. A file `reported` beside it says that the first of the two has happened. A step of
-srun goes as soon as the controller and srun know all: a job may have thousands of them.
+srun goes as soon as the controller and srun know all: a job may have thousands of them. So does a script that was all
+of its job, where FLURM's controller has heard with its end that nothing is left: that saves a request and a commit.
 """
 
 from __future__ import annotations
@@ -87,7 +88,7 @@ class Steps(GenServer[NodeEnvironment]):
         launcher = Launcher(
             settings.spool_dir,
             settings.node_name,
-            lambda event: system.info(pid, event),
+            lambda event: None if isinstance(event, StepStarted) else system.info(pid, event),
         )
         launcher.start()
         around = Around(self._programs, lambda event: system.info(pid, event))
@@ -141,8 +142,8 @@ class Steps(GenServer[NodeEnvironment]):
         match message:
             case m.Resend():
                 self._resend(state)
-            case m.Acknowledged(key):
-                self._acknowledged(key, state)
+            case m.Acknowledged(key, nothing_left):
+                self._acknowledged(key, nothing_left, state)
             case m.EpilogDelivered(job_id):
                 self._forget(job_id, state)
             case m.RetellSruns():
@@ -154,8 +155,6 @@ class Steps(GenServer[NodeEnvironment]):
 
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
-            case StepStarted(key, pid):
-                log.debug("step runs", job=key.job_id, pid=pid)
             case StepGivesUp(key):
                 self.cast(m.REPORTER, reports.cancel_step(key))
             case TasksTold():
@@ -208,6 +207,8 @@ class Steps(GenServer[NodeEnvironment]):
             return repeated
         if request.allocated_s <= state.revoked.get(spec.job_id, 0):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
+        if _overtakes_an_end(request, state.jobs.get(spec.job_id)):
+            return Errno.ESLURMD_CREDENTIAL_REVOKED
         try:
             prolog = request.prolog if self._programs().prolog else None
             fresh = state.launcher.launch(spec, self._step_programs(), prolog=prolog)
@@ -221,6 +222,7 @@ class Steps(GenServer[NodeEnvironment]):
         if fresh:
             job = state.jobs.setdefault(spec.job_id, Job(spec.uid))
             job.uid, job.end, job.epilog_rc = spec.uid, None, None
+            job.ends_at_once = request.ends_at_once
             job.leader = spec.het_job_id or job.leader
             job.running.add(spec.key)
             if prolog is not None:
@@ -370,12 +372,19 @@ class Steps(GenServer[NodeEnvironment]):
         if event.key.is_sruns:
             state.untold.end(event)
             self.send_after(SRUN_WAITS_S, ("release", event.key))
-        ended = job.unacknowledged[event.key] = m.Ended(event, job.uid)
+        ended = job.unacknowledged[event.key] = m.Ended(event, job.uid, self._leaves_nothing(event, job))
         log.info("job ended", job=event.key.job_id, wait_status=event.wait_status, slurm_rc=event.slurm_rc)
         self._report_end(ended, state)
         if isinstance(event, StepEnded) and event.unkillable:
             self.cast(m.REPORTER, reports.kill_failed(event.key.job_id, state.settings.node_name))
         self._conclude(event.key.job_id, state)
+
+    def _leaves_nothing(self, event: StepEnded | StepFailedToStart, job: Job) -> bool:
+        """Whether an order to end the job would find nothing to do here."""
+        if not job.ends_at_once or job.running or job.unacknowledged or job.ending or job.is_announced:
+            return False
+        has_ended_well = isinstance(event, StepEnded) and not (event.lost or event.unkillable or event.slurm_rc)
+        return has_ended_well and not (self._programs().epilog or self.system.env.settings.private_dirs)
 
     def _report_end(self, ended: m.Ended, state: State) -> None:
         key = ended.event.key
@@ -399,13 +408,16 @@ class Steps(GenServer[NodeEnvironment]):
                 self._report_end(ended, state)
             self._conclude(job_id, state)
 
-    def _acknowledged(self, key: StepKey, state: State) -> None:
+    def _acknowledged(self, key: StepKey, nothing_left: bool, state: State) -> None:
         job = state.jobs.get(key.job_id)
         if job is not None and job.unacknowledged.pop(key, None) is not None:
             job.acknowledged.add(key)
             state.untold.release(key)
-            (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
-            self._forget_step(key, state)
+            if nothing_left and not job.ending:
+                self._forget(key.job_id, state)
+            if key.job_id in state.jobs:
+                (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
+                self._forget_step(key, state)
 
     def _forget_step(self, key: StepKey, state: State) -> None:
         """Forget a step of srun that everybody knows to be over. The job goes on, or waits for its end."""
@@ -440,6 +452,13 @@ class Steps(GenServer[NodeEnvironment]):
     def _is_old(self, job_id: int, state: State) -> bool:
         marks = Path(state.settings.spool_dir).glob(f"job{job_id:05d}.*/{REPORTED}")
         return all(mark.stat().st_mtime < time.time() - FORGET_AFTER_S for mark in marks)
+
+
+def _overtakes_an_end(request: m.Launch, job: Job | None) -> bool:
+    """Whether a job comes back while the end of its last run may be reported again, which would end the new one."""
+    if job is None or not (request.ends_at_once or job.ends_at_once):
+        return False
+    return any(not key.is_sruns and key.restart_count < request.spec.restart_count for key in job.unacknowledged)
 
 
 def _remember(table: OrderedDict, key: Any, value: Any) -> None:

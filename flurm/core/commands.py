@@ -145,6 +145,12 @@ class StepLaunched(Command, frozen=True):
     is_refused: bool = False
 
 
+class CallWaitingSteps(Command, frozen=True):
+    """Have the next sruns of a job that wait for room ask again. Reply: Done."""
+
+    job_id: int
+
+
 class WatchSteps(Command, frozen=True):
     """Have somebody called when a job has no step any more. Reply: Done, or Rejected where it has none now."""
 
@@ -345,6 +351,8 @@ class BatchEnded(Command, frozen=True):
     drain_reason: str | None = None
     """Where the node had better run no other job either: why."""
     used: Used = NOTHING_USED
+    nothing_left: bool = False
+    """Whether the node has nothing more to do about the job, unless that has had steps."""
 
 
 class EpilogDone(Command, frozen=True):
@@ -602,7 +610,7 @@ class Reported(Command, frozen=True):
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | StepLaunched | WatchSteps | SubmitterGone
+    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken

@@ -108,6 +108,12 @@ class PingNodes(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
+class CallMoreSruns(msgspec.Struct, frozen=True):
+    """Have further sruns of a job ask again in a moment: those who were called may have gone, or may not fit."""
+
+    job_id: int
+
+
 class AskAgain(msgspec.Struct, frozen=True):
     """Have a node register once more in a while: what it said now cannot tell yet whether it has lost a job."""
 
@@ -140,6 +146,7 @@ Effect = (
     | LaunchStep
     | ExpireStep
     | CallSruns
+    | CallMoreSruns
     | NotifyJob
     | JobEnded
     | ScheduleSoon

@@ -12,7 +12,18 @@ from hypothesis import strategies as st
 
 from flurm.core import commands as c
 from flurm.core import snapshot
-from flurm.core.effects import CallSruns, Done, ExpireStep, News, Rejected, Reply, SignalJob, StepCreated, TerminateJob
+from flurm.core.effects import (
+    CallMoreSruns,
+    CallSruns,
+    Done,
+    ExpireStep,
+    News,
+    Rejected,
+    Reply,
+    SignalJob,
+    StepCreated,
+    TerminateJob,
+)
 from flurm.core.jobs import step_tasks
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Settings
@@ -212,17 +223,28 @@ def test_one_that_asks_again_in_vain_keeps_its_place_in_line():
     assert [each.srun.pid for each in job.steps.waiting] == [1, 2]
 
 
-def test_of_a_thousand_that_wait_eight_are_called_and_those_that_have_waited_for_a_minute():
+def test_of_a_thousand_that_wait_one_is_called_then_eight_and_those_that_have_waited_for_a_minute():
     job = Job(nodes=1)
     busy = job.step(**WHOLE)
     for number in range(1000):
         job.ask(srun=caller(number + 1), **WHOLE)
     job.over(busy)
-    assert [len(effect.sruns) for effect in job.effects] == [8]
+    assert job.effects == (CallSruns(job.id, ((caller(1), None),)), CallMoreSruns(job.id))
+    job.do(c.CallWaitingSteps(job.id, now_s=job.now_s))
+    assert [srun.pid for effect in job.effects for srun, _ in effect.sruns] == list(range(2, 10))
     busy = job.step(**WHOLE)
     job.now_s += 60
     job.over(busy)
-    assert [len(effect.sruns) for effect in job.effects] == [992]
+    assert [len(effect.sruns) for effect in job.effects] == [991]
+
+
+def test_the_end_of_a_wide_step_calls_as_many_narrow_ones():
+    job = Job(nodes=1, cpus=4)
+    busy = job.step(tasks=4)
+    for number in range(4):
+        job.ask(srun=caller(number + 1))
+    job.over(busy)
+    assert [len(effect.sruns) for effect in job.effects] == [4]
 
 
 def test_one_that_does_not_want_to_wait_is_not_called():

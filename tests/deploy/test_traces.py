@@ -78,7 +78,7 @@ def client_of(application: Application) -> Client:
 
 def test_a_job_is_one_trace_from_its_submission_to_its_end(collector, tmp_path, monkeypatch):
     monkeypatch.setenv("OTEL_EXPORTER_OTLP_HEADERS", "Authorization=Bearer%20word")
-    wanted = {"job", "pending", "running", "completing", "REQUEST_SUBMIT_BATCH_JOB", "node launch"}
+    wanted = {"job", "pending", "running", "REQUEST_SUBMIT_BATCH_JOB", "node launch"}
     with running(tmp_path, otlp_endpoint=collector.url, embedded_node=True) as application:
         job_id = client_of(application).submit("exit 3", name="träumen")
         until(lambda: collector.of_job(job_id).keys() >= wanted, PATIENCE_S)

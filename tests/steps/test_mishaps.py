@@ -16,6 +16,19 @@ def test_an_srun_that_is_killed_leaves_neither_tasks_nor_its_job(site, srun):
     site.until(NOTHING_LEFT)
 
 
+@thorough_only
+def test_sruns_that_were_killed_while_they_waited_for_room_hold_up_nobody_behind_them(site):
+    script = """
+        srun sh -c 'echo > up; until [ -e go ]; do sleep 0.05; done' &
+        waits() { srun touch $1 & until [ $(scontrol show step | grep -c =PENDING) = $1 ]; do sleep 0.05; done; }
+        until [ -s up ]; do sleep 0.05; done
+        for dead in 1 2 3; do waits $dead; kill -9 $!; done
+        waits 4; touch go; wait $!
+    """
+    site.write("/mnt/alice/script", script, "alice")
+    site.does("salloc -n1 timeout 35 bash script; ls 4", timeout_s=40)
+
+
 def test_input_that_no_task_reads_costs_a_slow_reader_no_output(site):
     done = site.tries("yes | srun head -c 3000000 /dev/zero | (sleep 1; wc -c)")
     assert done.stdout == "3000000\n", done

@@ -14,6 +14,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import is_super_user
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
@@ -50,6 +51,10 @@ OF_FLURM = 0x8000
 """Of a registration's flags: the daemon is FLURM's own."""
 CONFINES = {"devices": 0x4000, "memory": 0x2000}
 """And what it has the kernel keep jobs to."""
+ENDS_AT_ONCE = 0x464C524D
+"""As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `NOTHING_LEFT`."""
+NOTHING_LEFT = 0xFFFFFFFF
+"""In place of the user, who never has that number, where such a script has ended: nobody need come to end its job."""
 PARTITIONS = "Partitions"
 """The key with which a node daemon names its partitions when it joins."""
 
@@ -160,8 +165,15 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Mapped:
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
         drain_reason=_drain_reason(record.slurm_rc),
         used=measured.from_wire(record.jobacct),
+        nothing_left=record.user_id == NOTHING_LEFT and ends_at_once(context.cluster, record.node_name or ""),
     )
     return for_jobs(command)
+
+
+def ends_at_once(cluster: Cluster, name: str) -> bool:
+    """Whether a node may say with the end of a script that nothing of the job is left."""
+    node = cluster.nodes.get(name)
+    return cluster.machine_version >= 2 and node is not None and node.facts is not None and node.facts.is_flurm
 
 
 def _drain_reason(slurm_rc: int) -> str | None:

@@ -108,7 +108,21 @@ def _drain(cluster: Cluster, name: str, reason: str, now_s: int) -> Cluster:
 
 
 def batch_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
-    """The batch script is over: the job ends, with the state its exit status gives."""
+    """The batch script is over: the job ends, with the state its exit status gives.
+
+    Where the node says that nothing is left, it is free at once. Not so after a step: whoever has its credential could
+    still launch it, until the node is told that the job has ended.
+    """
+    outcome = _script_ended(cluster, command)
+    told = TerminateJob(command.job_id, (command.node,))
+    if not command.nothing_left or command.job_id in cluster.steps or told not in outcome.effects:
+        return outcome
+    clean = epilog_done(outcome.cluster, EpilogDone(command.job_id, command.node, now_s=command.now_s))
+    effects = (*(each for each in outcome.effects if each != told), *clean.effects)
+    return Outcome(clean.cluster, outcome.reply, effects)
+
+
+def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)

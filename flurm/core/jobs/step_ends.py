@@ -1,12 +1,17 @@
 """What becomes of a job's other steps when one of them ends, or the job does.
 
-Steps that wait are called in their order when there may be room: so many of them, and those that have waited for long
-(slurm.conf(5), step_retry_count and step_retry_time), since a call costs a request and most of a thousand would come
-for nothing. One that was called and did not come has gone meanwhile.
+Steps that wait are called in their order when there may be room: as many as a step that has ended had CPUs for, and
+those that have waited for long (slurm.conf(5), step_retry_time), since a call costs a request and most would come for
+nothing. One that was called and did not come has gone meanwhile. A moment later the next ones are called, so many of
+them (step_retry_count), for the room that these have left.
 """
 
-from flurm.core.effects import CallSruns, Effect, News
+from itertools import accumulate
+
+from flurm.core.commands import CallWaitingSteps
+from flurm.core.effects import CallMoreSruns, CallSruns, Effect, News
 from flurm.core.jobs.step_queue import drained
+from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.steps import NO_STEPS, JobSteps, WaitingStep
 from flurm.core.records.tables import put
@@ -15,14 +20,31 @@ CALLED_AT_ONCE = 8
 CALLED_AFTER_S = 60
 
 
-def call_waiting(job_id: int, steps: JobSteps, now_s: int) -> tuple[JobSteps, tuple[Effect, ...]]:
+def call_waiting(
+    job_id: int, steps: JobSteps, now_s: int, freed_cpus: int | None = None
+) -> tuple[JobSteps, tuple[Effect, ...]]:
     """Have those sruns ask again for which there may be room now."""
     waiting = [each for each in steps.waiting if not each.called]
-    chosen = [
-        place < CALLED_AT_ONCE or now_s - each.since_s >= CALLED_AFTER_S for place, each in enumerate(waiting)
-    ]  # fmt: skip
-    marked = tuple(each.with_(called=called) for each, called in zip(waiting, chosen, strict=True))
-    return steps.with_(waiting=marked), called(job_id, marked)
+    first = waiting[:CALLED_AT_ONCE]
+    before = accumulate((each.cpus for each in first[:-1]), initial=0)
+    at_once = len(first) if freed_cpus is None else sum(cpus < max(freed_cpus, 1) for cpus in before)
+    marked = tuple(
+        each.with_(called=True) if place < at_once or now_s - each.since_s >= CALLED_AFTER_S else each
+        for place, each in enumerate(waiting)
+    )
+    more = () if all(each.called for each in marked[:CALLED_AT_ONCE]) else (CallMoreSruns(job_id),)
+    return steps.with_(waiting=marked), (*called(job_id, marked), *more)
+
+
+def call_more(cluster: Cluster, command: CallWaitingSteps) -> Outcome:
+    """Have the first of those ask again that were not called."""
+    steps = cluster.steps.get(command.job_id, NO_STEPS)
+    chosen = [place for place, each in enumerate(steps.waiting) if not each.called][:CALLED_AT_ONCE]
+    if not chosen:
+        return Outcome(cluster)
+    marked = tuple(each.with_(called=True) if place in chosen else each for place, each in enumerate(steps.waiting))
+    calls = called(command.job_id, tuple(marked[place] for place in chosen))
+    return Outcome(cluster.with_(steps=cluster.steps.set(command.job_id, steps.with_(waiting=marked))), effects=calls)
 
 
 def call_after_prolog(cluster: Cluster, job_id: int, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:

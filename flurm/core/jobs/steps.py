@@ -141,7 +141,7 @@ def ended(cluster: Cluster, command: StepEnded) -> Outcome:
         return Outcome(_put(cluster, job.id, steps.with_step(step), command.now_s))
     steps = steps.with_(running=tuple(each for each in steps.running if each.id != step.id))
     steps, begun = step_queue.go_on(cluster, job, steps, command.now_s)
-    steps, calls = step_ends.call_waiting(job.id, steps, command.now_s)
+    steps, calls = step_ends.call_waiting(job.id, steps, command.now_s, step.spec.cpus)
     cluster = _with_exit_status(cluster, job, step.exit_status)
     return Outcome(_put(cluster, job.id, steps, command.now_s), effects=(*begun, *calls))
 

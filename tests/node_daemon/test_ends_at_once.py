@@ -1,0 +1,45 @@
+"""A script that was all of its job: where the controller offers it, its end says that nothing is left."""
+
+from flurm.bridge.nodes.reports import ENDS_AT_ONCE, NOTHING_LEFT
+from protocol.constants import MessageType
+from protocol.errno import Errno
+from protocol.messages.replies import ReturnCode
+from tests.node.node import wait_until
+from tests.node_daemon.conftest import USER
+from tests.node_daemon.controller import kill
+from tests.thorough import thorough_only
+
+
+def test_a_job_is_forgotten_once_its_end_is_known_and_still_runs_only_once(cluster):
+    entry = cluster.place / "spool" / "job00007.0.batch"
+    assert cluster.launch(7, "echo ran >> count; exit 3", profile=ENDS_AT_ONCE) == 0
+    ended = cluster.ended(7)
+    assert (ended.job_rc, ended.user_id) == (3 << 8, NOTHING_LEFT)
+    wait_until(lambda: not entry.exists())
+    assert cluster.launch(7, "echo ran >> count", profile=ENDS_AT_ONCE) == 0
+    assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
+    assert (cluster.work / "count").read_text() == "ran\n"
+
+    assert cluster.launch(8, "true") == 0
+    assert cluster.ended(8).user_id == USER.pw_uid, "a controller that has offered nothing hears what slurmd says"
+
+
+@thorough_only
+def test_a_job_does_not_come_back_while_the_end_of_its_last_run_is_still_to_be_reported(cluster):
+    cluster.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=11))
+    assert cluster.launch(7, "true", profile=ENDS_AT_ONCE) == 0
+    cluster.ended(7)
+    assert cluster.launch(7, "true", restarts=1, profile=ENDS_AT_ONCE) == Errno.ESLURMD_CREDENTIAL_REVOKED
+    assert (cluster.place / "spool" / "job00007.0.batch" / "status").exists()
+    cluster.controller.answers = None
+    wait_until(lambda: cluster.launch(7, "true", restarts=1, profile=ENDS_AT_ONCE) == 0)
+
+
+@thorough_only
+def test_a_job_that_has_an_epilog_to_come_is_not_over_with_its_script(site):
+    site.says("epilog", "ran")
+    site.start()
+    assert site.launch(7, "true", profile=ENDS_AT_ONCE) == 0
+    assert site.ended(7).user_id == USER.pw_uid
+    assert site.terminate(7) == 0
+    assert site.said("epilog") == "ran"
