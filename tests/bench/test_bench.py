@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+import importlib.util
 import json
 import os
 
 import pytest
 
 from bench import __main__ as bench
-from bench import clib, load, profile, wire
+from bench import clib, hyperqueue, load, profile, wire
 from bench.checkout import HERE
 from bench.differences import Difference, Differences
 from bench.report import AHEAD, HALF, NO_MORE, Report, Row, at_most, times
@@ -190,3 +191,17 @@ def test_a_short_run_measures_one_controller_and_three_and_one_with_many_jobs(ca
     for rate, median_ms, p99_ms, shared in measured.values():
         assert float(rate) > 0 and float(median_ms) <= float(p99_ms) and float(shared) >= 1
     assert any("heard nothing, heartbeats" in line for line in lines)
+
+
+def test_the_table_beside_hyperqueue_says_who_is_ahead():
+    lines = hyperqueue.table({hyperqueue.THEIRS: [1.0, 2.0, 9.0], "map": [1.0], "array": [8.0]}).splitlines()
+    assert [line.split()[-2:] for line in lines[1:]] == [["0.50", "ahead"], ["4.00", "behind"]]
+
+
+@pytest.mark.slurm
+@pytest.mark.skipif(bool(LACKING), reason=f"needs {', '.join(LACKING)}")
+@pytest.mark.skipif(not importlib.util.find_spec("hyperqueue"), reason="needs the extra `bench`")
+@thorough_only
+def test_a_short_run_measures_hyperqueue_beside_map_and_array():
+    seconds = hyperqueue.measured(4, 1)
+    assert len(seconds) == 4 and all(took > 0 for (took,) in seconds.values())
