@@ -64,8 +64,8 @@ OURS_ALONE["epilog"] = OURS_ALONE["prolog"]
 THEIRS_ALONE: dict[str, set[str]] = {
     "prolog": set(),
     "epilog": set(),
-    "task_prolog": {"SLURM_WORKING_CLUSTER"},  # FLURM's node does not know it either for a batch script
-    "task_epilog": {"SLURM_WORKING_CLUSTER"},
+    "task_prolog": {"SLURM_WORKING_CLUSTER", "SLURM_NODE_ALIASES"},  # 24.11 gives a batch script neither
+    "task_epilog": {"SLURM_WORKING_CLUSTER", "SLURM_NODE_ALIASES"},
 }
 
 
