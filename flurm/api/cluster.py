@@ -15,7 +15,8 @@ from flurm.api.handle import Job, submitted
 from flurm.api.names import Named, number_of, several
 from flurm.api.options import Command, Value, described
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
-from flurm.client import following, jobs, states
+from flurm.bridge import states
+from flurm.client import following, jobs
 from flurm.client.nodes import load_nodes
 from protocol import messages as wire
 from protocol.constants import ShowFlag

@@ -7,7 +7,8 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from flurm.client import following, jobs, states
+from flurm.bridge import states
+from flurm.client import following, jobs
 from flurm.client.job_fields.reading import mebibytes
 from flurm.client.texts import user_name
 from protocol import messages as wire

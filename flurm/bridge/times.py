@@ -7,7 +7,7 @@ import time
 
 from protocol.constants import INFINITE
 
-__all__ = ["parse_minutes", "parse_moment"]
+__all__ = ["full_span", "parse_minutes", "parse_moment"]
 
 _UNITS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
 _SPAN = re.compile(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
@@ -31,6 +31,15 @@ def parse_minutes(text: str) -> int:
     else:
         seconds = int(first) * 60 + int(second or 0)
     return -(-seconds // 60)
+
+
+def full_span(seconds: int) -> str:
+    """`[days-]hours:minutes:seconds` with two digits each, as scontrol writes it."""
+    if seconds < 0:
+        return "INVALID"
+    days, rest = divmod(seconds, 86_400)
+    clock_text = f"{rest // 3600:02}:{rest % 3600 // 60:02}:{rest % 60:02}"
+    return f"{days}-{clock_text}" if days else clock_text
 
 
 def parse_moment(text: str, now_s: float) -> int:

@@ -14,12 +14,12 @@ from typing import Any
 import click
 
 from flurm.accounting.periods import day_of
+from flurm.bridge.times import full_span
 from flurm.cli import everyday
 from flurm.cli.common import columns
 from flurm.cli.main import config_option
 from flurm.client.accounting.asking import accounts, uid_of
 from flurm.client.sacct.fields import Line
-from flurm.client.texts import full_span
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol.constants import NO_VAL, DbdMessageType

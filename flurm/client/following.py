@@ -18,7 +18,8 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-from flurm.client import jobs, states
+from flurm.bridge import states
+from flurm.client import jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps.ends import exit_status

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from flurm.bridge.states import with_use
 from flurm.client.connection import Controller
-from flurm.client.states import with_use
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse
 

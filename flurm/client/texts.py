@@ -14,7 +14,6 @@ from protocol.constants import INFINITE, INFINITE16, NICE_OFFSET, NO_VAL, NO_VAL
 __all__ = [
     "amount",
     "clock",
-    "full_span",
     "group_name",
     "is_time_format",
     "memory",
@@ -40,15 +39,6 @@ def span(seconds: int) -> str:
     if days:
         return f"{days}-{hours:02}:{minutes:02}:{secs:02}"
     return f"{hours}:{minutes:02}:{secs:02}" if hours else f"{minutes}:{secs:02}"
-
-
-def full_span(seconds: int) -> str:
-    """`[days-]hours:minutes:seconds` with two digits each, as scontrol writes it."""
-    if seconds < 0:
-        return "INVALID"
-    days, rest = divmod(seconds, _DAY)
-    clock_text = f"{rest // _HOUR:02}:{rest % _HOUR // _MINUTE:02}:{rest % _MINUTE:02}"
-    return f"{days}-{clock_text}" if days else clock_text
 
 
 def moment(when_s: int, absent: str = "Unknown") -> str:

@@ -16,11 +16,13 @@ from flurm.client.sbatch.request import Script, describe
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.update import empty_job_change, job_change, understand
 from flurm.client.shortened import words
+from flurm.rest.tables import v38
 from protocol.messages import JobDescription, JobInfo
 
 NOT_SHOWN = {
     # parts of others, or the same in other words
     "array_task_str",
+    "billable_tres",
     "container__2",
     "exc_node_inx",
     "gres_total",
@@ -29,6 +31,7 @@ NOT_SHOWN = {
     "job_size_str",
     "node_inx",
     "req_node_inx",
+    "show_flags",
     "user_name",
     # 22.05's clients, whose texts ours print, show none of these
     "container_id",
@@ -93,7 +96,8 @@ def changed(key: str, text: str) -> JobDescription:
 
 
 def test_every_field_of_a_job_is_shown_or_known_not_to_be():
-    shown = {field.info.partition(".")[0] for field in JOB_FIELDS if field.squeue or field.json or field.show}
+    shown = {field.info.partition(".")[0] for field in JOB_FIELDS if field.squeue or field.show}
+    shown |= {row.source for row in v38.JOB.rows}
     assert set(JobInfo.__struct_fields__) - shown == NOT_SHOWN
 
 
@@ -119,7 +123,6 @@ def test_no_name_stands_for_two_things():
     kinds = (
         [column.letter for column in columns],
         chain.from_iterable(column.all_words() for column in columns),
-        [field.json.name or field.info for field in JOB_FIELDS if field.json],
         [key.lower() for key in UPDATES],
         [option.short for option in OPTIONS],
         chain.from_iterable(option.longs for option in OPTIONS),

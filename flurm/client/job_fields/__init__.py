@@ -1,7 +1,7 @@
 """The table of job fields: what FLURM's own clients know about a job, one row for each thing.
 
-sbatch's options and variables, the keys of `scontrol update`, squeue's letters and words, the keys of `--json` and the
-lines of `scontrol show job` are all derived from it. Rows stand by subject, and in the order of `scontrol show job`.
+sbatch's options and variables, the keys of `scontrol update`, squeue's letters and words and the lines of
+`scontrol show job` are all derived from it. Rows stand by subject, and in the order of `scontrol show job`.
 """
 
 from __future__ import annotations

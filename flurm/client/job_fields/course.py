@@ -7,13 +7,14 @@ import re
 import signal as signals
 from collections.abc import Callable
 
+from flurm.bridge.times import full_span
 from flurm.client import jobs
 from flurm.client.job_fields.reading import always, changed_moment, minutes, moment, whole_number, yes
-from flurm.client.job_fields.row import Change, Column, JobField, Key, Options, Update, View, also, line
-from flurm.client.job_fields.writing import json_known, when
+from flurm.client.job_fields.row import Change, Column, JobField, Options, Update, View, also, line
+from flurm.client.job_fields.writing import when
 from flurm.client.options import flag, takes
-from flurm.client.texts import full_span, span
 from flurm.client.texts import moment as moment_text
+from flurm.client.texts import span
 from protocol.constants import INFINITE, NO_VAL, JobFlag
 from protocol.messages import JobDescription, JobInfo
 
@@ -125,15 +126,15 @@ def _pending(job: JobInfo, view: View) -> str:
 FIELDS = (
     JobField("requeue", option=flag("requeue", variable="SBATCH_REQUEUE"), read=always(1),
         update=Update("Requ[eue]", whole_number),
-        squeue=Column("REQUEUE"), json=Key(80, write=bool), show=line("Requeue")),
+        squeue=Column("REQUEUE"), show=line("Requeue")),
     JobField("requeue", option=flag("no_requeue", variable="SBATCH_NO_REQUEUE"), read=always(0)),
-    JobField("restart_cnt", squeue=Column("RESTART_COUNT", words="restartcnt"), json=Key(82), show=also("Restarts")),
-    JobField("batch_flag", squeue=Column("BATCH_FLAG"), json=Key(10, write=bool), show=also("BatchFlag")),
+    JobField("restart_cnt", squeue=Column("RESTART_COUNT", words="restartcnt"), show=also("Restarts")),
+    JobField("batch_flag", squeue=Column("BATCH_FLAG"), show=also("BatchFlag")),
     JobField("reboot", option=flag("reboot"), read=always(1), update=Update("Reb[oot]", yes),
-        squeue=Column("REBOOT"), json=Key(78, write=bool), show=also("Reboot")),
-    JobField("exit_code", squeue=Column("EXIT_CODE", words="exit_code"), json=Key(37),
+        squeue=Column("REBOOT"), show=also("Reboot")),
+    JobField("exit_code", squeue=Column("EXIT_CODE", words="exit_code"),
         show=also("ExitCode", _exit_text)),
-    JobField("derived_ec", squeue=Column("DERIVED_EC"), json=Key(33, "derived_exit_code"),
+    JobField("derived_ec", squeue=Column("DERIVED_EC"),
         show=line("", text=_derived_exit)),
     JobField(squeue=Column("TIME", "M", words="timeused", text=lambda job, view: span(_used(job, view)),
             order=_used, cut="heading"),
@@ -141,36 +142,36 @@ FIELDS = (
     JobField("time_limit", option=takes("time", "t", variable="SBATCH_TIMELIMIT"),
         read=lambda given, now_s: minutes(given, now_s) or INFINITE,
         update=Update("TimeL[imit]", put=_change_limit, signed=""),
-        squeue=Column("TIME_LIMIT", "l", _limit, order=True, cut="heading"), json=Key(97, write=json_known),
+        squeue=Column("TIME_LIMIT", "l", _limit, order=True, cut="heading"),
         show=also("TimeLimit", _shown_limit)),
     JobField(squeue=Column("TIME_LEFT", "L", text=_left, order=_left_or_most, cut="heading")),
     JobField("time_min", option=takes("time_min"), read=minutes,
         update=Update("TimeM[in]", minutes),
         squeue=Column("TIME_MIN", write=lambda least: span(least * 60), words="mintime"),
-        json=Key(98, "time_minimum"), show=also("TimeMin", lambda least: _shown_minutes(least, "N/A"))),
-    JobField("submit_time", squeue=Column("SUBMIT_TIME", "V", when, order=True), json=Key(94),
+        show=also("TimeMin", lambda least: _shown_minutes(least, "N/A"))),
+    JobField("submit_time", squeue=Column("SUBMIT_TIME", "V", when, order=True),
         show=line("SubmitTime", moment_text)),
     JobField(squeue=Column("PENDING_TIME", text=_pending)),
     JobField("eligible_time", "begin_time", option=takes("begin", "b"), read=moment,
         update=Update("St[artTime] El[igibleTime]", changed_moment),
-        squeue=Column("ELIGIBLE_TIME", write=when), json=Key(34), show=also("EligibleTime", moment_text)),
-    JobField("accrue_time", squeue=Column("ACCRUE_TIME", write=when), json=Key(2),
+        squeue=Column("ELIGIBLE_TIME", write=when), show=also("EligibleTime", moment_text)),
+    JobField("accrue_time", squeue=Column("ACCRUE_TIME", write=when),
         show=line("AccrueTime", moment_text)),
-    JobField("resize_time", squeue=Column("RESIZE_TIME", write=when), json=Key(81),
+    JobField("resize_time", squeue=Column("RESIZE_TIME", write=when),
         show=line("ResizeTime", lambda time_s: moment_text(time_s) if time_s else None)),
     JobField("start_time",
-        squeue=Column("START_TIME", "S", when, order=_by_start), json=Key(88),
+        squeue=Column("START_TIME", "S", when, order=_by_start),
         show=line("StartTime", moment_text)),
     JobField("end_time", update=Update("En[dTime]", changed_moment),
-        squeue=Column("END_TIME", "e", text=_end("NONE", "N/A"), order=True), json=Key(35),
+        squeue=Column("END_TIME", "e", text=_end("NONE", "N/A"), order=True),
         show=also("EndTime", text=_end("Unknown", "Unknown"))),
     JobField("deadline", option=takes("deadline"), read=moment, update=Update("Dea[dline]", changed_moment),
-        squeue=Column("DEADLINE", write=when), json=Key(30), show=also("Deadline", when)),
-    JobField("preempt_time", squeue=Column("PREEMPT_TIME", write=when), json=Key(73)),
+        squeue=Column("DEADLINE", write=when), show=also("Deadline", when)),
+    JobField("preempt_time", squeue=Column("PREEMPT_TIME", write=when)),
     JobField("preemptable_time", show=line("", text=_preemption)),
-    JobField("suspend_time", json=Key(95), show=line("SuspendTime", lambda time_s: moment_text(time_s, "None"))),
-    JobField("pre_sus_time", json=Key(74), show=also("SecsPreSuspend")),
-    JobField("last_sched_eval", squeue=Column("LAST_SCHED_EVAL", write=when), json=Key(48, "last_sched_evaluation"),
+    JobField("suspend_time", show=line("SuspendTime", lambda time_s: moment_text(time_s, "None"))),
+    JobField("pre_sus_time", show=also("SecsPreSuspend")),
+    JobField("last_sched_eval", squeue=Column("LAST_SCHED_EVAL", write=when),
         show=also("LastSchedEval", moment_text)),
     JobField("bitflags",
         show=also("Scheduler", lambda flags: "Backfill" if flags & JobFlag.BACKFILL_SCHED else "Main")),

@@ -6,11 +6,12 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from flurm.bridge.times import full_span
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import always, count_from_0, if_any, minutes
-from flurm.client.job_fields.row import Change, Column, JobField, Key, Options, Part, Update, View, line, only
+from flurm.client.job_fields.row import Change, Column, JobField, Options, Part, Update, View, line, only
 from flurm.client.options import flag, maybe, takes
-from flurm.client.texts import full_span, span, user_name
+from flurm.client.texts import span, user_name
 from protocol.constants import JobFlag, OpenMode
 from protocol.messages import JobDescription, JobInfo
 
@@ -20,28 +21,6 @@ SWITCH_WAIT = "wait_for_switch"
 """How long to wait for `--switches`, where only a variable says it."""
 
 _OPEN_MODES = {"a": OpenMode.APPEND, "t": OpenMode.TRUNCATE}
-_FLAGS = (
-    (JobFlag.KILL_INV_DEP, "KILL_INV_DEP"),
-    (JobFlag.NO_KILL_INV_DEP, "NO_KILL_INV_DEP"),
-    (JobFlag.HAS_STATE_DIR, "HAS_STATE_DIR"),
-    (JobFlag.BACKFILL_TEST, "BACKFILL_TEST"),
-    (JobFlag.GRES_ENFORCE_BIND, "GRES_ENFORCE_BIND"),
-    (JobFlag.TEST_NOW_ONLY, "TEST_NOW_ONLY"),
-    (JobFlag.SPREAD_JOB, "SPREAD_JOB"),
-    (JobFlag.USE_MIN_NODES, "USE_MIN_NODES"),
-    (JobFlag.KILL_HURRY, "JOB_KILL_HURRY"),
-    (JobFlag.TRES_STR_CALC, "TRES_STR_CALC"),
-    (JobFlag.SIB_JOB_FLUSH, "SIB_JOB_FLUSH"),
-    (JobFlag.HET_JOB_FLAG, "HET_JOB_FLAG"),
-    (JobFlag.CPUS_SET, "JOB_CPUS_SET"),
-    (JobFlag.TOP_PRIO_TMP, "TOP_PRIO_TMP"),
-    (JobFlag.ACCRUE_OVER, "JOB_ACCRUE_OVER"),
-    (JobFlag.GRES_DISABLE_BIND, "GRES_DISABLE_BIND"),
-    (JobFlag.WAS_RUNNING, "JOB_WAS_RUNNING"),
-    (JobFlag.MEM_SET, "JOB_MEM_SET"),
-    (JobFlag.CRON_JOB, "CRON_JOB"),
-    (JobFlag.RESIZED, "JOB_RESIZED"),
-)
 
 
 def _open_mode(given: str, now_s: float) -> int:
@@ -138,26 +117,26 @@ def _dependency_part(flags: int) -> str | None:
 
 
 FIELDS = (
-    JobField("command", squeue=Column("COMMAND", "o"), json=Key(17), show=line("Command")),
+    JobField("command", squeue=Column("COMMAND", "o"), show=line("Command")),
     JobField("work_dir", option=takes("chdir", "D", "chdir", "workdir"), put=_put_work_dir, update=Update("Wo[rkDir]"),
-        squeue=Column("WORK_DIR", "Z"), json=Key(111, "current_working_directory"), show=line("WorkDir")),
+        squeue=Column("WORK_DIR", "Z"), show=line("WorkDir")),
     JobField("admin_comment", option=takes("admin_comment"), update=Update("AdminC[omment]", signed="="),
-        squeue=Column("ADMIN_COMMENT", words="admin_comment"), json=Key(3), show=_comment_line("AdminComment")),
-    JobField("system_comment", squeue=Column("SYSTEM_COMMENT", words="system_comment"), json=Key(96),
+        squeue=Column("ADMIN_COMMENT", words="admin_comment"), show=_comment_line("AdminComment")),
+    JobField("system_comment", squeue=Column("SYSTEM_COMMENT", words="system_comment"),
         show=_comment_line("SystemComment")),
     JobField("comment", option=takes("comment"), update=Update("Com[ment]"),
-        squeue=Column("COMMENT", "k"), json=Key(18), show=_comment_line("Comment")),
+        squeue=Column("COMMENT", "k"), show=_comment_line("Comment")),
     JobField("extra", option=takes("extra")),
     JobField("container", option=takes("container", variable="SBATCH_CONTAINER"),
-        squeue=Column("CONTAINER"), json=Key(19)),
+        squeue=Column("CONTAINER")),
     JobField("std_err", option=takes("error", "e", variable="SBATCH_ERROR"), put=_put_streams, update=Update("StdErr"),
         squeue=Column("STDERR", text=lambda job, view: job.std_err or _output(job, view)),
-        json=Key(91, "standard_error"), show=_stream_line("StdErr", lambda job: job.std_err or _output_pattern(job))),
+        show=_stream_line("StdErr", lambda job: job.std_err or _output_pattern(job))),
     JobField("std_in", option=takes("input", "i", variable="SBATCH_INPUT"), put=_put_streams, update=Update("StdIn"),
-        squeue=Column("STDIN", write=lambda path: path or "/dev/null"), json=Key(92, "standard_input"),
+        squeue=Column("STDIN", write=lambda path: path or "/dev/null"),
         show=_stream_line("StdIn", lambda job: job.std_in or "/dev/null")),
     JobField("std_out", option=takes("output", "o", variable="SBATCH_OUTPUT"), put=_put_streams,
-        update=Update("StdOut"), squeue=Column("STDOUT", text=_output), json=Key(93, "standard_output"),
+        update=Update("StdOut"), squeue=Column("STDOUT", text=_output),
         show=_stream_line("StdOut", _output_pattern)),
     JobField(asked="open_mode", option=takes("open_mode", variable="SBATCH_OPEN_MODE"), read=if_any(_open_mode)),
     JobField("req_switch", option=takes("switches", variable="SBATCH_REQ_SWITCH"), put=_put_switches,
@@ -166,12 +145,11 @@ FIELDS = (
     JobField("wait4switch", update=Update("wait-for-s[witch]", count_from_0),
         squeue=Column("WAIT4SWITCH", write=span)),
     JobField("burst_buffer", option=takes("bb", variable="SBATCH_BURST_BUFFER"), update=Update("B[urstBuffer]"),
-        squeue=Column("BURST_BUFFER"), json=Key(13), show=only("BurstBuffer")),
+        squeue=Column("BURST_BUFFER"), show=only("BurstBuffer")),
     JobField("burst_buffer", option=takes("bbf"), read=_read_burst_buffer),
-    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), json=Key(14)),
+    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE")),
     JobField("cronspec", show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=maybe("kill_on_invalid_dep"), read=_end_for_dependency,
-        json=Key(12, "flags", lambda flags: [word for flag, word in _FLAGS if flags & flag]),
         show=line("KillOInInvalidDependent", _dependency_part)),
     JobField("bitflags", option=flag("spread_job", variable="SBATCH_SPREAD_JOB"), read=always(JobFlag.SPREAD_JOB)),
     JobField("bitflags", option=flag("use_min_nodes", variable="SBATCH_USE_MIN_NODES"),
@@ -179,6 +157,5 @@ FIELDS = (
     JobField(asked="kill_on_node_fail", option=maybe("no_kill", "k", variable="SBATCH_NO_KILL"), read=_goes_on),
     JobField(asked="wait_all_nodes", option=takes("wait_all_nodes", variable="SBATCH_WAIT_ALL_NODES"),
         read=lambda word, now_s: {"0": 0, "1": 1}[word]),
-    JobField("show_flags", json=Key(85, write=lambda wire: ["SHOW_ALL", "SHOW_DETAIL", "SHOW_LOCAL"])),
     JobField("select_jobinfo", squeue=Column("", "s", lambda wire: "", words="selectjobinfo")),
 )  # fmt: skip

@@ -7,9 +7,8 @@ from typing import NamedTuple
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import NotACount, count
-from flurm.client.job_fields.row import Column, JobField, Key, Options, line
+from flurm.client.job_fields.row import Column, JobField, Options, line
 from flurm.client.job_fields.told import tell
-from flurm.client.job_fields.writing import json_known
 from flurm.client.options import takes
 from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
@@ -254,12 +253,9 @@ FIELDS = (
         put=_put_distribution),
     JobField(asked="mem_bind_type", option=takes("mem_bind", variable="SBATCH_MEM_BIND"), put=_put_memory),
     JobField("cpu_freq_min", option=takes("cpu_freq", variable="SBATCH_CPU_FREQ_REQ"), put=_put_speed,
-        json=Key(26, "cpu_frequency_minimum", json_known),
         show=line("", text=lambda job, view: speeds_asked(job) or None)),
-    JobField("cpu_freq_max", json=Key(27, "cpu_frequency_maximum", json_known)),
-    JobField("cpu_freq_gov", json=Key(28, "cpu_frequency_governor", json_known)),
     JobField("profile", option=takes("profile", variable="SBATCH_PROFILE"), put=_put_profile,
-        squeue=Column("PROFILE", write=_profile), json=Key(76, write=lambda wire: None)),
+        squeue=Column("PROFILE", write=_profile)),
     JobField(asked="acctg_freq", option=takes("acctg_freq", variable="SBATCH_ACCTG_FREQ"), read=_samples),
     JobField("power_flags", option=takes("power", variable="SBATCH_POWER"),
         read=lambda given, now_s: 1 if given == "level" else None, show=line("Power", lambda wire: "")),

@@ -7,7 +7,7 @@ from pathlib import Path
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import if_any
-from flurm.client.job_fields.row import Column, JobField, Key, Update, also, line, only
+from flurm.client.job_fields.row import Column, JobField, Update, also, line, only
 from flurm.client.job_fields.writing import or_empty, or_none, plain
 from flurm.client.options import takes
 from protocol.constants import JobFlag
@@ -33,22 +33,22 @@ def _nodes_in_file(given: str, now_s: float) -> str:
 FIELDS = (
     JobField("partition", option=takes("partition", "p", variable="SBATCH_PARTITION"), unasked=JobFlag.USE_DEFAULT_PART,
         update=Update("Pa[rtition]"),
-        squeue=Column("PARTITION", "P", order=True), json=Key(67), show=line("Partition")),
+        squeue=Column("PARTITION", "P", order=True), show=line("Partition")),
     JobField("alloc_node", squeue=Column("ALLOC_NODES"),
         show=also("", text=lambda job, view: f"AllocNode:Sid={plain(job.alloc_node)}:{job.alloc_sid}")),
     JobField("alloc_sid", squeue=Column("ALLOC_SID")),
     JobField("req_nodes", option=takes("nodelist", "w"), read=if_any(_folded), update=Update("ReqNodeL[ist] NodeList"),
-        squeue=Column("REQ_NODES", "n", or_empty, order=True), json=Key(79, "required_nodes"),
+        squeue=Column("REQ_NODES", "n", or_empty, order=True),
         show=line("ReqNodeList")),
     JobField("req_nodes", option=takes("nodefile", "F"), read=if_any(_nodes_in_file)),
     JobField("exc_nodes", option=takes("exclude", "x"), update=Update("Exc[NodeList]"),
-        squeue=Column("EXC_NODES", "x", or_empty, words=""), json=Key(36, "excluded_nodes"), show=also("ExcNodeList")),
+        squeue=Column("EXC_NODES", "x", or_empty, words=""), show=also("ExcNodeList")),
     JobField("nodes",
         squeue=Column("NODELIST", "N", or_empty, order=lambda job, view: jobs.first_node(job.nodes), cut="nothing"),
-        json=Key(55), show=line("NodeList", or_empty)),
+        show=line("NodeList", or_empty)),
     JobField(squeue=Column("NODELIST(REASON)", "R", jobs.reason_or_nodes, words="reasonlist", cut="nothing")),
     JobField("sched_nodes", squeue=Column("SCHEDNODES", "Y", cut="nothing"), show=also("SchedNodeList", or_none)),
-    JobField("batch_features", option=takes("batch"), json=Key(9), show=only("BatchFeatures")),
+    JobField("batch_features", option=takes("batch"), show=only("BatchFeatures")),
     JobField("batch_host", squeue=Column("EXEC_HOST", "B", lambda name: name or "n/a", words="batchhost", order=True),
-        json=Key(11), show=only("BatchHost")),
+        show=only("BatchHost")),
 )  # fmt: skip

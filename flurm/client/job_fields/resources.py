@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flurm.client.job_fields.gpus import put_gpus, read_bind, read_flags, read_frequency
 from flurm.client.job_fields.reading import count, if_any, mebibytes
-from flurm.client.job_fields.row import Column, JobField, Key, Options, Update, only
+from flurm.client.job_fields.row import Column, JobField, Options, Update, only
 from flurm.client.job_fields.writing import or_na
 from flurm.client.options import takes
 from protocol.messages import JobDescription
@@ -42,28 +42,28 @@ def _per_gpu(given: str, now_s: float) -> str:
 
 FIELDS = (
     JobField("cpus_per_tres", option=takes("cpus_per_gpu", variable="SBATCH_CPUS_PER_GPU"), read=_per_gpu,
-        squeue=Column("CPUS_PER_TRES", write=or_na, words="cpus-per-tres"), json=Key(29), show=only("CpusPerTres")),
+        squeue=Column("CPUS_PER_TRES", write=or_na, words="cpus-per-tres"), show=only("CpusPerTres")),
     JobField("mem_per_tres", option=takes("mem_per_gpu", variable="SBATCH_MEM_PER_GPU"), put=_put_memory_per_gpu,
-        squeue=Column("MEM_PER_TRES", write=or_na, words="mem-per-tres"), json=Key(53, "memory_per_tres"),
+        squeue=Column("MEM_PER_TRES", write=or_na, words="mem-per-tres"),
         show=only("MemPerTres")),
     JobField("tres_bind", option=takes("gpu_bind"), read=read_bind,
-        squeue=Column("TRES_BIND", write=or_na, words="tres-bind"), json=Key(100),
+        squeue=Column("TRES_BIND", write=or_na, words="tres-bind"),
         show=only("TresBind")),
     JobField("tres_freq", option=takes("gpu_freq"), read=read_frequency,
-        squeue=Column("TRES_FREQ", write=or_na, words="tres-freq"), json=Key(101),
+        squeue=Column("TRES_FREQ", write=or_na, words="tres-freq"),
         show=only("TresFreq")),
     JobField("tres_per_job", option=takes("gpus", "G", variable="SBATCH_GPUS"), read=_gpus,
-        squeue=Column("TRES_PER_JOB", write=or_na, words="tres-per-job"), json=Key(102), show=only("TresPerJob")),
+        squeue=Column("TRES_PER_JOB", write=or_na, words="tres-per-job"), show=only("TresPerJob")),
     JobField("tres_per_node", option=takes("gres", variable="SBATCH_GRES"), put=_put_gres,
         update=Update("Gr[es]", lambda given, now_s: _tres(given, "gres") if given else ""),
-        squeue=Column("TRES_PER_NODE", "b", or_na, words="gres tres-per-node", order=True), json=Key(103),
+        squeue=Column("TRES_PER_NODE", "b", or_na, words="gres tres-per-node", order=True),
         show=only("TresPerNode")),
     JobField("tres_per_node", option=takes("gpus_per_node", variable="SBATCH_GPUS_PER_NODE"), put=_put_gres),
     JobField("tres_per_socket", option=takes("gpus_per_socket"), read=_gpus,
-        squeue=Column("TRES_PER_SOCKET", write=or_na, words="tres-per-socket"), json=Key(104),
+        squeue=Column("TRES_PER_SOCKET", write=or_na, words="tres-per-socket"),
         show=only("TresPerSocket")),
     JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,
-        squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), json=Key(105), show=only("TresPerTask")),
+        squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), show=only("TresPerTask")),
     JobField(asked="ntasks_per_tres", option=takes("ntasks_per_gpu"), put=put_gpus),
     JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=read_flags),
 )  # fmt: skip

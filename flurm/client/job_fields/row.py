@@ -21,7 +21,7 @@ from protocol.constants import JobFlag
 from protocol.messages import JobDescription, JobInfo
 from protocol.schema import Record
 
-__all__ = ["Change", "Column", "JobField", "Key", "Options", "Part", "Update", "View", "also", "line", "only"]
+__all__ = ["Change", "Column", "JobField", "Options", "Part", "Update", "View", "also", "line", "only"]
 
 Options = Mapping[str, str | None]
 """sbatch's options by their names, each with its argument."""
@@ -57,14 +57,6 @@ class Column(NamedTuple):
     def all_words(self) -> list[str]:
         """The words for `-O`, in lower case."""
         return (self.header.lower().replace("_", "") if self.words is None else self.words).split()
-
-
-class Key(NamedTuple):
-    """`--json`'s: its place in Slurm's order of keys (else the end), and its name where `JobInfo` has another."""
-
-    place: int = 1000
-    name: str = ""
-    write: Write = writing.or_empty
 
 
 class Part(NamedTuple):
@@ -129,7 +121,6 @@ class JobField(NamedTuple):
     unasked: JobFlag = JobFlag(0)
     update: Update | None = None
     squeue: Column | None = None
-    json: Key | None = None
     show: Part | None = None
 
     @property

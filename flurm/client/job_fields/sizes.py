@@ -4,15 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from flurm.bridge.times import full_span
 from flurm.client import jobs
-from flurm.client.job_fields.allocated import allocated_document, allocated_lines
+from flurm.client.job_fields.allocated import allocated_lines
 from flurm.client.job_fields.counts import put_counts
 from flurm.client.job_fields.reading import always, count, count_from_0, if_any, mebibytes, minutes, yes
-from flurm.client.job_fields.row import Change, Column, JobField, Key, Update, View, also, line, only
-from flurm.client.job_fields.writing import json_known, or_na16, plain
+from flurm.client.job_fields.row import Change, Column, JobField, Update, View, also, line, only
+from flurm.client.job_fields.writing import or_na16, plain
 from flurm.client.options import flag, maybe, takes
-from flurm.client.texts import amount, full_span, memory, span, star
-from protocol.constants import CORE_SPEC_THREAD, INFINITE, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
+from flurm.client.texts import amount, memory, span, star
+from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
 from protocol.hostlist import count as count_nodes
 from protocol.messages import JobInfo
 from protocol.messages.common import MultiCoreData
@@ -20,9 +21,6 @@ from protocol.messages.common import MultiCoreData
 __all__ = ["FIELDS"]
 
 _EXCLUSIVE = {"": JobShared.NONE, "user": JobShared.USER, "mcs": JobShared.MCS}
-
-
-_SHARED = {0: "none", 1: "shared", 2: "user", 3: "mcs"}
 
 
 def _change_range(least_field: str, most_field: str) -> Callable[[Change, str], None]:
@@ -119,108 +117,91 @@ FIELDS = (
         update=Update("NumNodes ReqNodes", put=_change_range("min_nodes", "max_nodes")),
         squeue=Column("NODES", "D", words="numnodes", text=lambda job, view: str(jobs.node_count(job)),
             order=lambda job, view: jobs.node_count(job)),
-        json=Key(62, "node_count"), show=line("NumNodes", text=_node_numbers)),
-    JobField("max_nodes", squeue=Column("MAX_NODES", text=lambda job, view: str(job.max_nodes or job.num_nodes)),
-        json=Key(51)),
+        show=line("NumNodes", text=_node_numbers)),
+    JobField("max_nodes", squeue=Column("MAX_NODES", text=lambda job, view: str(job.max_nodes or job.num_nodes))),
     JobField("num_cpus", "min_cpus", update=Update("NumCPU[s]", put=_change_range("min_cpus", "max_cpus")),
         squeue=Column("CPUS", "C", words="numcpus", order=True), show=also("NumCPUs")),
-    JobField(json=Key(61, "cpus", lambda job: None if job.num_tasks in (NO_VAL, INFINITE) else job.num_cpus)),
-    JobField("max_cpus", squeue=Column("MAX_CPUS", text=lambda job, view: str(job.max_cpus or job.num_cpus)),
-        json=Key(50)),
+    JobField("max_cpus", squeue=Column("MAX_CPUS", text=lambda job, view: str(job.max_cpus or job.num_cpus))),
     JobField("num_tasks", option=takes("ntasks", "n"), put=put_counts, update=Update("NumTasks ReqProcs", count_from_0),
-        squeue=Column("TASKS", words="numtasks"), json=Key(63, "tasks", json_known),
+        squeue=Column("TASKS", words="numtasks"),
         show=also("NumTasks", lambda tasks: "N/A" if tasks == NO_VAL else str(tasks))),
     JobField("cpus_per_task", option=takes("cpus_per_task", "c"), put=put_counts,
         update=Update("CPUsPerTa[sk]", count),
         squeue=Column("CPUS_PER_TASK", write=or_na16, words="cpus-per-task"),
         show=also("CPUs/Task", lambda cpus: "N/A" if cpus == NO_VAL16 else str(cpus))),
-    JobField("cpus_per_task", json=Key(25, "cpus_per_task", lambda cpus: None)),
     JobField("boards_per_node", squeue=Column("S:C:T", "z", _sockets_cores_threads, words="sct",
             order=_by_shape),
         show=also("ReqB:S:C:T", _boards_and_all)),
     JobField("boards_per_node.boards_per_node", squeue=Column("BOARDS_PER_NODE")),
-    JobField("boards_per_node.sockets_per_board", squeue=Column("SOCKETS_PER_BOARD", write=or_na16, words="sperboard"),
-        json=Key(86, "sockets_per_board")),
+    JobField("boards_per_node.sockets_per_board", squeue=Column("SOCKETS_PER_BOARD", write=or_na16, words="sperboard")),
     JobField("boards_per_node.cores_per_socket", "cores_per_socket", option=takes("cores_per_socket"), read=count,
         update=Update("ReqC[ores]", count),
-        squeue=Column("CORES_PER_SOCKET", "I", star, words="cores", order=True),
-        json=Key(23, "cores_per_socket", json_known)),
+        squeue=Column("CORES_PER_SOCKET", "I", star, words="cores", order=True)),
     JobField("boards_per_node.threads_per_core", "threads_per_core",
         option=takes("threads_per_core", variable="SBATCH_THREADS_PER_CORE"), read=count,
         update=Update("ReqT[hreads]", count),
-        squeue=Column("THREADS_PER_CORE", "J", star, words="threads", order=True),
-        json=Key(99, "threads_per_core", json_known)),
-    JobField("tres_req_str", json=Key(106)),
+        squeue=Column("THREADS_PER_CORE", "J", star, words="threads", order=True)),
     JobField("tres_alloc_str",
         squeue=Column("TRES_ALLOC", words="tres-alloc tres",
             text=lambda job, view: job.tres_alloc_str or job.tres_req_str or "N/A"),
-        json=Key(107), show=line("TRES", text=lambda job, view: plain(job.tres_alloc_str or job.tres_req_str))),
-    JobField("billable_tres", json=Key(24, write=lambda billed: None if billed == NO_VAL else billed)),
+        show=line("TRES", text=lambda job, view: plain(job.tres_alloc_str or job.tres_req_str))),
     JobField("boards_per_node.sockets_per_node", "sockets_per_node", option=takes("sockets_per_node"), read=count,
         update=Update("ReqS[ockets]", count),
         squeue=Column("SOCKETS_PER_NODE", "H", star, words="sockets", order=True),
-        json=Key(87, "sockets_per_node", json_known), show=line("Socks/Node", star)),
+        show=line("Socks/Node", star)),
     JobField("ntasks_per_node", option=takes("ntasks_per_node"), read=count,
         update=Update("Ta[sksPerNode]", count),
-        squeue=Column("NTASKS_PER_NODE", write=or_na16, words="ntpernode"), json=Key(58, "tasks_per_node", json_known),
+        squeue=Column("NTASKS_PER_NODE", write=or_na16, words="ntpernode"),
         show=also("NtasksPerN:B:S:C", text=_tasks_per)),
-    JobField("boards_per_node.ntasks_per_board", squeue=Column("NTASKS_PER_BOARD", write=or_na16, words="ntperboard"),
-        json=Key(60, "tasks_per_board", json_known)),
+    JobField("boards_per_node.ntasks_per_board", squeue=Column("NTASKS_PER_BOARD", write=or_na16, words="ntperboard")),
     JobField("boards_per_node.ntasks_per_socket", "ntasks_per_socket", option=takes("ntasks_per_socket"), read=count,
-        squeue=Column("NTASKS_PER_SOCKET", write=or_na16, words="ntpersocket"),
-        json=Key(59, "tasks_per_socket", json_known)),
+        squeue=Column("NTASKS_PER_SOCKET", write=or_na16, words="ntpersocket")),
     JobField("boards_per_node.ntasks_per_core", "ntasks_per_core", option=takes("ntasks_per_core"), read=count,
-        squeue=Column("NTASKS_PER_CORE", write=or_na16, words="ntpercore"), json=Key(57, "tasks_per_core", json_known)),
+        squeue=Column("NTASKS_PER_CORE", write=or_na16, words="ntpercore")),
     JobField("core_spec", option=takes("core_spec", "S", variable="SBATCH_CORE_SPEC"), read=count_from_0,
         update=Update("Core[Spec]", count_from_0),
-        squeue=Column("CORE_SPEC", "X", _core_spec), json=Key(21, write=json_known),
+        squeue=Column("CORE_SPEC", "X", _core_spec),
         show=also("", text=_core_spec_part)),
     JobField("core_spec", option=takes("thread_spec", variable="SBATCH_THREAD_SPEC"),
-        read=_threads, update=Update("Thre[adSpec]", _threads),
-        json=Key(22, "thread_spec", lambda wire: None)),
-    JobField("job_resrcs", json=Key(46, "job_resources", allocated_document), show=line("", text=allocated_lines)),
-    JobField("gres_detail_str", json=Key(42, "gres_detail", lambda texts: [text or "" for text in texts])),
+        read=_threads, update=Update("Thre[adSpec]", _threads)),
+    JobField("job_resrcs", show=line("", text=allocated_lines)),
     JobField("pn_min_cpus", option=takes("mincpus"), put=put_counts, update=Update("MinC[PUsNode]", count_from_0),
-        squeue=Column("MIN_CPUS", "c", text=_least("pn_min_cpus"), order=True), json=Key(71, "minimum_cpus_per_node"),
+        squeue=Column("MIN_CPUS", "c", text=_least("pn_min_cpus"), order=True),
         show=line("MinCPUsNode")),
     JobField("pn_min_memory", option=takes("mem", variable="SBATCH_MEM_PER_NODE"), read=mebibytes,
         update=Update("MinMemoryN[ode]", mebibytes),
         squeue=Column("MIN_MEMORY", "m", text=_least("pn_min_memory", "M"),
             order=lambda job, view: job.pn_min_memory & ~MEM_PER_CPU),
-        json=Key(69, "memory_per_node", lambda wire: None if wire & MEM_PER_CPU else json_known(wire) or None),
         show=also("", text=_memory_part)),
     JobField("pn_min_memory", option=takes("mem_per_cpu", variable="SBATCH_MEM_PER_CPU"),
         read=lambda given, now_s: mebibytes(given, now_s) | MEM_PER_CPU,
-        update=Update("MinMemoryC[PU]", lambda given, now_s: mebibytes(given, now_s) | MEM_PER_CPU),
-        json=Key(70, "memory_per_cpu", lambda wire: json_known(wire & ~MEM_PER_CPU) if wire & MEM_PER_CPU else None)),
+        update=Update("MinMemoryC[PU]", lambda given, now_s: mebibytes(given, now_s) | MEM_PER_CPU)),
     JobField("pn_min_tmp_disk", option=takes("tmp"), read=if_any(mebibytes),
         update=Update("MinTm[pDiskNode]", count_from_0),
         squeue=Column("MIN_TMP_DISK", "d", text=_least("pn_min_tmp_disk", "M"), order=True),
-        json=Key(72, "minimum_tmp_disk_per_node"),
         show=also("MinTmpDiskNode", memory)),
     JobField("features", option=takes("constraint", "C", variable="SBATCH_CONSTRAINT"), update=Update("F[eatures]"),
-        squeue=Column("FEATURES", "f", words="feature", order=True), json=Key(38), show=line("Features")),
+        squeue=Column("FEATURES", "f", words="feature", order=True), show=line("Features")),
     JobField("delay_boot", option=takes("delay_boot", variable="SBATCH_DELAY_BOOT"),
         read=_boot_delay, update=Update("Delay[Boot]", _boot_delay),
-        squeue=Column("DELAY_BOOT", write=span), json=Key(31), show=also("DelayBoot", full_span)),
+        squeue=Column("DELAY_BOOT", write=span), show=also("DelayBoot", full_span)),
     JobField("cluster_features", option=takes("cluster_constraint", variable="SBATCH_CLUSTER_CONSTRAINT"),
         update=Update("ClusterF[eatures]"),
-        squeue=Column("CLUSTER_FEATURES", words="clusterfeature"), json=Key(16), show=only("ClusterFeatures")),
+        squeue=Column("CLUSTER_FEATURES", words="clusterfeature"), show=only("ClusterFeatures")),
     JobField("prefer", option=takes("prefer"), update=Update("Pre[fer]"),
-        squeue=Column("PREFER"), json=Key(68), show=only("Prefer")),
+        squeue=Column("PREFER"), show=only("Prefer")),
     JobField("resv_name", "reservation", option=takes("reservation", variable="SBATCH_RESERVATION"),
         update=Update("Res[ervationName]"),
-        squeue=Column("RESERVATION", "v", order=True), json=Key(83), show=only("Reservation")),
+        squeue=Column("RESERVATION", "v", order=True), show=only("Reservation")),
     JobField("shared", option=flag("oversubscribe", "s", "oversubscribe", "share"), read=always(int(JobShared.OK)),
         update=Update("Ov[erSubscribe] Sh[ared]", _shared),
         squeue=Column("OVER_SUBSCRIBE", "h", jobs.share_word, order=True),
-        json=Key(84, write=lambda shared: None if shared == NO_VAL16 else _SHARED.get(shared, shared)),
         show=line("OverSubscribe", jobs.share_word)),
     JobField("shared", option=maybe("exclusive", variable="SBATCH_EXCLUSIVE"), read=_exclusive),
     JobField("contiguous", option=flag("contiguous"), read=always(1), update=Update("Con[tiguous]", yes),
-        squeue=Column("CONTIGUOUS", "O", order=True), json=Key(20, write=bool), show=also("Contiguous")),
+        squeue=Column("CONTIGUOUS", "O", order=True), show=also("Contiguous")),
     JobField("licenses", option=takes("licenses", "L"), update=Update("L[icenses]"),
-        squeue=Column("LICENSES", "W"), json=Key(49), show=also("Licenses")),
+        squeue=Column("LICENSES", "W"), show=also("Licenses")),
     JobField("network", option=takes("network", variable="SBATCH_NETWORK"),
         squeue=Column("NETWORK"), show=also("Network")),
     JobField(asked="overcommit", option=flag("overcommit", "O", variable="SBATCH_OVERCOMMIT"), read=always(1)),

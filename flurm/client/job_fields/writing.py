@@ -1,16 +1,13 @@
-"""From values of the wire to what is shown: texts for squeue and scontrol, values for JSON."""
+"""From values of the wire to what is shown: texts for squeue and scontrol."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Any
 
 from flurm.client.texts import moment
-from protocol.constants import INFINITE, INFINITE16, NO_VAL, NO_VAL16, NO_VAL64
+from protocol.constants import INFINITE16, NO_VAL16
 
-__all__ = ["json_known", "known_name", "or_empty", "or_na", "or_na16", "or_none", "plain", "when"]
-
-_ABSENT = {NO_VAL, NO_VAL16, INFINITE, INFINITE16, NO_VAL64}
+__all__ = ["or_empty", "or_na", "or_na16", "or_none", "plain", "when"]
 
 
 def plain(value: Any) -> str:
@@ -41,16 +38,3 @@ def when(value: int) -> str:
 def or_empty(value: Any) -> Any:
     """The value; a string that is not there is an empty one."""
     return "" if value is None else value
-
-
-def known_name(look_up: Callable[[int], Sequence[Any]], number: int) -> str | None:
-    """The name of a user or group for JSON, None where there is none."""
-    try:
-        return str(look_up(number)[0])
-    except KeyError:
-        return None
-
-
-def json_known(value: int) -> int | None:
-    """A number, None where it was not asked for or has no end."""
-    return None if value in _ABSENT else value

@@ -6,7 +6,9 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flurm.accounting.tres import amounts
-from flurm.client import states, texts
+from flurm.bridge import states
+from flurm.bridge.times import full_span
+from flurm.client import texts
 from flurm.client.accounting.asking import Accounts
 from flurm.client.accounting.table import Column
 from flurm.core.jobs.targets import describe
@@ -71,11 +73,7 @@ def _exit(status: int) -> str:
 
 def _cpu(microseconds: int) -> str:
     seconds, milliseconds = divmod(microseconds // 1000, 1000)
-    return (
-        texts.full_span(seconds)
-        if seconds >= 3600 or not milliseconds
-        else f"{texts.full_span(seconds)[3:]}.{milliseconds:03}"
-    )
+    return full_span(seconds) if seconds >= 3600 or not milliseconds else f"{full_span(seconds)[3:]}.{milliseconds:03}"
 
 
 def _limit(minutes: int, written: Callable[[int], object]) -> object:
@@ -122,9 +120,9 @@ COLUMNS = (
     Column("Eligible", 19, lambda line: texts.moment(line.step.start if line.step else line.job.eligible)),
     Column("Start", 19, lambda line: "None" if line.it.start == NO_VAL else texts.moment(line.it.start)),
     Column("End", 19, lambda line: texts.moment(line.it.end)),
-    Column("Elapsed", 10, lambda line: texts.full_span(line.it.elapsed)),
+    Column("Elapsed", 10, lambda line: full_span(line.it.elapsed)),
     Column("ElapsedRaw", 10, lambda line: line.it.elapsed),
-    Column("Suspended", 10, lambda line: texts.full_span(line.it.suspended)),
+    Column("Suspended", 10, lambda line: full_span(line.it.suspended)),
     Column("NodeList", 15, lambda line: line.it.nodes),
     Column("AllocCPUS", 10, lambda line: line.has(CPU)),
     Column("NCPUS", 10, lambda line: line.has(CPU)),
@@ -135,7 +133,7 @@ COLUMNS = (
     Column("ReqMem", 10, lambda line: None if line.step else texts.amount(line.wants(MEMORY), "M")),
     Column("AllocTRES", 10, lambda line: line.accounts.tres_text(line.it.tres_alloc_str)),
     Column("ReqTRES", 10, lambda line: None if line.step else line.accounts.tres_text(line.job.tres_req_str)),
-    Column("CPUTime", 10, lambda line: texts.full_span(line.it.elapsed * line.has(CPU))),
+    Column("CPUTime", 10, lambda line: full_span(line.it.elapsed * line.has(CPU))),
     Column("CPUTimeRAW", 10, lambda line: line.it.elapsed * line.has(CPU)),
     Column("TotalCPU", 10, lambda line: _cpu(line.cpu_us())),
     Column("UserCPU", 10, lambda line: _cpu(line.cpu_us("user"))),
@@ -148,7 +146,7 @@ COLUMNS = (
     _of_job("GID", 6, "gid"),
     _of_job("Partition", 10, "partition"),
     _of_job("Priority", 10, "priority"),
-    _of_job("Timelimit", 10, "timelimit", lambda limit: _limit(limit, lambda minutes: texts.full_span(60 * minutes))),
+    _of_job("Timelimit", 10, "timelimit", lambda limit: _limit(limit, lambda minutes: full_span(60 * minutes))),
     _of_job("TimelimitRaw", 10, "timelimit", lambda limit: _limit(limit, str)),
     _of_job("DerivedExitCode", 15, "derived_ec", _exit),
     _of_job("Comment", 14, "derived_es"),
@@ -157,7 +155,7 @@ COLUMNS = (
     _of_job("Reservation", 20, "resv_name"),
     _of_job("WCKey", 10, "wckey"),
     _of_job("WorkDir", 20, "work_dir"),
-    *_extremes("CPU", (10, 10, 10, 10), "in_min", CPU, lambda ms: texts.full_span(ms // 1000)),
+    *_extremes("CPU", (10, 10, 10, 10), "in_min", CPU, lambda ms: full_span(ms // 1000)),
     *_extremes("RSS", (10, 10, 10, 10), "in_max", MEMORY, texts.amount),
     *_extremes("VMSize", (10, 14, 14, 10), "in_max", VIRTUAL_MEMORY, texts.amount),
     *_extremes("Pages", (8, 12, 14, 10), "in_max", PAGES, texts.amount),

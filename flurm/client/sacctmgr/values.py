@@ -6,8 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from flurm.bridge.times import parse_minutes
-from flurm.client import texts
+from flurm.bridge.times import full_span, parse_minutes
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.config.values import memory_mib
@@ -49,7 +48,7 @@ SHARES = Kind(
 )
 MINUTES = Kind(
     lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
-    lambda value, _: texts.full_span(60 * value) if value < NO_VAL else None,
+    lambda value, _: full_span(60 * value) if value < NO_VAL else None,
 )
 FACTOR = Kind(lambda text, _: float(INFINITE if text == "-1" else text), lambda n, _: f"{n:f}" if n < NO_VAL else None)
 TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))

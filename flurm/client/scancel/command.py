@@ -11,12 +11,12 @@ from collections.abc import Callable
 
 import msgspec
 
+from flurm.bridge.states import job_state_named
 from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import job_id_text, on_node
 from flurm.client.options import flag, parse, takes
-from flurm.client.states import job_state_named
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand

@@ -5,13 +5,13 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 
-from flurm.bridge.times import parse_minutes, parse_moment
+from flurm.bridge.times import full_span, parse_minutes, parse_moment
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.scontrol.pairs import Pair, Setter, text
 from flurm.client.scontrol.show_job import join_lines
 from flurm.client.shortened import find
-from flurm.client.texts import full_span, moment, or_null
+from flurm.client.texts import moment, or_null
 from protocol.constants import NO_VAL, NO_VAL64, MessageType
 from protocol.constants import ReservationFlag as F
 from protocol.messages import ReservationInfo, ReservationInfoRequest, ReservationInfoResponse, ReservationUpdate

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
+from flurm.bridge.states import node_base_word, node_flag_words, partition_state
+from flurm.bridge.times import full_span
 from flurm.client.scontrol.show_job import join_lines
-from flurm.client.states import node_base_word, node_flag_words, partition_state
-from flurm.client.texts import amount, full_span, moment, or_null, user_name
+from flurm.client.texts import amount, moment, or_null, user_name
 from protocol.constants import (
     INFINITE,
     MEM_PER_CPU,

@@ -5,8 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from flurm.bridge.times import full_span
 from flurm.client.scontrol.show_cluster import memory_limit, preempt_text
-from flurm.client.texts import full_span, moment, user_name
+from flurm.client.texts import moment, user_name
 from protocol.constants import (
     INFINITE,
     NO_VAL,

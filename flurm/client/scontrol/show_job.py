@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from flurm.bridge.states import job_state
+from flurm.bridge.times import full_span
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.layout import speeds_asked
 from flurm.client.job_fields.row import View
 from flurm.client.squeue.fields import step_id_text
-from flurm.client.states import job_state
-from flurm.client.texts import full_span, moment, or_null
+from flurm.client.texts import moment, or_null
 from protocol.constants import INFINITE, JobState
 from protocol.hostlist import count
 from protocol.messages import JobInfo, NodeInfo, StepInfo

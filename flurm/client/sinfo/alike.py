@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
+from flurm.bridge.states import node_state
 from flurm.client.layout import Column
-from flurm.client.states import node_state
 from protocol.constants import PartitionFlag
 from protocol.messages import NodeInfo, PartitionInfo
 

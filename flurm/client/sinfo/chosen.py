@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 import msgspec
 
+from flurm.bridge.states import NODE_STATE_WORDS
 from flurm.client.errors import CommandError
-from flurm.client.states import NODE_STATE_WORDS
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.hostlist import expand
 from protocol.messages import NodeInfo

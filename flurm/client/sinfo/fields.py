@@ -5,9 +5,9 @@ from __future__ import annotations
 import pwd
 from collections.abc import Callable
 
+from flurm.bridge.states import node_state, node_state_complete, partition_state
 from flurm.client.layout import Cut, Field
 from flurm.client.sinfo.groups import Group
-from flurm.client.states import node_state, node_state_complete, partition_state
 from flurm.client.texts import moment, or_null, span
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag, PreemptMode
 from protocol.messages import NodeInfo, PartitionInfo

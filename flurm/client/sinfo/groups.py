@@ -8,7 +8,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.client.states import partition_state
+from flurm.bridge.states import partition_state
 from protocol.constants import NodeState, NodeStateFlag, PartitionFlag
 from protocol.hostlist import expand, fold_sorted
 from protocol.messages import NodeInfo, PartitionInfo

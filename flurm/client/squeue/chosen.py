@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from flurm.bridge.states import JOB_STATE_WORDS, job_state_named
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrowed
 from flurm.client.squeue.fields import step_id_text
-from flurm.client.states import JOB_STATE_WORDS, job_state_named
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import JobInfo, StepInfo
 

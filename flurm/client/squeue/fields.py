@@ -8,12 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from flurm.bridge.states import job_state
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.layout import speed_text
 from flurm.client.job_fields.row import Column, JobField, View
 from flurm.client.job_fields.writing import or_empty, plain
 from flurm.client.layout import Cut, Field
-from flurm.client.states import job_state
 from flurm.client.texts import moment, span, user_name
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
 from protocol.messages import JobInfo, StepInfo

@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from flurm.bridge.shown.nodes import state_word
-from flurm.client.states import node_state, with_use
+from flurm.bridge.states import node_state, with_use
 from flurm.core.records.enums import NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node

@@ -15,7 +15,7 @@ from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
-from flurm.client.states import job_state_compact, job_state_named
+from flurm.bridge.states import job_state_compact, job_state_named
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job

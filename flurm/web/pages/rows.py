@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.shown.jobs import requested_cpus, requested_memory_mib, time_limit_min
+from flurm.bridge.states import job_state
 from flurm.bridge.users import user_name
-from flurm.client.states import job_state
 from flurm.core.jobs.arrays import label, tasks_of
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import describe
