@@ -14,10 +14,10 @@ import msgspec
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
-from protocol.constants import MessageType
+from protocol.constants import NO_VAL, NOBODY, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import JobDescription, ReturnCode
+from protocol.messages import BuildInfoResponse, JobDescription, ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -34,10 +34,14 @@ _COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "t
 
 
 class AnyRelease(Controller):
-    """The same controllers, asked in a version that they understand."""
+    """The same controllers, asked in a version that they understand.
 
-    def __init__(self, known: Controller) -> None:
+    With `tells_of_the_key` the message of a refused credential is printed, for a command that prints numbers alone.
+    """
+
+    def __init__(self, known: Controller, *, tells_of_the_key: bool = False) -> None:
         vars(self).update(vars(known))
+        self._tells_of_the_key = tells_of_the_key
         self.version: int | None = None
 
     def ask(
@@ -60,9 +64,11 @@ class AnyRelease(Controller):
             if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 why = "it has another key, or the clocks differ"
                 error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
+                if self._tells_of_the_key:
+                    super()._tell_of_the_key(address or self.addresses[0])
             raise
         self.version = self.version or (spoken if spoken in SPOKEN else None)
-        return answer
+        return _as_in_22_05(answer)
 
     def _tell_of_the_key(self, address: tuple[str, int]) -> None:
         """Nothing is printed: slurmctld 24.11 says the same of a version that is too old."""
@@ -88,10 +94,24 @@ class AnyRelease(Controller):
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:
-    """From 23.11 on a job asks for `gres/gpu:1` where it asked for `gres:gpu:1`, and binds `gres/gpu` for `gpu`."""
+    """From 23.11 on a job asks for `gres/gpu:1` where it asked for `gres:gpu:1`, and binds `gres/gpu` for `gpu`.
+
+    A change that names no user and no group has NOBODY for them.
+    """
     if version < Version.V23_11 or not isinstance(record, JobDescription):
         return record
+    spelt: dict[str, object]
     spelt = {name: re.sub(r"(^|,)gres:", r"\1gres/", text) for name in _COUNTED if (text := getattr(record, name))}
+    spelt |= {name: NOBODY for name in ("user_id", "group_id") if getattr(record, name) == NO_VAL}
     if record.tres_bind:
         spelt["tres_bind"] = f"gres/{record.tres_bind}"
     return msgspec.structs.replace(record, **spelt)
+
+
+def _as_in_22_05(answer: Record) -> Record:
+    """From 24.05 on a configuration has lists of the programs around jobs."""
+    if isinstance(answer, BuildInfoResponse):
+        for name in ("prolog", "epilog", "prolog_slurmctld", "epilog_slurmctld"):
+            several = getattr(answer, name.replace("log", "logs"))
+            setattr(answer, name, getattr(answer, name) or ",".join(filter(None, several)) or None)
+    return answer

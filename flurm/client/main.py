@@ -116,9 +116,10 @@ class _Once:
 
     def __call__(self) -> Controller:
         if self.found is None:
+            from flurm.client.any_release import AnyRelease
             from flurm.client.connection import configured
 
-            self.found = configured()
+            self.found = AnyRelease(configured(), tells_of_the_key=True)
         return self.found
 
 

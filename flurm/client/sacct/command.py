@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import Callable
 
-from flurm.client import states
+from flurm.bridge import states
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, accounts, moment, parts, uid_of
 from flurm.client.connection import Controller
@@ -34,6 +34,8 @@ _FLAGS = {
     "batch_script": JobCondFlag.SCRIPT, "env_vars": JobCondFlag.ENV,
 }  # fmt: skip
 _SAID_ONCE = ("starttime", "endtime", "delimiter")
+_OWN_START = {"jobs", "state", "endtime"}
+"""Without these, jobs are shown since midnight."""
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
@@ -78,7 +80,7 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
         qos_list=[str(asked.id_of("qos", each)) for each in parts(options.get("qos"))],
         step_list=[_named(each) for each in parts(options.get("jobs"))] or None,
         state_list=[_state(each) for each in parts(options.get("state"))] or None,
-        usage_start=moment(options.get("starttime")),
+        usage_start=moment(options.get("starttime") or (None if options.keys() & _OWN_START else "00:00")),
         usage_end=moment(options.get("endtime")),
         used_nodes=options.get("nodelist"),
         userid_list=[str(uid_of(each)) for each in users],

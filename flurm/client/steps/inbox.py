@@ -24,7 +24,7 @@ from protocol.codec import decode_body
 from protocol.constants import MessageType
 from protocol.exchange import make_reply
 from protocol.frame import decode_frame
-from protocol.messages import NetForward, ReturnCode
+from protocol.messages import NetForward, ReturnCode, StepId
 
 __all__ = ["Inbox"]
 
@@ -67,6 +67,8 @@ class Inbox:
             if uid not in self._believed:
                 return
             record = decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
+            if isinstance(step := getattr(record, "step_id", record), StepId):
+                step.sluid = 0  # newer daemons add it, and the commands know a step by its numbers
             done = make_reply(
                 frame, MessageType.RESPONSE_SLURM_RC, ReturnCode(), signer=self._signer, now_s=time.time(), peer_uid=uid
             )

@@ -149,6 +149,8 @@ def _debug_flags(text: str) -> str:
 _OTHER_DEBUG_FLAGS = {
     "auditrpcs", "auditjobs", "audittls", "conmgr", "glob_silence", "namespace", "sack", "tls", "jobaccount", "reset",
     "nodefeatures", "power", "powersave", "dbd_agent", "jobcomp", "metrics", "cputopology", "select_type", "steps",
+    "db_archive", "db_assoc", "db_event", "db_job", "db_qos", "db_query", "db_reservation", "db_resource", "db_step",
+    "db_tres", "db_usage", "db_wckey", "thread",
 }  # fmt: skip
 
 

@@ -1,0 +1,57 @@
+"""FLURM's commands at a real slurmctld of 24.11 and of 26.05, beside that release's own."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from tests.accounting.office import Cast, Office, why_not
+from tests.thorough import thorough_only
+
+pytestmark = [pytest.mark.slurm, thorough_only]
+
+READS = (
+    "squeue -o '%i %P %j %u %t %D %C %m %l %k %f %Z %E %b'",
+    "squeue -s -o '%i %j %N'",
+    "squeue -j 5",
+    "sinfo -N -n n[1-2] -p debug -o '%N %C %m %T %f'",
+    "sinfo -T",
+    "scontrol show licenses",
+    "scontrol show config | grep '^Prolog[ []' | cut -d= -f2",
+    "sacct -Xo jobid,state,alloctres%50",
+    "sshare -o account,user,rawshares",
+)
+
+
+@pytest.fixture(scope="module", params=["24.11", "26.05"])
+def slurm(request):
+    if reason := why_not(request.param):
+        pytest.skip(reason)
+    conf = ("Licenses=lic:5", "Prolog=/bin/true")
+    with Office(Cast("slurmdbd", "mariadb", "slurmctld", "slurmd"), request.param, conf) as office:
+        yield office
+
+
+def ours(slurm, command: str, user: str = "alice") -> str:
+    return slurm.does(f"flurm {command}", user, host=True).strip()
+
+
+def test_they_submit_change_list_and_cancel(slurm):
+    running = ours(slurm, "sbatch --parsable -L lic --wrap 'srun sleep 999'")
+    held = ours(slurm, "sbatch --parsable -H -a 1-5%2 -c2 -t5 --wrap true")
+    ours(slurm, f"scontrol update job={held} comment=changed timelimit=4")
+    ours(slurm, "scontrol create reservation=later start=now+2days duration=60 nodes=n2 users=alice", "root")
+    assert slurm.does(f"squeue -hj {held} -o '%k %l'") == "changed 4:00\n"
+    slurm.until(f"sacct -nj {running}.0 | grep -q RUNNING && sacct -nj {held} | grep -q PENDING")
+    for command in READS:
+        theirs, own = slurm.tries(command, "alice"), slurm.tries(f"flurm {command}", "alice", host=True)
+        assert (own.stdout, own.exit) == (theirs.stdout, theirs.exit), command
+    assert {str(job["job_id"]) for job in json.loads(ours(slurm, "squeue --json"))["jobs"]} == {running, held}
+    ours(slurm, f"scancel {running} {held}")
+    slurm.until('[ -z "$(squeue -h)" ]')
+
+
+def test_srun_runs_tasks_and_ends_with_them(slurm):
+    done = slurm.tries("flurm srun -N2 sh -c 'echo $SLURM_PROCID; exit 3'", "alice", host=True)
+    assert (sorted(done.stdout.split()), done.exit) == (["0", "1"], 3)
