@@ -182,7 +182,7 @@ def names_of(kill, state):
         ({"partition": "long"}, ["b"]),
         ({"state": 1}, []),
         ({"state": 0}, ["a", "b", "c"]),
-        ({}, ["a", "b", "c"]),
+        ({"user_id": BOB, "job_name": "a"}, ["a"]),
         ({"user_name": str(ALICE)}, ["a", "b", "c"]),
         ({"user_name": str(BOB)}, []),
         ({"nodelist": "n1"}, []),
@@ -196,9 +196,14 @@ def test_the_controller_picks_the_jobs_that_scancel_means(fields, names):
     assert names_of(command("REQUEST_KILL_JOBS", record, state=state), state) == names
 
 
+def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():
+    record = wire.KillJobs(state=12, signal=9, user_id=BOB)
+    assert mapped("REQUEST_KILL_JOBS", record, ROOT) == Rejected(Refusal.NOTHING_TO_SIGNAL)
+
+
 def test_scancel_by_the_controller_spares_the_jobs_of_others_unless_named():
     state, job_id = with_job(cluster())
-    everything = wire.KillJobs(state=12, signal=9)
+    everything = wire.KillJobs(state=0, signal=9)
     assert command("REQUEST_KILL_JOBS", everything, BOB, state=state).targets == ()
     named = command("REQUEST_KILL_JOBS", wire.KillJobs(state=12, signal=9, jobs_array=[str(job_id)]), BOB, state=state)
     outcome = apply(state, c.decode(c.encode(named)))
@@ -208,7 +213,7 @@ def test_scancel_by_the_controller_spares_the_jobs_of_others_unless_named():
 def test_several_jobs_are_cancelled_at_once():
     state, first = with_job(cluster())
     state, second = with_job(state)
-    kill = command("REQUEST_KILL_JOBS", wire.KillJobs(state=12, signal=9), state=state)
+    kill = command("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9), state=state)
     outcome = apply(state, kill)
     assert outcome.reply == Results((Result(str(first)), Result(str(second))))
     assert not outcome.cluster.pending

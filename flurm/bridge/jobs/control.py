@@ -183,7 +183,10 @@ def _spares_crontabs(flags: int, context: Context) -> bool:
 
 
 def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
-    """REQUEST_KILL_JOBS: scancel --ctld; the controller picks the jobs, by name, user, state and so on."""
+    """REQUEST_KILL_JOBS: scancel --ctld; the controller picks the jobs, by name, user, state and so on.
+
+    As for slurmctld, `user_id` is no condition without `user_name`, and a request without any condition is refused.
+    """
     try:
         matching = _Filter(record)
     except HostlistError:
@@ -191,6 +194,8 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
     if matching.user_id is None and record.user_name:
         return Rejected(Refusal.USER_ID_MISSING)
     texts = list(dict.fromkeys(text for text in record.jobs_array if text))
+    if not texts and record.state == JOB_STATE_END and not matching.is_narrow:
+        return Rejected(Refusal.NOTHING_TO_SIGNAL)
     found = _targets(texts, context) if len(texts) <= _MOST_NAMED else []
     if len(found) < len(texts):
         return Rejected(Refusal.INVALID_JOB_ID)
