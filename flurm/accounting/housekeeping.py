@@ -12,7 +12,7 @@ from flurm.accounting.registry.draft import words
 from flurm.config.ages import KINDS, age_text
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
-from protocol.constants import NO_VAL
+from protocol.constants import INFINITE, NO_VAL, LogLevel
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PURGE_BASE, PurgeFlag
 from protocol.errno import Errno
@@ -30,6 +30,7 @@ def configuration(request: wire.DbdGetConfig, desk: Desk) -> Message:
     ages = {kind: config.accounting_purge.get(kind, 0) for kind in KINDS}
     if desk.version >= Version.V26_05:
         shown = wire.DbdConf(config.accounting_archive_dir, dbd_addr=host, dbd_host=host, dbd_port=port, track_wckey=1)
+        shown.debug_level, shown.syslog_debug, shown.max_time_range = LogLevel.INFO, LogLevel.NOT_SET, INFINITE
         for kind, age in ages.items():
             setattr(shown, f"purge_{kind}", age or NO_VAL)
         return Message(Dbd.DBD_GOT_CONFIG, shown)

@@ -129,6 +129,7 @@ REQUESTS: dict[int, Request] = {
     Dbd.DBD_FIX_RUNAWAY_JOB: Request(Who.OPERATORS, _history(jobs.end_runaways)),
     Dbd.DBD_GET_EVENTS: Request(Who.ANYBODY, _history(listings.events), Dbd.DBD_GOT_EVENTS, "events"),
     Dbd.DBD_GET_RESVS: Request(Who.ANYBODY, _history(listings.reservations), Dbd.DBD_GOT_RESVS, "reservations"),
+    Dbd.DBD_GET_INSTANCES: Request(Who.ANYBODY, lambda *_: wire.DbdInstances([]), Dbd.DBD_GOT_INSTANCES, "events"),
     Dbd.DBD_GET_TXN: Request(Who.ANYBODY, _history(listings.transactions), Dbd.DBD_GOT_TXN),
 
     Dbd.DBD_GET_ACCOUNTS: Request(Who.ANYBODY, _registry(accounts.get), Dbd.DBD_GOT_ACCOUNTS),

@@ -20,7 +20,7 @@ from flurm.bridge import administration as admin
 from flurm.bridge import queries, reservations, rights, shares, tokens, triggers
 from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
-from flurm.bridge.jobs import allocations, broadcast, control, crontabs, priorities, steps, submission, will_run
+from flurm.bridge.jobs import allocations, broadcast, control, crontabs, layout, priorities, steps, submission, will_run
 from flurm.bridge.jobs import queries as job_queries
 from flurm.bridge.nodes import addresses, power_saving, reports
 from flurm.bridge.replies import Form, number
@@ -145,6 +145,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_STEP_LAYOUT: Request(JOBS_SEEN, job_queries.step_layout, By.INFORMED),
     MessageType.REQUEST_JOB_SBCAST_CRED: Request(OWNER, broadcast.credential, By.SURE),
     MessageType.REQUEST_BATCH_SCRIPT: Request(OWNER, job_queries.batch_script, By.INFORMED),
+    MessageType.REQUEST_RESOURCE_LAYOUT: Request(OWNER, layout.answer, By.INFORMED),
     MessageType.REQUEST_CRONTAB: Request(OWNER, crontabs.read, By.INFORMED),
     MessageType.REQUEST_JOB_WILL_RUN: Request(ANYBODY, will_run.answer, By.SURE),
     MessageType.REQUEST_PRIORITY_FACTORS: Request(JOBS_SEEN, priorities.answer, By.INFORMED),
@@ -216,7 +217,6 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_STEP_BY_CONTAINER_ID: Request(
         ANYBODY, Refused(Errno.ESLURM_INVALID_CONTAINER_ID, "steps run in no containers"), By.INFORMED
     ),
-    MessageType.REQUEST_RESOURCE_LAYOUT: Request(ANYBODY, Refused(_EINVAL, "not built"), By.INFORMED),
     MessageType.REQUEST_NODE_REGISTRATION_STATUS: Request(
         ANYBODY, Refused(_EINVAL, "not built towards a controller"), By.INFORMED
     ),

@@ -29,7 +29,7 @@ class Printer:
     """In the form that a command's options name. Raises CommandError, with status 0 where they ask for the versions."""
 
     def __init__(self, program: str, options: Mapping[str, str | None], controller: Controller) -> None:
-        self._is_yaml, self._controller = "yaml" in options, controller
+        self._program, self._is_yaml, self._controller = program, "yaml" in options, controller
         named = (options.get("yaml") or options.get("json") or "latest").removeprefix("data_parser/")
         if named == "list":
             print("\n".join(versions.BY_NAME))
@@ -71,7 +71,10 @@ class Printer:
         return int(bool(self._call.scene.errors))
 
     def _operation(self, path: str) -> Operation:
-        return next(each for each in operations.AREAS["slurm"] if each.route == f"GET {path}")
+        found = next(each for each in operations.AREAS["slurm"] if each.route == f"GET {path}")
+        if found.since > self._call.scene.version:
+            raise CommandError(f"{self._program}: error: this is in the versions from {versions.name(found.since)} on")
+        return found
 
     def _ask(self, msg_type: int, record: Record | None, release: int) -> Record:
         try:

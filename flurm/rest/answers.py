@@ -14,14 +14,14 @@ import msgspec
 
 from flurm.config.accounting import keeper_of
 from flurm.rest import versions
-from flurm.rest.calls import Call, Result
+from flurm.rest.calls import LEFT_OUT, Call, Result
 from flurm.rest.kinds import GROUP, MOMENT, TEXT, TEXTS, U32, USER, Kind
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Many, Row, Shape
 from protocol.errno import errno_text
 from protocol.versions import name as release_name
 
-__all__ = ["Meta", "as_json", "as_yaml", "entries", "shape_of"]
+__all__ = ["Meta", "as_json", "as_yaml", "entries", "sent_back", "shape_of"]
 
 AT_ONCE = 200
 """So many records of a list are written in one piece."""
@@ -83,6 +83,12 @@ def shape_of(name: str, rows: Iterable[Row]) -> Shape:
     return Shape(name, *rows, *_AROUND)
 
 
+def sent_back(name: str, lists: Sequence[Row], *others: Row) -> Shape:
+    """Of a body that may be the answer of a GET: keys other than those of its lists mean nothing."""
+    passed_over = (row._replace(source=lambda body: None) for row in (*others, *_AROUND))
+    return Shape(name, *lists, *passed_over, make=lambda: SimpleNamespace(**{row.key: [] for row in lists}))
+
+
 Entry = tuple[str, Any]
 """A key and its value; an iterator in the place of a list gives that in pieces."""
 
@@ -97,6 +103,8 @@ def entries(rows: Iterable[Row], result: Result | None, meta: Meta) -> Iterator[
         elif isinstance(row.kind, Many) or row.kind is MOMENT:
             value = 0
         else:
+            continue
+        if value is LEFT_OUT:
             continue
         write = partial(_written, row.kind, scene)
         yield row.key, map(write, _pieces(value)) if isinstance(row.kind, Many) else write(value)

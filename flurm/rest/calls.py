@@ -16,12 +16,14 @@ from protocol.auth import FrameSigner
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["NO_QUERY", "Ask", "Call", "Operation", "Result"]
+__all__ = ["LEFT_OUT", "NO_QUERY", "Ask", "Call", "Operation", "Result"]
 
 Ask = Callable[[int, Record | None, int], Record]
 """Message type, request and release -> the controller's answer, whose `jobs` may be an iterator. Raises TurnedDown."""
 Result = dict[str, Any]
 """The records of an answer, by the sources of its rows."""
+LEFT_OUT = object()
+"""In the place of a record: the answer does not have its key."""
 NO_QUERY = Shape("no_query")
 
 

@@ -86,6 +86,8 @@ def whole(given: Any, least: int, most: int) -> int:
 
 
 def _real(given: Any) -> float:
+    if isinstance(given, str) and re.fullmatch(r"[0-9]{1,20}(\.[0-9]{0,20})?", given):
+        given = float(given)
     if isinstance(given, bool) or not isinstance(given, int | float) or not 0 <= given < NO_VAL:
         raise ValueError(f"expected a number from 0 to {NO_VAL - 1}")
     return float(given)

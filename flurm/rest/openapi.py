@@ -67,7 +67,8 @@ def _described(area: str, operation: Operation, version: int, named: Schemas) ->
         },
     }
     if operation.body is not None:
-        described["requestBody"] = {"required": True, "content": _json(operation.body.schema(version, named))}
+        body = {"schema": operation.body.schema(version, named)}
+        described["requestBody"] = {"required": True, "content": {"application/json": body, "application/yaml": body}}
     return described
 
 

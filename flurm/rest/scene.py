@@ -47,6 +47,11 @@ class Scene:
         if len(self.warnings) < MOST_REMARKS:
             self.warnings.append(Remark(description, source=source))
 
+    def forget_names(self) -> None:
+        """There may be new ones."""
+        for name in ("tres", "qos"):
+            vars(self).pop(name, None)
+
     @cached_property
     def tres(self) -> dict[int, wire.DbTresNoalloc]:
         """Trackable resources by id."""

@@ -14,7 +14,7 @@ from flurm.rest.kinds import Kind, Schemas, texts_of
 from flurm.rest.scene import Failure, Scene
 from protocol.errno import Errno
 
-__all__ = ["Many", "Row", "Shape", "Word", "Words", "whole_record", "words"]
+__all__ = ["Many", "Row", "Shape", "Unread", "Word", "Words", "whole_record", "words"]
 
 
 def whole_record(record: Any) -> Any:
@@ -166,6 +166,21 @@ class Many(NamedTuple):
 
     def schema(self, version: int, named: Schemas) -> dict[str, Any]:
         return {"type": "array", "items": self.item.schema(version, named)}
+
+
+class Unread(NamedTuple):
+    """The kind of a value that the operation reads by itself, when it has done what that takes."""
+
+    kind: Kind
+
+    def write(self, value: Any, scene: Scene) -> Any:
+        return self.kind.write(value, scene)
+
+    def read(self, given: Any, scene: Scene) -> Any:
+        return given
+
+    def schema(self, version: int, named: Schemas) -> dict[str, Any]:
+        return self.kind.schema(version, named)
 
 
 class Word(NamedTuple):

@@ -48,7 +48,6 @@ _STATUS = {
     405: (Errno.ESLURM_REST_UNKNOWN_URL_METHOD,),
     408: (errno.ETIMEDOUT,),
     413: (Errno.ESLURM_DATA_TOO_LARGE, Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH),
-    415: (Errno.ESLURM_DATA_UNKNOWN_MIME_TYPE,),
     500: (Errno.SLURM_ERROR, Errno.SLURM_UNEXPECTED_MSG_ERROR, Errno.ESLURM_WRITING_TO_FILE, errno.ENOSPC),
     501: (Errno.ESLURM_NOT_SUPPORTED,),
     502: (Errno.ESLURM_DB_CONNECTION, Errno.SLURM_COMMUNICATIONS_SEND_ERROR, Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR),
@@ -207,13 +206,17 @@ class _Exchange:
             raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"the keeper of accounts does not answer: {error}") from error
 
     def _decoded(self) -> Any:
-        """Whatever the body is called: curl calls it a form."""
-        if "yaml" in self._request.headers.get("Content-Type", ""):
-            raise TurnedDown(Errno.ESLURM_DATA_UNKNOWN_MIME_TYPE, f"FLURM reads requests as {JSON} alone")
+        """JSON, whatever else than YAML the body is called: curl calls it a form."""
+        is_yaml = "yaml" in self._request.headers.get("Content-Type", "")
         try:
+            if is_yaml:
+                from flurm.rest.yaml_bodies import decoded
+
+                return decoded(_as_utf8(self._body))
             return msgspec.json.decode(_as_utf8(self._body)) if self._body.strip() else None
-        except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, f"the body is no JSON: {error}") from error
+        except (msgspec.DecodeError, ValueError, RecursionError) as error:
+            said = f"the body is no {'YAML that FLURM reads' if is_yaml else 'JSON'}: {error}"
+            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, said) from error
 
     def next_piece(self) -> bytes:
         """About PIECE bytes, or the rest."""

@@ -33,12 +33,16 @@ class Door(NamedTuple):
         if body is not None:
             sent["Content-Type"] = "application/json"
             body = body if isinstance(body, bytes) else json.dumps(body).encode()
-        port = self.where if isinstance(self.where, int) else None
-        with contextlib.closing(http.client.HTTPConnection(self.host, port, timeout=120)) as connection:
-            if port is None:
-                connection.sock = socket.socket(socket.AF_UNIX)
-                connection.sock.settimeout(120)
-                connection.sock.connect(str(self.where))
+        with contextlib.closing(self.connection()) as connection:
             connection.request(method, path, body, sent | (headers or {}))
             found = connection.getresponse()
             return Answer(found.status, found.read().decode(), found.headers)
+
+    def connection(self) -> http.client.HTTPConnection:
+        port = self.where if isinstance(self.where, int) else None
+        connection = http.client.HTTPConnection(self.host, port, timeout=120)
+        if port is None:
+            connection.sock = socket.socket(socket.AF_UNIX)
+            connection.sock.settimeout(120)
+            connection.sock.connect(str(self.where))
+        return connection

@@ -5,7 +5,9 @@ from __future__ import annotations
 import json
 import re
 
-from flurm.rest import operations
+import pytest
+import yaml
+
 from tests.rest.comparing import differences
 from tests.rest.site import VERSIONS
 from tests.thorough import thorough_only
@@ -22,10 +24,12 @@ READS = """
     slurmdb/account/sub?with_assocs=true&with_coords=true slurmdb/users slurmdb/user/bob
     slurmdb/user/alice?with_assocs=true&with_wckeys=true slurmdb/associations slurmdb/associations?user=alice
     slurmdb/qos slurmdb/qos/high slurmdb/tres slurmdb/clusters slurmdb/cluster/testc slurmdb/wckeys slurmdb/wckey/key
-    slurmdb/diag slurmdb/ping slurmdb/config
+    slurmdb/diag slurmdb/ping slurmdb/config slurmdb/conf slurmdb/instances slurmdb/instance slurm/conf
+    slurm/resources/70002 slurm/resources/70003 slurm/resources/70005 slurm/resources/9
 """.split()  # noqa: SIM905
 MOVING = re.compile(
-    r"""last_update | last_backfill | .*latency | nodes\.(cpu_load|free_mem) | jobs\.last_sched_evaluation
+    r"""last_update | slurm_conf_meta\.LastUpdate | last_backfill | .*latency
+    | nodes\.(cpu_load|free_mem) | jobs\.last_sched_evaluation
     | jobs(\.steps)?\.time\.(elapsed|planned) | shares\.shares\.(usage|tres\.(usage|run_seconds)\.value)
     | statistics\.(req_time|job_states_ts|rpcs_by|RPCs|users|schedule_cycle|schedule_exit|bf_(?!table_size_mean))""",
     re.VERBOSE,
@@ -37,6 +41,7 @@ ON_PURPOSE = {
     "warnings": "they are in our words, and there are none about numbers that come as text",
     "partitions.defaults.job": "slurmrestd leaves it empty",
     "statistics.bf_table_size_mean": "slurmrestd tells something else than the mean of bf_table_size_sum",
+    "slurm_conf.CpuFreqGovernors": "slurmrestd leaves it empty",
     "clusters.rpc_version": "it is that of whoever asks",
 }
 ON_PURPOSE_IN = {
@@ -48,6 +53,7 @@ ON_PURPOSE_IN = {
     ("meta.slurm", "24.11.*v0.0.42"): "both releases serve v0.0.42, and FLURM answers as the newer",
     ("nodes.tres_weighted", "24.11.*v0.0.42"): "the same",
     ("statistics.parts_packed", "24.11.*v0.0.42"): "the same",
+    ("nodes.partitions", "24.11.*node/n4"): "asked for one node, 24.11 tells the partitions of the first",
     ("jobs.standard_", "26.05.*v0.0.42"): "26.05 leaves the usual file out, 24.11 tells it",
     ("jobs.time.", "slurmdb/.*/jobs($|.*true)"): "slurmrestd cuts times to now, also where a query has any switch",
     ("jobs.steps.time.", "slurmdb/.*/jobs($|.*true)"): "the same",
@@ -148,6 +154,42 @@ def test_the_same_changes_of_accounts_give_the_same_registry(site):
     assert [each for each in differences(*seen) if not each[0].endswith(".id")] == []
 
 
+def test_the_same_in_yaml_gives_the_same_job(site):
+    base, jobs = f"/slurm/v0.0.{VERSIONS[site.release][-1]}", []
+    body = yaml.safe_dump({"script": "#!/bin/sh\ntrue\n", "job": JOB | WISHES[1]}).encode()
+    for door in (site.theirs("alice"), site.ours("alice")):
+        job_id = door.ask("POST", f"{base}/job/submit", body, {"Content-Type": "application/yaml"}).json["job_id"]
+        jobs.append(site.ours().ask("GET", f"/slurm/v0.0.45/job/{job_id}").json["jobs"])
+        assert door.ask("DELETE", f"{base}/job/{job_id}").status == 200
+    assert [each for each in differences(*jobs) if not OWN_TO_A_JOB.match(each[0])] == []
+
+
+@pytest.mark.parametrize("site", ["26.05"], indirect=True)
+def test_the_same_changes_of_partitions_and_of_past_jobs_come_to_the_same(site):
+    made = {
+        "name": "made", "nodes": {"configured": "n[1-2]"}, "flags": ["HIDDEN", "LLN"], "alternate": "debug",
+        "partition": {"oversubscribe": "FORCE:3", "state": ["DOWN"]}, "grace_time": 4, "priority": {"tier": 5},
+        "maximums": {"time": 9, "partition_memory_per_cpu": 20, "nodes": 2}, "accounts": {"allowed": "lab"},
+        "defaults": {"job": "DefCpuPerGPU=2", "partition_memory_per_node": 10, "time": 3}, "preempt_mode": ["CANCEL"],
+    }  # fmt: skip
+    changed = {"name": "made", "flags": ["HIDDEN_CLEAR"], "partition": {"exclusive": "USER"}}
+    seen = []
+    for mark, door in (("7x7", site.theirs()), ("8x8", site.ours())):
+        answers = []
+        for each in (made, changed):
+            answers.append(door.ask("POST", "/slurm/v0.0.45/partitions", {"partitions": [each]}).status)
+            answers.append(site.ours().ask("GET", "/slurm/v0.0.45/partition/made").json["partitions"])
+        assert door.ask("DELETE", "/slurm/v0.0.45/partition/made").status == 200
+        for path, body in (
+            ("job/70000", {"comment": {"job": mark}, "wckey": mark}),
+            ("jobs", {"job_id_list": ["70000", "70001"], "job_rec": {"extra": mark}}),
+        ):
+            answers.append(door.ask("POST", f"/slurmdb/v0.0.45/{path}", body).json["results"])
+        site.until(f"[ $(sacct -Xnj 70000 -o comment,wckey,extra | grep -o {mark} | wc -l) = 3 ]")
+        seen.append([*answers, door.ask("POST", "/slurmdb/v0.0.45/job/9", {"extra": mark}).status])
+    assert list(differences(*seen)) == []
+
+
 def places(schema, described, place=""):
     """Each key of a schema with its type, and each word that it may be."""
     while "$ref" in schema:
@@ -170,6 +212,8 @@ EXPLAINED = {
     r".* body \.(meta|errors|warnings)\b": "keys of answers",
     r".* body .*\.(crontab|step_id)\.": "the first is refused, and the path names the job",
     r".* body .* the word (POWER_DOWN_(ASAP|FORCE)|REOCCURRING|FRONT_END)$": "they are refused",
+    r"post /slurm/partitions/ .* the word (UNKNOWN|CR_NO_DIST_TOPO_BLOCK|MULTIPLE_SHARING_GRES_PJ)$": "the same",
+    r"post /slurmdb/config body \.instances": "it is passed over, as by slurmrestd",
     r".*/jobs/state/ answer": "slurmrestd describes another answer than it gives",
     r".* answer (.*\.tres\..*\.(task|node) |.*\.cores_per_socket |.*\.rollups\[\]|\.instances\[\])": "it writes more",
 }
@@ -191,8 +235,7 @@ def test_the_descriptions_have_the_same_operations_keys_and_words(site):
     for path, methods in ((path, each) for path, each in theirs["paths"].items() if "openapi" not in path):
         _, area, _, rest = path.split("/", 3)
         for method, its in methods.items():
-            if (area, f"{method.upper()} {rest}") not in operations.NOT_SERVED:
-                own = ours["paths"][path][method]
-                assert own["operationId"] == its["operationId"]
-                found |= {f"{method} /{area}/{rest} {gap}" for gap in gaps(its, theirs, own, ours)}
+            own = ours["paths"][path][method]
+            assert own["operationId"] == its["operationId"]
+            found |= {f"{method} /{area}/{rest} {gap}" for gap in gaps(its, theirs, own, ours)}
     assert sorted(each for each in found if not any(re.match(why, each) for why in EXPLAINED)) == []

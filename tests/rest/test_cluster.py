@@ -1,4 +1,4 @@
-"""Nodes, reservations and accounts are changed and read back; what Slurm-web asks for is there; so is `--json`."""
+"""Nodes, reservations and accounts are changed and read back; `--json` prints what REST answers."""
 
 from __future__ import annotations
 
@@ -17,25 +17,8 @@ from flurm.client.sshare import command as sshare
 from flurm.rest import operations, versions
 from tests.application.controllers import until
 from tests.rest.doors import Door
-from tests.rest.served import OTHER, OWNER, SLURM, SLURMDB, USER, Served
+from tests.rest.served import OTHER, SLURM, SLURMDB, USER, Served
 
-SLURM_WEB = {
-    "slurm/jobs": """jobs account cpus gres_detail job_id job_state node_count nodes partition priority qos
-        sockets_per_node state_reason tasks tres_per_job tres_per_node tres_per_socket tres_per_task user_name""",
-    "slurm/job/{job}": """jobs accrue_time batch_flag command current_working_directory last_sched_evaluation shared
-        stderr_expanded stdin_expanded stdout_expanded tres_req_str""",
-    "slurmdb/job/{job}": """jobs association comment derived_exit_code exit_code group name nodes partition priority qos
-        script state steps submit_line time tres used_gres user wckey working_directory""",
-    "slurm/nodes": """nodes name cpus sockets cores gres gres_used real_memory state reason partitions alloc_cpus
-        alloc_idle_cpus""",
-    "slurm/node/n1": "nodes architecture operating_system boot_time last_busy threads alloc_memory",
-    "slurm/partitions": "partitions name node_sets",
-    "slurm/reservations": "reservations name users accounts node_list node_count start_time end_time flags",
-    "slurmdb/qos": "qos name description priority flags limits",
-    "slurmdb/accounts": "accounts name",
-    "slurmdb/associations": "associations account max parent_account qos user",
-}
-"""What the agent of Slurm-web 6.0 was seen to ask for after its ping, the list that it takes, and the keys it keeps."""
 RESERVATION = {"users": [USER], "node_list": ["n1"], "start_time": "now+1day", "duration": 60, "flags": ["MAINT"]}
 
 
@@ -50,19 +33,6 @@ def job_id(served):
     made = served.submit(name="listed", hold=True)
     until(lambda: served.door().ask("GET", f"{SLURMDB}/job/{made}").json["jobs"], 120)
     return made
-
-
-def test_the_requests_of_slurm_webs_agent_are_answered(served, job_id):
-    headers, door = {"Accept": "*/*", "Accept-Encoding": "gzip, deflate", "X-SLURM-USER-NAME": OWNER}, served.door()
-    done(door.ask("POST", f"{SLURM}/reservation", RESERVATION | {"name": "web", "start_time": "now+9days"}))
-    cluster = done(door.ask("GET", "/slurm/v0.0.44/ping", headers=headers))["meta"]["slurm"]
-    assert (cluster["cluster"], cluster["release"]) == ("test", "26.05.5")
-    for path, words in SLURM_WEB.items():
-        (area, rest), (key, *kept) = path.format(job=job_id).split("/", 1), words.split()
-        answer = door.ask("GET", f"/{area}/v0.0.44/{rest}", headers=headers)
-        assert answer.headers["Content-Type"] == "application/json"
-        assert set(kept) <= done(answer)[key][0].keys(), path
-        assert answer.json["warnings"] == []
 
 
 @pytest.mark.parametrize("version", versions.BY_NAME)
@@ -119,6 +89,44 @@ def test_nodes_are_added_and_removed_and_the_configuration_brings_a_partition_ba
         assert ask("GET", f"{SLURM}/nodes?update_time=4000000000").status == 304
 
 
+def test_a_partition_is_made_and_changed_by_what_was_read(served):
+    ask, path = served.door().ask, f"{SLURM}/partition/made"
+    made = {"name": "made", "nodes": {"configured": "n1"}, "flags": ["LLN"], "partition": {"oversubscribe": "FORCE:3"}}
+    done(ask("POST", f"{SLURM}/partitions", {"partitions": [made | {"maximums": {"partition_memory_per_cpu": 20}}]}))
+    read = done(ask("GET", path))
+    (found,) = read["partitions"]
+    assert (found["flags"], found["partition"]["oversubscribe"], found["nodes"]["total"]) == (["LLN"], "FORCE:3", 1)
+    found["maximums"]["time"] = {"set": True, "infinite": False, "number": 9}
+    assert done(ask("POST", f"{SLURM}/partitions", read))["warnings"] == []
+    assert done(ask("GET", path))["partitions"] == [found]
+    for wrong in ({}, {"name": "made", "partition": {"exclusive": "x"}}, {"name": "no", "nodes": {"configured": "x"}}):
+        assert ask("POST", f"{SLURM}/partitions", {"partitions": [wrong]}).status == 422
+    done(ask("DELETE", path))
+
+
+def test_the_configurations_are_told(served):
+    ask = served.door(USER).ask
+    assert done(ask("GET", f"{SLURM}/conf"))["slurm_conf"]["SlurmctldPort"] == served.config.slurmctld_port
+    assert "slurm_conf" not in done(ask("GET", f"{SLURM}/conf?update_time=4000000000"))
+    assert done(ask("GET", f"{SLURMDB}/conf"))["slurmdbd_conf"]["PurgeJobAfter"]["set"] is False
+
+
+def test_a_job_of_the_history_is_changed_by_its_owner_alone_and_never_all_of_them(served, job_id):
+    path, change = f"{SLURMDB}/job/{job_id}", {"comment": {"job": "good"}, "derived_exit_code": {"return_code": 3}}
+    assert served.door(OTHER).ask("POST", path, change).json["errors"][0]["error"] == "Access/permission denied"
+    assert served.door().ask("POST", f"{SLURMDB}/jobs", {"job_rec": change}).status == 422
+    assert served.door().ask("POST", f"{SLURMDB}/job/4711000", change).status == 304
+    assert done(served.door(USER).ask("POST", path, change))["results"][0].startswith(f"{job_id} submitted at")
+    done(served.door().ask("POST", f"{SLURMDB}/jobs", {"job_id_list": [job_id], "job_rec": {"extra": "more"}}))
+    job = until(lambda: next((e for e in done(served.door().ask("GET", path))["jobs"] if e["extra"]), None), 120)
+    assert (job["comment"]["job"], job["derived_exit_code"]["return_code"]["number"]) == ("good", 3)
+
+
+def test_what_a_job_holds_is_for_its_owner_while_it_runs(served, job_id):
+    told = [served.door(user).ask("GET", f"{SLURM}/resources/{job_id}").json["errors"][0] for user in (USER, OTHER)]
+    assert [each["error"] for each in told] == ["Job is not running", "Invalid user id"]
+
+
 def test_clusters_and_resources_are_added(served):
     ask = served.door().ask
     done(ask("POST", f"{SLURMDB}/tres", {"TRES": [{"type": "license", "name": "cad"}]}))
@@ -161,6 +169,24 @@ def test_accounts_are_added_changed_by_what_was_read_and_removed(served):
     assert done(ask("DELETE", f"{SLURMDB}/account/lab"))["removed_accounts"] == ["lab"]
 
 
+def test_a_whole_registry_is_taken_in_whatever_order_its_parts_name_each_other(served):
+    ask, place = served.door().ask, {"account": "leaf", "cluster": "test", "user": "sys"}
+    registry = {
+        "users": [{"name": "sys", "associations": [place], "default": {"account": "leaf"}}],
+        "accounts": [{"name": "leaf", "coordinators": [{"name": "sys"}]}, {"name": "stem"}],
+        "associations": [{"account": "stem"}, {"account": "leaf", "parent_account": "stem"}, place | {"qos": ["hi"]}],
+        "qos": [{"name": "hi", "preempt": {"list": ["lo"]}}, {"name": "lo"}],
+    }
+    assert ask("POST", f"{SLURMDB}/config", registry | {"wckeys": [{"cluster": "nowhere"}]}).status == 422
+    assert done(ask("GET", f"{SLURMDB}/qos/lo"))["qos"] == []
+    done(ask("POST", f"{SLURMDB}/config", registry))
+    (found,) = done(ask("GET", f"{SLURMDB}/associations?user=sys"))["associations"]
+    assert (found["qos"], found["lineage"]) == (["hi"], "/stem/leaf/0-sys/")
+    read = done(ask("GET", f"{SLURMDB}/config"))
+    assert done(ask("POST", f"{SLURMDB}/config", read))["warnings"] == []
+    assert done(ask("GET", f"{SLURMDB}/config")) | {"meta": read["meta"]} == read
+
+
 def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):
     wrong = {"name": "second", "associations": [{"cluster": "nowhere"}]}
     assert served.door().ask("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "first"}, wrong]}).status == 422
@@ -194,4 +220,6 @@ def test_sshare_prints_shares_and_a_version_that_there_is_not_is_told(served):
     with pytest.raises(CommandError, match=r"no version v9: there are v0\.0\.40"):
         served.printed(sshare, "--json=v9")
     with pytest.raises(CommandError, match="are for ping"):
-        served.printed(scontrol, "--json show config")
+        served.printed(scontrol, "--json show topology")
+    with pytest.raises(CommandError, match=r"from v0\.0\.45 on"):
+        served.printed(scontrol, "--json=v0.0.44 show config")

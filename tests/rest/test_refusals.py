@@ -20,6 +20,7 @@ from tests.rest.doors import Door
 from tests.rest.served import OTHER, SLURM, SLURMDB, USER, submission
 
 SUBMIT = f"{SLURM}/job/submit"
+YAML = {"Content-Type": "application/yaml"}
 DOCS = (Path(__file__).parents[2] / "docs/rest.md").read_text()
 
 
@@ -88,33 +89,47 @@ def test_a_file_that_was_saved_on_windows_is_read(served, encoding):
     assert served.job(served.door(USER).ask("POST", SUBMIT, body).json["job_id"])["name"] == "é"
 
 
+def test_a_body_in_yaml_is_read_and_its_words_stay_as_they_are_written(served):
+    body = "script: |\n  #!/bin/sh\n  true\njob:\n  name: no\n  comment: 1.10\n  hold: yes\n  time_limit: 010\n"
+    body += "  extra: null\n  environment: [A=1]\n  current_working_directory: /tmp\n"
+    job = served.job(served.door(USER).ask("POST", SUBMIT, body.encode(), YAML).json["job_id"])
+    assert [job[key] for key in ("name", "comment", "hold", "extra")] == ["no", "1.10", True, ""]
+    assert job["time_limit"]["number"] == 10
+
+
+@pytest.mark.parametrize(
+    ("body", "words"),
+    [
+        (b"job:\n  a: [", "in line"),
+        (b"a: &x [1]\nb: *x", "in the place of *x"),
+        (b"a: 1\n---\nb: 2", "one document"),
+        (b"[" * 99, "deep"),
+        (b"a: \x00", "can be printed"),
+    ],
+    ids=lambda value: value if isinstance(value, str) else "",
+)
+def test_yaml_that_cannot_be_read_is_told_why(served, body, words):
+    status, why = said(served.door(USER).ask("POST", SUBMIT, body, YAML))
+    assert (status, words in why) == (400, True), why
+
+
 def test_a_body_has_a_bound(served, monkeypatch):
     monkeypatch.setattr(rest, "MOST_BODY", 100)
     assert served.door().ask("POST", SUBMIT, submission(comment="x" * 100)).status == 413
 
 
-def test_what_is_not_there_or_not_served_says_so(served):
+def test_what_is_not_there_says_so(served):
     ask = served.door().ask
     assert said(ask("GET", "/slurm/v0.0.39/ping")) == (404, f"the versions are {', '.join(versions.BY_NAME)}")
     assert said(ask("POST", f"{SLURM}/ping")) == (405, "this path takes GET")
-    assert ask("POST", SUBMIT, b"job: {}", {"Content-Type": "application/yaml"}).status == 415
     for path in ("job/4711000", "node/n9", "partition/none", "reservation/none", "nothing"):
         assert ask("GET", f"{SLURM}/{path}").status == 404, path
-    for (area, route), instead in operations.NOT_SERVED.items():
-        method, path = route.split()
-        status, why = said(ask(method, f"/{area}/v0.0.45/{path}"))
-        assert (status, instead in why) == (501, True)
 
 
-def test_the_page_lists_what_is_served_and_what_is_not():
-    served, _, refused = DOCS.partition("## What is not served")
-
-    def routes(text):
-        rows = re.findall(r"^\| `/(\w+)/V/(\S+)` \| ([A-Z, ]+) \|", text, re.MULTILINE)
-        return {(area, f"{method} {path}") for area, path, methods in rows for method in methods.split(", ")}
-
-    assert routes(served) == {(area, each.route) for area, its in operations.AREAS.items() for each in its}
-    assert routes(refused) == set(operations.NOT_SERVED)
+def test_the_page_lists_what_is_served():
+    rows = re.findall(r"^\| `/(\w+)/V/(\S+)` \| ([A-Z, ]+) \|", DOCS, re.MULTILINE)
+    listed = {(area, f"{method} {path}") for area, path, methods in rows for method in methods.split(", ")}
+    assert listed == {(area, each.route) for area, its in operations.AREAS.items() for each in its}
 
 
 def test_ordinary_users_change_nothing_of_the_cluster_or_its_accounts(served):
@@ -123,6 +138,8 @@ def test_ordinary_users_change_nothing_of_the_cluster_or_its_accounts(served):
         ("POST", f"{SLURM}/new/node", {"node_conf": "NodeName=n9 State=FUTURE"}),
         ("DELETE", f"{SLURM}/node/n1", None),
         ("DELETE", f"{SLURM}/partition/secret", None),
+        ("POST", f"{SLURM}/partitions", {"partitions": [{"name": "secret", "flags": ["HIDDEN_CLEAR"]}]}),
+        ("POST", f"{SLURMDB}/config", {"qos": [{"name": "mine"}]}),
         ("POST", f"{SLURM}/reservation", {"users": [USER], "node_list": ["n1"], "duration": 9, "start_time": "now"}),
         ("GET", f"{SLURM}/reconfigure", None),
         ("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "mine"}]}),

@@ -17,6 +17,7 @@ _PATHS = {
     "p[artitions] partitionname": ("partitions/", "partition/{partition_name}"),
     "r[eservations] reservationname": ("reservations/", "reservation/{reservation_name}"),
     "l[icenses]": ("licenses/", None),
+    "c[onfig]": ("conf", None),
 }
 """Of all, and of one."""
 _HIDDEN = ("jobs/", "nodes/", "partitions/")
@@ -34,5 +35,6 @@ def print_document(words: list[str], options: Mapping[str, str | None], controll
         if path := of_one if name else of_all:
             return printer.answer(path, query, name)
     raise CommandError(
-        "scontrol: error: --json and --yaml are for ping, show licenses, and show job, node, partition or reservation"
+        "scontrol: error: --json and --yaml are for ping, "
+        "and for show config, licenses, job, node, partition or reservation"
     )

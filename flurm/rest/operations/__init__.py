@@ -14,25 +14,13 @@ from protocol.errno import Errno
 from protocol.errors import EncodeError
 from protocol.hostlist import HostlistError
 
-__all__ = ["AREAS", "NOT_SERVED", "carry_out", "find"]
+__all__ = ["AREAS", "carry_out", "find"]
 
 AREAS: dict[str, tuple[Operation, ...]] = {
     "slurm": (*jobs.OPERATIONS, *cluster.OPERATIONS),
     "slurmdb": (*accounts.OPERATIONS, *account_changes.OPERATIONS),
     "util": hosts.OPERATIONS,
 }
-NOT_SERVED = {
-    ("slurm", "GET conf"): "`scontrol show config`",
-    ("slurm", "POST partitions/"): "`scontrol update partition`",
-    ("slurm", "GET resources/{job_id}"): "`job_resources` of the job",
-    ("slurmdb", "GET conf"): "`sacctmgr show config`",
-    ("slurmdb", "POST config"): "a POST to each of its lists",
-    ("slurmdb", "POST job/{job_id}"): "`sacctmgr modify job`",
-    ("slurmdb", "POST jobs/"): "`sacctmgr modify job`",
-    ("slurmdb", "GET instance/"): "`instance_id` and `instance_type` of the node",
-    ("slurmdb", "GET instances/"): "`instance_id` and `instance_type` of the nodes",
-}
-"""What slurmrestd has besides, and what to use instead."""
 
 
 def find(method: str, path: str) -> tuple[str, int, Operation, str]:
@@ -44,9 +32,6 @@ def find(method: str, path: str) -> tuple[str, int, Operation, str]:
     for each in fitting:
         if each.method == method:
             return area, version, each, rest.partition("/")[2].partition("/")[0] if "{" in each.path else ""
-    for (its_area, route), instead in NOT_SERVED.items():
-        if (its_area, route.split()[0]) == (area, method) and _fits(route.split()[1], rest):
-            raise Failure(f"FLURM does not serve {route}: use {instead}", Errno.ESLURM_NOT_SUPPORTED)
     if fitting:
         methods = " and ".join(sorted({each.method for each in fitting}))
         raise Failure(f"this path takes {methods}", Errno.ESLURM_REST_UNKNOWN_URL_METHOD)

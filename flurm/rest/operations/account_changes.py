@@ -1,22 +1,38 @@
-"""Changes of the registry. A POST adds what is not there and changes what is; all of it is done, or nothing."""
+"""Changes of the registry and the history.
+
+A POST adds what is not there and changes what is; all of it is done, or nothing.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
 from msgspec.structs import replace
 
 from flurm.net.persistent import TurnedDown
-from flurm.rest.answers import shape_of
+from flurm.rest.answers import sent_back
 from flurm.rest.calls import Call, Operation, Result, with_defaults
 from flurm.rest.kinds import TEXT, TEXTS
-from flurm.rest.operations.accounts import ACCOUNTS, ASSOCIATIONS, CLUSTERS, QOS, TRES, USERS, WCKEYS, Things
+from flurm.rest.operations.accounts import (
+    ACCOUNTS,
+    ASSOCIATIONS,
+    CLUSTERS,
+    EVERYTHING,
+    QOS,
+    TRES,
+    USERS,
+    WCKEYS,
+    Things,
+)
 from flurm.rest.scene import Failure
-from flurm.rest.shapes import Row, Shape
+from flurm.rest.shapes import Row, Shape, Unread
+from flurm.rest.tables.common import job_named
+from flurm.rest.tables.history import AMENDMENT
 from flurm.rest.tables.registry import ADDED
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["OPERATIONS"]
@@ -113,6 +129,12 @@ def _put_cluster(call: Call, cluster: wire.DbCluster) -> None:
     _change(call, Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([cluster]))
 
 
+def _put_tres(call: Call, kind: wire.DbTresNoalloc) -> None:
+    """The keeper makes this final at once."""
+    if not any((each.type, each.name or "") == (kind.type, kind.name or "") for each in call.scene.tres.values()):
+        _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(kind, count=0)]))
+
+
 def _put_all(things: Things, put: Callable[[Call, Any], None]) -> Operation:
     def function(call: Call) -> None:
         if not (records := getattr(call.body, things.key)):
@@ -126,14 +148,63 @@ def _put_all(things: Things, put: Callable[[Call, Any], None]) -> Operation:
 
 
 def _sent_back(things: Things) -> Shape:
-    """The body of a POST is the answer of a GET, whose other keys mean nothing here."""
-    _, *around = shape_of("", things.rows).rows
-    passed_over = (row._replace(source=lambda body: None) for row in around)
-    return Shape(f"{things.key.lower()}_req", *things.rows, *passed_over, make=with_defaults(**{things.key: None}))
+    return sent_back(f"{things.key.lower()}_req", things.rows)
 
 
 def _add_tres(call: Call) -> None:
-    _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(each, count=0) for each in call.body.TRES or ()]))
+    _change(call, Dbd.DBD_ADD_TRES, wire.DbdTres([replace(each, count=0) for each in call.body.TRES]))
+
+
+def _put_everything(call: Call) -> None:
+    """What is named is made before what names it, and a list is read once the QOS and TRES in it are there."""
+
+    def read(key: str) -> list[Any]:
+        call.scene.forget_names()
+        return list(getattr(_LISTS.read({key: getattr(call.body, key)}, call.scene), key))
+
+    def put(function: Callable[[Call, Any], None], records: Iterable[Any]) -> None:
+        for each in records:
+            function(call, each)
+
+    if not any(vars(call.body).values()):
+        raise Failure(f"expected one of the lists {', '.join(vars(call.body))}")
+    accounts, users, clusters, wckeys = map(read, ("accounts", "users", "clusters", "wckeys"))
+    put(_put_tres, read("tres"))
+    put(_put_cluster, clusters)
+    named = (
+        [each.get("name") for each in call.body.qos if isinstance(each, dict)] if type(call.body.qos) is list else []
+    )
+    put(_put_qos, (wire.DbQos(name=name) for name in named if name and isinstance(name, str)))
+    put(_put_qos, read("qos"))
+    put(_put_account, (replace(each, assoc_list=None, coordinators=None) for each in accounts))
+    put(_put_user, (wire.DbUser(name=each.name) for each in users if not each.old_name))
+    put(_put_association, read("associations"))
+    put(_put_account, accounts)
+    put(_put_user, users)
+    put(_put_wckey, wckeys)
+    _commit(call)
+
+
+def _amend(call: Call, names: list[str], changed: wire.DbJob) -> Result:
+    try:
+        jobs = [job_named(name) for name in names]
+    except ValueError as error:
+        raise Failure(f"job_id: {error}", source="job_id") from None
+    cond = wire.DbJobCond(cluster_list=[call.config.cluster_name], step_list=jobs, flags=JobCondFlag.NO_DEFAULT_USAGE)
+    cond.db_flags = DbJobFlag.NOTSET
+    answer = call.ask_keeper(Dbd.DBD_MODIFY_JOB, wire.DbdModifyJob(cond, changed))
+    _commit(call)
+    return {"results": answer.items}
+
+
+def _amend_one(call: Call) -> Result:
+    return _amend(call, [call.name], call.body)
+
+
+def _amend_many(call: Call) -> Result:
+    if not call.body.job_id_list or call.body.job_rec is None:
+        raise Failure("expected job_id_list and job_rec")
+    return _amend(call, call.body.job_id_list, call.body.job_rec)
 
 
 def _add_everywhere(number: int, key: str) -> Callable[[Call], Result]:
@@ -177,6 +248,16 @@ def _remove_association(call: Call) -> Result:
     return _remove_associations(call)
 
 
+_REGISTRY = [row for row in EVERYTHING if row.key != "instances"]
+_LISTS = sent_back("config_req", _REGISTRY)
+_UNREAD = sent_back("config_req", [row._replace(kind=Unread(row.kind)) for row in _REGISTRY], EVERYTHING[-1])
+_AMENDED = (Row("results", TEXTS),)
+_AMENDMENTS = Shape(
+    "job_modify_req",
+    Row("job_id_list", TEXTS),
+    Row("job_rec", AMENDMENT),
+    make=with_defaults(job_id_list=[], job_rec=None),
+)
 _PLACES = (Row("removed_associations", TEXTS, "removed"),)
 OPERATIONS = (
     _put_all(ACCOUNTS, _put_account),
@@ -186,6 +267,11 @@ OPERATIONS = (
     _put_all(WCKEYS, _put_wckey),
     _put_all(CLUSTERS, _put_cluster),
     Operation("POST tres/", "post_tres", "Have more resources tracked", _add_tres, body=_sent_back(TRES)),
+    Operation("POST config", "post_config", "Add or change all of the registry", _put_everything, body=_UNREAD),
+    Operation("POST job/{job_id}", "post_job", "Change a job of the history", _amend_one, _AMENDED,
+        body=AMENDMENT, since=44),
+    Operation("POST jobs/", "post_jobs", "Change jobs of the history", _amend_many, _AMENDED,
+        body=_AMENDMENTS, since=44),
     Operation("POST accounts_association/", "post_accounts_association", "Add accounts as sacctmgr does",
         _add_everywhere(Dbd.DBD_ADD_ACCOUNTS_COND, "accounts"), (Row("added_accounts", TEXT),), body=ADDED["accounts"]),
     Operation("POST users_association/", "post_users_association", "Add users to accounts as sacctmgr does",

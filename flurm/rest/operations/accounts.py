@@ -7,22 +7,25 @@ from operator import attrgetter
 from typing import Any, NamedTuple
 
 from flurm.net.persistent import connect
-from flurm.rest.calls import Call, Operation, Result
+from flurm.rest.calls import LEFT_OUT, Call, Operation, Result
 from flurm.rest.kinds import NO_LIST, Kind
 from flurm.rest.operations.cluster import PING_ROWS, pinged
 from flurm.rest.scene import Failure
 from flurm.rest.shapes import Many, Row, Shape, whole_record
 from flurm.rest.tables import filters, registry
 from flurm.rest.tables.common import AMOUNT, job_named
-from flurm.rest.tables.history import PAST_JOB
+from flurm.rest.tables.configuration import KEEPER
+from flurm.rest.tables.history import INSTANCE, PAST_JOB
 from flurm.rest.tables.statistics import ACCOUNTING_STATISTICS
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
+from protocol.errno import Errno
 
 __all__ = [
     "ACCOUNTS",
     "ASSOCIATIONS",
     "CLUSTERS",
+    "EVERYTHING",
     "JOBS",
     "OPERATIONS",
     "QOS",
@@ -76,6 +79,7 @@ QOS = Things("qos", registry.QOS_RECORD, Dbd.DBD_GET_QOS, filters.QOS, "name_lis
 CLUSTERS = Things("clusters", registry.CLUSTER, Dbd.DBD_GET_CLUSTERS, filters.CLUSTERS, "cluster_list")
 WCKEYS = Things("wckeys", registry.WCKEY, Dbd.DBD_GET_WCKEYS, filters.WCKEYS, "id_list")
 TRES = Things("TRES", AMOUNT, Dbd.DBD_GET_TRES, Shape("tres_condition", make=wire.DbTresCond))
+INSTANCES = Things("instances", INSTANCE, Dbd.DBD_GET_INSTANCES, filters.INSTANCES)
 THINGS = (CLUSTERS, TRES, ACCOUNTS, USERS, QOS, WCKEYS, ASSOCIATIONS, JOBS)
 
 
@@ -101,6 +105,22 @@ def _everything(call: Call) -> Result:
     return found
 
 
+def _instances(call: Call) -> Result:
+    return {"instances": INSTANCES.get(call)["instances"] or LEFT_OUT}
+
+
+def _instance(call: Call) -> Result:
+    if (found := _instances(call))["instances"] is not LEFT_OUT and (count := len(found["instances"])) > 1:
+        raise Failure(f"that means {count} instances: name one", Errno.ESLURM_DATA_AMBIGUOUS_QUERY)
+    return found
+
+
+def _configuration(call: Call) -> Result:
+    if not isinstance(answer := call.ask_keeper(Dbd.DBD_GET_CONFIG, wire.DbdGetConfig("slurmdbd.conf")), wire.DbdConf):
+        raise Failure("a slurmdbd before 26.05 does not tell it in this form", Errno.ESLURM_NOT_SUPPORTED)
+    return {"slurmdbd_conf": answer}
+
+
 def _ping(call: Call) -> Result:
     def ask(address: tuple[str, int]) -> Callable[[], object]:
         return lambda: connect([address], call.config.cluster_name, call.signer).close()
@@ -119,10 +139,11 @@ def _listing(route: str, name: str, about: str, things: Things) -> Operation:
 
 
 _ALL = {each.key.lower(): each for each in THINGS if each is not JOBS}
-_EVERYTHING = (
+EVERYTHING = (
     *(Row(key, Many(each.kind)) for key, each in _ALL.items()),
     Row("instances", NO_LIST, whole_record, until=44),
 )
+_OF_CLOUDS = INSTANCES.rows, INSTANCES.query
 _PINGS = (Row("pings", Many(Shape("slurmdbd_ping", *PING_ROWS))),)
 
 OPERATIONS = (
@@ -141,7 +162,10 @@ OPERATIONS = (
     _listing("wckeys/", "wckeys", "Keys of workloads", WCKEYS),
     _listing("wckey/{id}", "wckey", "A key", WCKEYS),
     _listing("tres/", "tres", "The resources that are tracked", TRES),
-    Operation("GET config", "get_config", "All of the registry", _everything, _EVERYTHING),
+    Operation("GET instances/", "get_instances", "What nodes in a cloud have been", _instances, *_OF_CLOUDS),
+    Operation("GET instance/", "get_instance", "What one of them has been", _instance, *_OF_CLOUDS),
+    Operation("GET conf", "get_conf", "The configuration", _configuration, (Row("slurmdbd_conf", KEEPER),), since=45),
+    Operation("GET config", "get_config", "All of the registry", _everything, EVERYTHING),
     Operation("GET ping/", "get_ping", "Which keepers of accounts answer", _ping, _PINGS, since=42),
     Operation("GET diag/", "get_diag", "Figures of their requests", _diag, (Row("statistics", ACCOUNTING_STATISTICS),)),
 )

@@ -9,12 +9,15 @@ from typing import Any, NamedTuple
 from flurm.net import rpc
 from flurm.net.persistent import TurnedDown
 from flurm.rest import versions
-from flurm.rest.calls import Call, Operation, Result, with_defaults
+from flurm.rest.answers import sent_back
+from flurm.rest.calls import LEFT_OUT, Call, Operation, Result, with_defaults
 from flurm.rest.kinds import BOOL, MOMENT, SECONDS, TEXT, TEXTS, U64, texts_of
 from flurm.rest.operations.jobs import SINCE
 from flurm.rest.scene import Failure
 from flurm.rest.shapes import Many, Row, Shape
+from flurm.rest.tables.configuration import ABOUT_CONTROLLER, CONTROLLER
 from flurm.rest.tables.nodes import NODE, NODE_UPDATE, PARTITION, members
+from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
 from flurm.rest.tables.statistics import SHARES, STATISTICS
 from protocol import messages as wire
@@ -70,6 +73,16 @@ def _diag(call: Call) -> Result:
     return {"statistics": call.ask(MessageType.REQUEST_STATS_INFO, wire.StatsRequest(StatsCommand.GET))}
 
 
+def _configuration(call: Call) -> Result:
+    try:
+        return {"conf": call.ask(MessageType.REQUEST_BUILD_INFO, wire.LastUpdate(call.query.update_time))}
+    except TurnedDown as refusal:
+        if refusal.number != Errno.SLURM_NO_CHANGE_IN_DATA:
+            raise
+    call.scene.warn("the configuration has not changed since update_time", "update_time")
+    return {"conf": LEFT_OUT}
+
+
 def _reconfigure(call: Call) -> None:
     call.ask(MessageType.REQUEST_RECONFIGURE)
 
@@ -114,6 +127,23 @@ def _partitions(call: Call) -> Result:
     )
     found = _chosen(call, "partition", Errno.ESLURM_INVALID_PARTITION_NAME, answer.partition_array, lambda p: p.name)
     return {"partitions": found, "last_update": answer.last_update}
+
+
+def _put_partitions(call: Call) -> None:
+    """Those that exist are changed. They are made one after the other, up to the first that is refused."""
+    if not all(wish.name for wish in call.body.partitions):
+        raise Failure("expected a name for each partition", Errno.ESLURM_INVALID_PARTITION_NAME, "partitions")
+    answer = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, ShowFlag.ALL))
+    there = {each.name for each in answer.partition_array}
+    for wish in call.body.partitions:
+        is_new = wish.name not in there
+        try:
+            call.ask(MessageType.REQUEST_CREATE_PARTITION if is_new else MessageType.REQUEST_UPDATE_PARTITION, wish)
+        except TurnedDown as refusal:
+            raise Failure(
+                f"{wish.name[:64]!r} and those after it are as they were: {refusal}", refusal.number
+            ) from None
+        there.add(wish.name)
 
 
 def _delete_partition(call: Call) -> None:
@@ -174,11 +204,14 @@ _NAMES = TEXTS._replace(read=texts_of)
 _WHOSE = Shape(
     "whose", Row("accounts", _NAMES, "acct_list"), Row("users", _NAMES, "user_list"), make=wire.SharesRequest
 )
+_CONFIGURATION = Row("slurm_conf", CONTROLLER, "conf"), Row("slurm_conf_meta", ABOUT_CONTROLLER, "conf")
+_CHANGES = sent_back("partitions_mod_req", [Row("partitions", Many(PARTITION_CHANGE))], _WHEN)
 _LINE = Shape("create_node_req", Row("node_conf", TEXT, "extra"), make=wire.NodeUpdate)
 
 OPERATIONS = (
     Operation("GET ping/", "get_ping", "Which controllers answer", _ping, (Row("pings", Many(_PING)),)),
     Operation("GET diag/", "get_diag", "Figures of scheduler and requests", _diag, (Row("statistics", STATISTICS),)),
+    Operation("GET conf", "get_conf", "The configuration", _configuration, _CONFIGURATION, _TIME, since=45),
     Operation("GET reconfigure/", "get_reconfigure", "Have the configuration read again", _reconfigure),
     Operation("GET nodes/", "get_nodes", "The nodes that the user may see", _nodes, _NODES, SINCE),
     Operation("GET node/{node_name}", "get_node", "A node", _nodes, _NODES, SINCE),
@@ -190,6 +223,8 @@ OPERATIONS = (
     Operation("GET partitions/", "get_partitions", "The partitions that the user may see", _partitions,
         _PARTITIONS, SINCE),
     Operation("GET partition/{partition_name}", "get_partition", "A partition", _partitions, _PARTITIONS, SINCE),
+    Operation("POST partitions/", "post_partitions", "Make or change partitions", _put_partitions,
+        body=_CHANGES, since=45),
     Operation("DELETE partition/{partition_name}", "delete_partition", "Remove a partition", _delete_partition,
         since=45),
     Operation("GET reservations/", "get_reservations", "The reservations that the user may see", _reservations,

@@ -15,10 +15,11 @@ from flurm.rest.scene import Failure, Remark
 from flurm.rest.shapes import Many, Row, Shape
 from flurm.rest.tables import words
 from flurm.rest.tables.common import SIGNAL, STEP, job_name, job_named
-from flurm.rest.tables.descriptions import DESCRIPTION, NOBODY, SIGNALLED, completed, signal_request
-from flurm.rest.tables.jobs import JOB
+from flurm.rest.tables.descriptions import DESCRIPTION, SIGNALLED, completed, signal_request
+from flurm.rest.tables.holdings import LAYOUT
+from flurm.rest.tables.jobs import JOB, id_of
 from protocol import messages as wire
-from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, MessageType, ShowFlag
+from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, MessageType, ShowFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["JOBS", "OPERATIONS", "SINCE"]
@@ -52,8 +53,12 @@ def _jobs(call: Call) -> Result:
 
 
 def _job(call: Call) -> Result:
+    return _one(call, call.query.flags)
+
+
+def _one(call: Call, flags: int) -> Result:
     named = _named(call.name)
-    request = wire.JobIdRequest(named.step_id.job_id, named.step_id, call.query.flags)
+    request = wire.JobIdRequest(named.step_id.job_id, named.step_id, flags)
     answer = call.ask(MessageType.REQUEST_JOB_INFO_SINGLE, request)
     if not (jobs := [job for job in answer.jobs if _is_meant(job, named)]):
         raise TurnedDown(Errno.ESLURM_INVALID_JOB_ID)
@@ -64,6 +69,13 @@ def _is_meant(job: wire.JobInfo, named: wire.SelectedStep) -> bool:
     if named.array_task_id != NO_VAL:
         return named.array_task_id in (job.array_task_id, *task_ids(job.array_task_str or ""))
     return named.het_job_offset in (NO_VAL, job.het_job_offset)
+
+
+def _resources(call: Call) -> Result:
+    step = _named(call.name).step_id
+    if not call.name.isdecimal():
+        step.job_id = id_of(_one(call, 0)["jobs"][0])
+    return {"nodes": call.ask(MessageType.REQUEST_RESOURCE_LAYOUT, wire.JobIdRequest(step.job_id, step)).nodes}
 
 
 def _states(call: Call) -> Result:
@@ -238,6 +250,8 @@ OPERATIONS = (
     Operation("POST job/allocate", "post_job_allocate", "Ask for resources without a script", _allocate,
         _ALLOCATED, body=_ALLOCATION, since=41),
     Operation("GET job/{job_id}", "get_job", "A job, with its tasks or parts", _job, JOBS, SINCE),
+    Operation("GET resources/{job_id}", "get_resources", "What a job has on each of its nodes", _resources,
+        (Row("nodes", Many(LAYOUT)),), since=44),
     Operation("POST job/{job_id}", "post_job", "Change, hold or release a job", _update, _UPDATED, body=DESCRIPTION),
     Operation("DELETE job/{job_id}", "delete_job", "Cancel a job, or signal it", _signal_one,
         (Row("status", Many(_NOT_SIGNALLED), since=42),), _SIGNAL),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from types import SimpleNamespace
 from typing import Any, NamedTuple
 
 from flurm.accounting import tres
@@ -56,6 +57,31 @@ def _signal(given: Any, scene: Scene) -> int:
 
 
 SIGNAL = TEXT._replace(read=_signal)
+
+
+class _GivenExit:
+    """An exit code or a signal, in the form of EXIT, as a wait status."""
+
+    _PARTS = Shape(
+        "given_exit",
+        EXIT.rows[0],
+        Row("return_code", LIMIT32),
+        Row("signal.id", LIMIT16, "number"),
+        Row("signal.name", TEXT, "name"),
+        make=lambda: SimpleNamespace(return_code=NO_VAL, number=NO_VAL16, name=""),
+    )
+    write, schema = EXIT.write, EXIT.schema
+
+    def read(self, given: Any, scene: Scene) -> int:
+        said = self._PARTS.read(given, scene)
+        if said.number != NO_VAL16 or said.name:
+            return whole(_signal(said.name, scene) if said.number == NO_VAL16 else said.number, 0, 0x7E)
+        if said.return_code == NO_VAL:
+            raise ValueError("expected return_code or signal")
+        return whole(said.return_code, 0, 0xFF) << 8
+
+
+GIVEN_EXIT = _GivenExit()
 REASON = TEXT._replace(write=lambda number, _: _REASONS.get(number, "InvalidReason"))
 STEP = TEXT._replace(write=lambda number, _: "" if number == NO_VAL else _STEPS.get(number) or str(number))
 

@@ -34,10 +34,8 @@ from protocol.constants import CORE_SPEC_THREAD, INFINITE, MEM_PER_CPU, NICE_OFF
 from protocol.field_constants import CpuFrequency, Signal, TaskDistributionFlag
 from protocol.messages import JobDescription, KillJobs
 
-__all__ = ["DESCRIPTION", "NOBODY", "SIGNALLED", "completed", "signal_request"]
+__all__ = ["DESCRIPTION", "SIGNALLED", "completed", "signal_request"]
 
-NOBODY = 99
-"""The uid of a filter that names no user."""
 Put = Callable[[JobDescription, Any], None]
 _RLIMITS = ("cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as")
 _MOST_NICE = NICE_OFFSET - 3
@@ -282,7 +280,7 @@ def completed(job: JobDescription) -> JobDescription:
 
 def signal_request() -> KillJobs:
     """One that cancels, and names no job yet."""
-    return KillJobs(signal=int(Signal.KILL), state=c.JOB_STATE_END, user_id=NOBODY)
+    return KillJobs(signal=int(Signal.KILL), state=c.JOB_STATE_END, user_id=c.NOBODY)
 
 
 SIGNALLED = Shape(

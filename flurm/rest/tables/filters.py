@@ -17,7 +17,7 @@ from protocol import messages as wire
 from protocol.constants import JobReason, JobState
 from protocol.dbd_constants import AccountFlag, AssocCondFlag, DbJobFlag, JobCondFlag, QosCondFlag
 
-__all__ = ["ACCOUNTS", "ASSOCIATIONS", "CLUSTERS", "JOBS", "QOS", "USERS", "WCKEYS"]
+__all__ = ["ACCOUNTS", "ASSOCIATIONS", "CLUSTERS", "INSTANCES", "JOBS", "QOS", "USERS", "WCKEYS"]
 
 _NAMES = TEXTS._replace(read=lambda given, _: texts_of(given) or [""])
 """`user=` means those that have none."""
@@ -179,4 +179,12 @@ WCKEYS = Shape(
     Row("with_usage", BOOL),
     Row("with_deleted", BOOL),
     make=wire.DbWckeyCond,
+)
+INSTANCES = Shape(
+    "instance_condition",
+    *(Row(key, _NAMES, f"{key}_list") for key in ("cluster", "extra", "instance_id", "instance_type")),
+    Row("node_list", TEXT),
+    Row("time_end", SECONDS),
+    Row("time_start", SECONDS),
+    make=wire.DbInstanceCond,
 )

@@ -1,4 +1,4 @@
-"""A job and its steps as the keeper of accounts tells of them."""
+"""A job and its steps as the keeper of accounts tells of them, what may be changed of it, and nodes of a cloud."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from flurm.rest.tables.common import (
     AMOUNT,
     AMOUNTS,
     EXIT,
+    GIVEN_EXIT,
     MEMORY_PER_CPU,
     MEMORY_PER_NODE,
     QOS,
@@ -33,7 +34,7 @@ from protocol.constants import NO_VAL, TaskDistribution
 from protocol.field_constants import CpuFrequency
 from protocol.messages import DbAssocMembers, DbJob, DbStep
 
-__all__ = ["PAST_JOB"]
+__all__ = ["AMENDMENT", "INSTANCE", "PAST_JOB"]
 
 _STREAMS = {"stdin": "std_in", "stdout": "std_out", "stderr": "std_err"}
 _GOVERNORS = {
@@ -224,4 +225,16 @@ PAST_JOB = Shape(
     Row("wckey.wckey", TEXT, lambda job: (job.wckey or "").removeprefix("*")),
     Row("wckey.flags", words.DEFAULT_KEY, lambda job: (job.wckey or "").startswith("*")),
     Row("working_directory", TEXT, "work_dir"),
+)
+AMENDMENT = Shape(
+    "job_modify",
+    *(row for row in PAST_JOB.rows if row.key.startswith("comment.") or row.key in ("extra", "tres.allocated")),
+    Row("derived_exit_code", GIVEN_EXIT, "derived_ec"),
+    Row("wckey", TEXT),
+    make=lambda: DbJob(derived_ec=NO_VAL),
+)
+INSTANCE = Shape(
+    "instance",
+    *(Row(key, TEXT) for key in ("cluster", "extra", "instance_id", "instance_type", "node_name")),
+    *(Row(f"time.{key}", SECONDS, key) for key in ("time_end", "time_start")),
 )

@@ -1,18 +1,19 @@
-"""Which cores and how much memory a job has on each of its nodes."""
+"""Which cores, how much memory and which GPUs a job has on each of its nodes."""
 
 from __future__ import annotations
 
 from typing import Any
 
 from flurm.bridge.shown.cores import OnNode, on_nodes
-from flurm.rest.kinds import BOOL, LIMIT16, NO_LIST, TEXT, U32, U64
+from flurm.core.jobs.targets import describe
+from flurm.rest.kinds import BOOL, LIMIT16, LIMIT32, NO_LIST, TEXT, U32, U64
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Many, Row, Shape
 from flurm.rest.tables import words
 from protocol.constants import SelectFlag
 from protocol.messages import JobResources
 
-__all__ = ["HOLDINGS", "HOLDINGS_V40"]
+__all__ = ["HOLDINGS", "HOLDINGS_V40", "LAYOUT"]
 
 _WHOLE_NODE = 1
 
@@ -65,4 +66,21 @@ HOLDINGS_V40 = Shape(
     Row("allocated_cpus", U32, lambda held: held.ncpus * (not _by_core(held))),
     Row("allocated_hosts", U32, "nhosts"),
     Row("allocated_nodes", NO_LIST._replace(write=_nodes_v40), lambda held: held),
+)
+_GRES = Shape(
+    "node_gres_layout",
+    Row("name", TEXT),
+    Row("type", TEXT),
+    Row("count", U64),
+    Row("index", TEXT, lambda gres: gres.index and describe(gres.index.mask)),
+)
+LAYOUT = Shape(
+    "node_resource_layout",
+    Row("node", TEXT),
+    Row("sockets_per_node", U32),
+    Row("cores_per_socket", U32),
+    Row("mem_alloc", U64),
+    Row("core_bitmap", TEXT),
+    Row("channel", LIMIT32),
+    Row("gres", Many(_GRES)),
 )
