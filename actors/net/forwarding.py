@@ -68,6 +68,8 @@ class Forwarded(msgspec.Struct, frozen=True):
     peer: tuple[str, int]
     may_pass_on: bool = False
     """Whether the receiver, where it is not in charge either, may give it to the controller that is."""
+    began_here: bool = False
+    """It has come over HTTP to this very controller, and may go every way that a client's own may."""
 
 
 class Answer(msgspec.Struct, frozen=True):

@@ -188,7 +188,7 @@ class Service:
             make_readable(record)
         exchange = Exchange(frame, identity, record, peer, data)
         if forwarded is not None:
-            exchange.request_id, exchange.is_forwarded = forwarded.request_id, True
+            exchange.request_id, exchange.is_forwarded = forwarded.request_id, not forwarded.began_here
             exchange.may_pass_on = forwarded.may_pass_on
         else:
             exchange.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
