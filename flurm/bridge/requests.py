@@ -186,6 +186,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_PING: Request(ANYBODY, queries.ping, By.ASKED),
     MessageType.REQUEST_CONTROL_STATUS: Request(ANYBODY, queries.control_status, By.ASKED),
     MessageType.REQUEST_AUTH_TOKEN: Request(ANYBODY, tokens.answer, By.ASKED),
+    MessageType.REQUEST_FORWARD_DATA: Request(ANYBODY, tokens.end_login, By.IN_CHARGE),
     MessageType.REQUEST_CONFIG: Request(CLIENTS, queries.config_files, By.SURE),
     MessageType.REQUEST_BUILD_INFO: Request(ANYBODY, queries.build_info, By.INFORMED),
     MessageType.REQUEST_STATS_INFO: Request(ANYBODY, queries.stats_info, By.SURE),

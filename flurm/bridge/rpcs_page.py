@@ -21,7 +21,8 @@ def page() -> str:
     return (
         "# Requests to the controller\n\n"
         "Every request that slurmctld of 22.05 to 26.05 serves, and what FLURM makes of it. Written by\n"
-        "`python -m flurm.bridge.rpcs_page`. A number that is not here gets EINVAL.\n\n"
+        "`python -m flurm.bridge.rpcs_page`. A number that is not here gets EINVAL. REQUEST_FORWARD_DATA is FLURM's\n"
+        "own: it ends a login of its sender's to the web page.\n\n"
         "Operators are root and SlurmUser (`flurm/bridge/rights.py`). Any of several controllers may be asked:\n"
         "what it doesn't answer itself, it passes on to the one in charge.\n\n"
         f"| number | request | who may | who answers | state |\n|---|---|---|---|---|\n{rows}"

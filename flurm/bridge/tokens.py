@@ -7,18 +7,22 @@ who is not privileged.
 
 from __future__ import annotations
 
-from flurm.bridge.calls import Answer
+import errno
+
+from flurm.bridge.calls import Answer, Call, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.replies import number
 from flurm.config import Config
+from flurm.core.commands import EndLogin
 from protocol.auth import make_user_token
 from protocol.auth.jwt import DEFAULT_LIFESPAN_S, MAX_USER_NAME
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import TokenRequest, TokenResponse
+from protocol.logout import Logout
+from protocol.messages import ForwardData, TokenRequest, TokenResponse
 from protocol.versions import Version
 
-__all__ = ["answer"]
+__all__ = ["answer", "end_login"]
 
 _LONGEST_S = 0x7FFFFFFF
 
@@ -43,6 +47,15 @@ def answer(request: TokenRequest, context: Context) -> Answer:
     usual_s = min(DEFAULT_LIFESPAN_S, config.max_token_lifespan or DEFAULT_LIFESPAN_S)
     token = make_user_token(authority.jwt_key, user_name, context.now_s, request.lifespan or usual_s)
     return MessageType.RESPONSE_AUTH_TOKEN, TokenResponse(token=token)
+
+
+def end_login(request: ForwardData, context: Context) -> Answer | Call:
+    """REQUEST_FORWARD_DATA, as FLURM's own request to end a login of the sender's (`protocol.logout`)."""
+    if (logout := Logout.at(request.address)) is None:
+        return number(errno.EINVAL)
+    if context.cluster.machine_version < 2:
+        return number(Errno.ESLURM_NOT_SUPPORTED)
+    return for_jobs(EndLogin(context.uid, *logout, now_s=context.now_s))
 
 
 def _refusal(request: TokenRequest, asker_name: str | None, config: Config) -> Errno | None:

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from flurm.core import answers, configuration, machine
+from flurm.core import answers, configuration, logins, machine
 from flurm.core import commands as c
 from flurm.core.around import (
     program_ends,
@@ -108,6 +108,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.CreateJoinToken: join_tokens.create,
     c.UseJoinToken: join_tokens.use,
     c.RevokeJoinToken: join_tokens.revoke,
+    c.EndLogin: logins.end,
 }
 
 

@@ -468,6 +468,14 @@ class RevokeJoinToken(Command, frozen=True):
     id: str
 
 
+class EndLogin(Command, frozen=True):
+    """The user's token with these times counts no more over HTTP. Reply: Done."""
+
+    user_id: int
+    made_s: int
+    expires_s: int
+
+
 class CreatePartition(Command, frozen=True):
     """Reply: Done or Rejected."""
 
@@ -613,7 +621,7 @@ AnyCommand = (
     | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
-    | CreateJoinToken | UseJoinToken | RevokeJoinToken
+    | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin
     | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
     | RebootNodes | LookAtReboots | RebootTold
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported

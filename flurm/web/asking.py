@@ -31,14 +31,17 @@ from actors.net import forwarding
 from actors.net.http_servers import PEER
 from actors.net.serving import CALL_TIMEOUT_S
 from flurm.bridge.users import user_name
+from flurm.core.logins import has_ended
 from flurm.net.persistent import TurnedDown
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
-from protocol.auth import CredentialError, FrameSigner, Identity, NoCredential
+from protocol.auth import CredentialError, ExpiredCredential, FrameSigner, Identity, NoCredential
+from protocol.auth.tokens import open_token
 from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame, encode_frame
-from protocol.messages import JobInfo, ReturnCode, ReturnCodeText
+from protocol.logout import Logout
+from protocol.messages import ForwardData, JobInfo, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
@@ -76,6 +79,13 @@ class Asker:
         connected = request.scope.get("state", {}).get(PEER)
         if token:
             holder = authority.holder_of(token, system.env.clock.time())
+            cluster = system.env.published.known_cluster
+            if (
+                cluster
+                and holder.uid in cluster.ended_logins
+                and has_ended(cluster, holder.uid, *_times(system, token))
+            ):
+                raise ExpiredCredential("this token has ended with a logout")
         elif connected is not None:
             holder = Identity(connected.uid, connected.gid)
         else:
@@ -143,6 +153,10 @@ class Asker:
             raise TurnedDown(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         return body
 
+    def log_out(self, token: str) -> None:
+        """Have no controller take this token of his over HTTP any more. Raises TurnedDown, CredentialError."""
+        self.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(_times(self.system, token).address))
+
     def _served(self, data: bytes) -> Frame:
         env = self.system.env
         if not env.listener.is_open:
@@ -150,7 +164,9 @@ class Asker:
         if len(data) > env.listener.max_message:
             raise TurnedDown(Errno.SLURM_PROTOCOL_INSANE_MSG_LENGTH)
         request_id = env.request_ids.next() if env.request_ids else ""
-        request = forwarding.Forwarded(request_id, data, self.uid, self.gid, self.peer, may_pass_on=True)
+        request = forwarding.Forwarded(
+            request_id, data, self.uid, self.gid, self.peer, may_pass_on=True, began_here=True
+        )
         answers: queue.SimpleQueue[bytes] = queue.SimpleQueue()
         env.listener.pass_on(forwarding.ForwardedConnection(request, answers.put, env.published))
         try:
@@ -160,6 +176,12 @@ class Asker:
         if answer.parts is None:
             raise TurnedDown(Errno.SLURM_COMMUNICATIONS_RECEIVE_ERROR)
         return decode_frame(b"".join(answer.parts)[_LENGTH:])
+
+
+def _times(system: ControllerSystem, token: str) -> Logout:
+    key = system.env.authority.jwt_key
+    assert key is not None
+    return Logout.of(open_token(key, token, system.env.clock.time()))
 
 
 def _job_by_job(data: bytes, version: int) -> Record:

@@ -7,15 +7,23 @@ import pwd
 import re
 import socket
 import time
+from unittest.mock import Mock
 
 import msgspec
 import pytest
 
+from actors.net.peers import PeerTimeout
 from flurm.cli.main import main
+from flurm.core import logins
+from flurm.core.apply import apply
+from flurm.core.commands import EndLogin
+from flurm.core.records.cluster import Cluster
 from flurm.net.ports import local_user_between
+from flurm.web import asking
 from flurm.web.page import FORMS
 from flurm.web.pages import sessions
 from protocol.auth import TokenKey, make_user_token
+from protocol.errno import Errno
 from tests.application.controllers import until
 from tests.application.three import Three
 from tests.thorough import thorough_only
@@ -45,14 +53,35 @@ def login(controller, capsys, monkeypatch):
 
 
 def test_flurm_login_prints_a_link_that_lets_its_user_in_until_he_logs_out(controller, visitor, login):
-    status, link, said = login()
+    assert "12:00:00" in login()[2]
+    status, link, _ = login("--minutes", "77")  # no other test has a token like it
     assert (status, link.partition("#")[0]) == (0, f"http://localhost:{visitor.port}/login")
-    assert "12:00:00" in said
     answer = visitor.post("/login", {"token": link, "back": "/nodes?state=idle"})
     assert (answer.headers["Location"], user_of(visitor)) == ("/nodes?state=idle", OWN_NAME)
     assert "HttpOnly" in answer.headers["Set-Cookie"] and link.partition("#")[2].strip() not in visitor.cookie
-    visitor.post("/logout", {})
+    copied, elsewhere = visitor.cookie, Visitor(visitor.port, token_of(controller.system.env, OWN_NAME))
+    assert (visitor.post("/logout", {}).status, user_of(visitor), user_of(elsewhere)) == (303, "", OWN_NAME)
+    visitor.cookie = copied
     assert user_of(visitor) == ""
+    assert "ended with a logout" in visitor.post("/login", {"token": link}).text
+    assert visitor.get("/slurm/v0.0.45/ping", Authorization=f"Bearer {link.partition('#')[2]}").status == 401
+
+
+def test_a_logout_that_the_cluster_does_not_take_is_told(controller, monkeypatch):
+    visitor = Visitor(controller.config.http_port, token_of(controller.system.env, OWN_NAME))
+    monkeypatch.setattr(asking.Asker, "log_out", Mock(side_effect=asking.TurnedDown(Errno.ESLURM_IN_STANDBY_MODE)))
+    answer = visitor.post("/logout", {})
+    assert (answer.status, "its link works until it expires" in answer.text, user_of(visitor)) == (503, True, "")
+
+
+def test_of_a_users_logouts_so_many_are_kept_and_none_comes_to_count_again():
+    cluster = Cluster()
+    for made_s in range(1, 2 * logins.MOST):
+        cluster = apply(cluster, EndLogin(7, made_s, 5000, now_s=1000)).cluster
+    assert all(logins.has_ended(cluster, 7, made_s, 5000) for made_s in range(1, 2 * logins.MOST))
+    assert not logins.has_ended(cluster, 8, 1, 5000) and not logins.has_ended(cluster, 7, 999, 5000)
+    assert len(cluster.ended_logins[7].tokens) == logins.MOST
+    assert apply(cluster, EndLogin(7, 5000, 6000, now_s=5000)).cluster.ended_logins[7].tokens == ((5000, 6000),)
 
 
 def test_flurm_login_takes_a_time_and_another_address(visitor, login, monkeypatch):
@@ -191,3 +220,25 @@ def test_a_login_holds_on_every_controller_and_one_that_does_not_lead_takes_a_jo
         assert "passed-on" in other.get(path).text
         assert other.post("/jobs", {"action": "cancel", "job": path.rpartition("/")[2]}).status == 303
         assert "cancelled" in first.get(path).text
+        assert (other.post("/logout", {}).status, user_of(first)) == (303, "")
+        three.restart("c3")
+        assert Visitor(three.http_port, host=three.hosts["c3"]).post("/login", {"token": token}).status == 403
+
+
+@thorough_only
+def test_a_controller_that_does_not_reach_the_leader_has_the_third_pass_a_form_on(tmp_path, monkeypatch):
+    with Three(tmp_path) as three:
+        peers = three.controllers["c2"].peering.peers
+        call, asked = peers.call, []
+
+        def cut(whom, *more):
+            asked.append(whom)
+            if whom == "c1":
+                raise PeerTimeout("the line is cut", sent=False)
+            return call(whom, *more)
+
+        monkeypatch.setattr(peers, "call", cut)
+        token = token_of(three.controllers["c2"].system.env, OWN_NAME)
+        visitor = Visitor(three.http_port, token, host=three.hosts["c2"])
+        assert visitor.post("/submit", {"script": "true", "options": "--hold"}).status == 303
+        assert "c3" in asked

@@ -117,6 +117,13 @@ class JoinToken(Record, frozen=True):
     """The nodes that have."""
 
 
+class EndedLogins(Record, frozen=True):
+    """A user's tokens that count no more, by when they were made and end; and all that were made until some time."""
+
+    tokens: tuple[tuple[int, int], ...] = ()
+    made_until_s: int = -1
+
+
 class Cluster(Record, frozen=True):
     """The whole state. `version` rises by one with every applied command.
 
@@ -178,6 +185,8 @@ class Cluster(Record, frozen=True):
     answers_given: int = 0
     join_tokens: Map[str, JoinToken] = Map()
     """By id; those that have expired go when the next one is made."""
+    ended_logins: Map[int, EndedLogins] = Map()
+    """By uid (flurm.core.logins)."""
     programs: Map[int, ProgramRun] = Map()
     """Programs that the leader is to run, or runs (flurm.core.around.programs)."""
     next_program: int = 1

@@ -12,7 +12,7 @@ from flurm.client.login import NoToken, login_token
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import drawing, sessions
 from flurm.web.pages.answers import Form
-from flurm.web.pages.visit import Visit, local_path
+from flurm.web.pages.visit import Trouble, Visit, local_path
 from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
@@ -47,8 +47,17 @@ async def log_in(visit: Visit, form: Form) -> Response:
 
 
 async def log_out(visit: Visit, form: Form) -> Response:
-    """To the first page, without the cookie."""
-    response = RedirectResponse("/", 303)
+    """To the first page, without the cookie, whose token counts no more. Where that cannot be had, it is said."""
+    response: Response = RedirectResponse("/", 303)
+    if (asker := visit.asker) and (token := visit.token):
+        try:
+            await asker.in_turn(lambda: asker.log_out(token))
+        except CredentialError:  # it has expired meanwhile
+            pass
+        except TurnedDown as refusal:
+            said = f"This browser has forgotten the login, but its link works until it expires: {refusal}."
+            trouble, stranger = Trouble(503, "The login could not be ended", said), Visit(visit.site, visit.request)
+            response = await visit.work(lambda: drawing.document(stranger, "trouble", {"trouble": trouble}, 503))
     sessions.end(visit.request, response)
     return response
 

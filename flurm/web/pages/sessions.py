@@ -1,8 +1,8 @@
 """Who sits before a browser, and whether it was he who has sent a form.
 
-A login is a user's token in a cookie, and ends with the token. Browsers send a cookie to every port of its host, so on
-a shared machine to other users' servers too: the token in it is encrypted, and one that was given over the loopback
-opens for connections of the same local user alone. All controllers have the key, and none keeps anything.
+A login is a user's token in a cookie, and ends with the token or by a logout (`flurm.core.logins`). Browsers send a
+cookie to every port of its host, so on a shared machine to other users' servers too: the token in it is encrypted, and
+one that was given over the loopback opens for connections of the same local user alone. All controllers have the key.
 """
 
 from __future__ import annotations
