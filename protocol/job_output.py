@@ -2,6 +2,7 @@
 
 It travels as REQUEST_FORWARD_DATA to an address that no socket can have, so that Slurm's slurmd answers with an error.
 flurmd answers with the same message: the file's path as its address, and the piece, which is empty at the file's end.
+The stream `usage` is what the node has noted of the job's use of CPUs and memory, all in one piece.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import NamedTuple
 __all__ = ["OutputPiece"]
 
 _BEFORE = "/dev/null/flurm-output"
-_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr)/([0-9]{1,18})")
+_ADDRESS = re.compile(_BEFORE + r"/([0-9]{1,10})/(stdout|stderr|usage)/([0-9]{1,18})")
 
 
 class OutputPiece(NamedTuple):

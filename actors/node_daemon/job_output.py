@@ -8,6 +8,7 @@ from pathlib import Path
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.errands import have_done
 from actors.node_daemon.exchange import Later, Response, code
+from flurm.node import course
 from flurm.node.outputs import noted
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -25,6 +26,9 @@ def owner(piece: OutputPiece, system: NodeSystem) -> int | None:
 
 def read(piece: OutputPiece, system: NodeSystem) -> Response | Later:
     """The piece, once the file system has given it."""
+    if piece.stream == "usage":
+        lines = course.read(Path(system.env.settings.spool_dir), piece.job_id)
+        return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(lines), lines))
     note = noted(Path(system.env.settings.spool_dir), piece.job_id)
     if note is None:
         return code(Errno.ESLURM_INVALID_JOB_ID)

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from flurm.node import processes
 from flurm.node.cgroups import StepGroup
+from flurm.node.course import Course
 from flurm.node.energy import Energy
 from flurm.portable import processes as table
 
@@ -60,12 +61,14 @@ class Meter:
         """Until the next look."""
         return max(0, int((self._look_at_s - time.monotonic()) * 1000) + 1)
 
-    def keep_time(self, tasks: Iterable[int]) -> None:
+    def keep_time(self, tasks: Iterable[int], course: Course) -> None:
         """Looks at these where that is due: the more seldom the older the step is."""
         if (now_s := time.monotonic()) >= self._look_at_s:
             self.energy.joules()
-            for pid in tasks:
-                self.note(pid, reading_of(pid))
+            readings = {pid: reading_of(pid) for pid in tasks}
+            for pid, reading in readings.items():
+                self.note(pid, reading)
+            course.note(sum(each.cpu_ms for each in self.most.values()), sum(each.memory for each in readings.values()))
             self._look_at_s = time.monotonic() + min(max(FIRST_LOOK_S, (now_s - self._began_s) / 10), MOST_APART_S)
 
     def finish(self, tasks: list[int], group: StepGroup | None) -> None:

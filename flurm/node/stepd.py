@@ -29,6 +29,7 @@ from typing import Any
 from flurm.node import cgroups, processes, scratch, spool, task
 from flurm.node.child import Child
 from flurm.node.control import Control
+from flurm.node.course import Course
 from flurm.node.ending import Ending
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter
@@ -62,6 +63,7 @@ class StepManager:
         self.cgroup = cgroups.step_group(plan)
         self.ending = Ending(plan, self.cgroup)
         self.meter = Meter()
+        self.course = Course(directory.parent, plan["job_id"])
         self.announced = self.unkillable = False
         self.started_s = time.time()
         self._channel = channel
@@ -156,7 +158,7 @@ class StepManager:
     def _serve(self, most_ms: int | None = None) -> None:
         """Waits for whatever comes next, and does what is due."""
         self.loop.serve(min(ms for ms in (self.ending.next_ms(), self.meter.next_ms(), most_ms) if ms is not None))
-        self.meter.keep_time(child.pid for child in self.tasks if child.lives and child.has_begun)
+        self.meter.keep_time((child.pid for child in self.tasks if child.lives and child.has_begun), self.course)
         self.ending.keep_time()
 
     def _reap(self, events: int = 0) -> None:

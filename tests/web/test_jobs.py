@@ -110,6 +110,13 @@ def test_output_and_usage_come_while_a_job_runs_and_it_is_requeued_and_cancelled
     assert cluster.await_end({job_id})[job_id].job_state & BASE_STATE == JobState.CANCELLED
 
 
+@thorough_only
+def test_usage_is_shown_of_a_job_whose_page_is_first_opened_when_it_has_ended(cluster, me, tmp_path):
+    job_id = submitted(me, tmp_path, f"until [ -s {cluster.spool}/slurmd/usage/$SLURM_JOB_ID ]; do sleep 0.1; done")
+    cluster.await_end({job_id})
+    page_with(cluster, me, f"/jobs/{job_id}", r"completed .* CPUs [\d.]+ of 1 .* Memory [\d.]+ MiB of")
+
+
 def test_who_may_holds_releases_and_cancels_and_who_may_not_is_told_so(cluster, me, tmp_path):
     owner, other = logged_in(cluster, "nobody"), logged_in(cluster, "daemon")
     job_id = submitted(owner, tmp_path, "true", options="--begin=now+1day --array=1-3")

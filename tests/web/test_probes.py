@@ -14,9 +14,10 @@ from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.core.records.used import Gauge, Used
 from flurm.net import rpc
+from flurm.node import course
 from flurm.node.outputs import PIECE
 from flurm.web.pages import meter, probes
-from flurm.web.pages.meter import Sample, thinned
+from flurm.web.pages.meter import Sample, past_of, thinned
 from flurm.web.pages.probes import TAIL, Probes, as_on_a_terminal
 from protocol.auth import NoneSigner
 from protocol.job_output import OutputPiece
@@ -119,6 +120,33 @@ def test_samples_that_become_one_keep_the_work_done_and_the_peak():
     assert thinned(samples) == [samples[0], Sample(100, 104, 1, 9)]
 
 
+async def no_past(job, name):
+    return b""
+
+
+def test_the_past_of_steps_on_nodes_is_added_up_and_an_earlier_run_is_left_out():
+    noted = b"10.0 20.0 9000 1\n100.0 102.0 2000 1048576\n101.0 103.0 4000 2097152\nno line\n103.0 104"
+    assert past_of(noted, 100) == [Sample(100, 101, 1, 1), Sample(101, 102, 3, 3), Sample(102, 103, 2, 2)]
+    assert len(past_of(b"100.0 9999999.0 1 1\n", 100)) == meter.OF_THE_PAST
+
+
+def test_what_a_node_notes_of_usage_has_bounds_and_loses_no_cpu_time(tmp_path, monkeypatch):
+    clock = SimpleNamespace(now_s=1000)
+    monkeypatch.setattr(course, "time", SimpleNamespace(time=lambda: clock.now_s))
+    monkeypatch.setattr(course, "KEPT", 10)
+    step = course.Course(tmp_path, 1)
+    for clock.now_s in range(1030, 1000 + 86_400, 30):
+        step.note((clock.now_s - 1000) * 2000, 5 << 20)
+    noted = course.read(tmp_path, 1)
+    assert noted.count(b"\n") < 200
+    assert {(round(each.cpus, 3), round(each.memory_mib, 3)) for each in past_of(noted, 1000)} == {(2, 5)}
+    monkeypatch.setattr(course, "LARGEST", len(noted))
+    for job_id in range(1, 30):
+        course.Course(tmp_path, job_id).note(1, 1)
+        assert job_id > 1 or course.read(tmp_path, 1) == noted
+    assert len(list((tmp_path / course.FOLDER).iterdir())) <= 10
+
+
 def test_cpu_time_becomes_cpus_that_are_busy_from_the_jobs_start_until_its_end(monkeypatch):
     world = World()
     job = world.job(world.start())
@@ -135,7 +163,7 @@ def test_cpu_time_becomes_cpus_that_are_busy_from_the_jobs_start_until_its_end(m
             world.end(job.id)
 
     async def story():
-        measuring = meter.Meter(env, SimpleNamespace(ask=ask))
+        measuring = meter.Meter(env, SimpleNamespace(ask=ask, course=no_past))
         measuring.watch(job)
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
         return measuring.samples(job)

@@ -1,12 +1,18 @@
-"""What a job uses over time. The cluster keeps no such record, so a job is measured from when its page is first opened
-until it ends, by asking its nodes what sstat asks: often at first, and more seldom the longer that has gone on."""
+"""What a job uses over time.
+
+When its page is first opened its nodes tell what they have noted (`flurm.node.course`). From then on until it ends they
+are asked what sstat asks: often at first, and more seldom the longer that has gone on.
+"""
 
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections import OrderedDict
 from typing import NamedTuple
+
+import anyio.to_thread
 
 from actors.environment import ControllerEnvironment
 from flurm.accounting.measured import from_wire
@@ -21,10 +27,11 @@ __all__ = ["Meter", "Sample"]
 
 MOST_JOBS, OF_ONE_USER = 128, 32
 """Beyond, the one that was looked at longest ago is dropped."""
-MOST_SAMPLES = 240
+MOST_SAMPLES, OF_THE_PAST = 240, 120
 MOST_PLACES = 32
 """Steps on nodes that are asked for one sample; of a job that has more, they stand for the others."""
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 2.0, 60.0
+_NOTED = re.compile(rb"^([0-9]{1,12}\.[0-9]) ([0-9]{1,12}\.[0-9]) ([0-9]{1,18}) ([0-9]{1,18})\n", re.MULTILINE)
 
 
 class Sample(NamedTuple):
@@ -56,11 +63,11 @@ class Meter:
         self._watched: OrderedDict[tuple[int, int], _Watched] = OrderedDict()
 
     def watch(self, job: Job) -> None:
-        """Measure this run of a job from now on, if it runs."""
+        """Fetch the past of this run of a job, if it has begun, and measure it from now on."""
         key, uid = (job.id, job.start_s), job.spec.user_id
         if key in self._watched:
             self._watched.move_to_end(key)
-        elif job.state is JobState.RUNNING:
+        elif job.state is not JobState.PENDING and job.node_names:
             his = [each for each, watched in self._watched.items() if watched.uid == uid]
             if len(his) >= OF_ONE_USER or len(self._watched) >= MOST_JOBS:
                 self._watched.pop(his[0] if len(his) >= OF_ONE_USER else next(iter(self._watched))).task.cancel()
@@ -73,6 +80,10 @@ class Meter:
         return list(watched.samples) if watched else []
 
     async def _measure(self, run: Job, samples: list[Sample]) -> None:
+        names = run.node_names[:MOST_PLACES]
+        noted = b"".join(await asyncio.gather(*(self._probes.course(run, name) for name in names)))
+        if noted:
+            samples += await anyio.to_thread.run_sync(past_of, noted, run.start_s, len(run.node_names) / len(names))
         began_s, before = time.time(), dict[_Place, tuple[float, int]]()
         while (job := self._env.published.cluster.jobs.get(run.id)) and job.start_s == run.start_s:
             if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
@@ -86,6 +97,8 @@ class Meter:
                 for place, (cpu_ms, _) in told.items():
                     then_s, then_ms = before.get(place, (place.start_s, 0))
                     cpus += max(0, cpu_ms - then_ms) / 1000 / max(1.0, now_s - then_s)
+                if samples and not before:  # that is the mean since the start, and the past has told more
+                    cpus = samples[-1].cpus / scale
                 before = {place: (now_s, cpu_ms) for place, (cpu_ms, _) in told.items()}
                 mib = sum(held for _, held in told.values()) / (1 << 20)
                 samples.append(Sample(samples[-1].at_s if samples else job.start_s, now_s, cpus * scale, mib * scale))
@@ -108,6 +121,25 @@ class Meter:
         gauges = from_wire(answer.jobacct).gauges if isinstance(answer, StepStat) and answer.jobacct else ()
         totals = {each.tres: each.total for each in gauges if each.way == "in"}
         return (totals[CPU], totals.get(MEMORY, 0)) if CPU in totals else None
+
+
+def past_of(noted: bytes, start_s: int, scale: float = 1.0) -> list[Sample]:
+    """What nodes have noted of a job's steps since it began, added up for times of equal length."""
+    found = _NOTED.findall(noted)
+    read = ((max(float(since), start_s), float(at), int(cpu_ms), int(held)) for since, at, cpu_ms, held in found)
+    lines = [line for line in read if line[1] > line[0]]
+    if not lines:
+        return []
+    span_s = max(line[1] for line in lines) - start_s
+    count = max(1, min(OF_THE_PAST, int(span_s)))
+    width_s, cpus, mib = span_s / count, [0.0] * count, [0.0] * count
+    for since_s, at_s, cpu_ms, held in lines:
+        first, last = (since_s - start_s) / width_s, (at_s - start_s) / width_s
+        for at in range(int(first), min(count, int(last) + 1)):
+            share = scale * (min(last, at + 1) - max(first, at))
+            cpus[at] += share * cpu_ms / 1000 / (at_s - since_s)
+            mib[at] += share * held / (1 << 20)
+    return [Sample(start_s + at * width_s, start_s + (at + 1) * width_s, cpus[at], mib[at]) for at in range(count)]
 
 
 def thinned(samples: list[Sample]) -> list[Sample]:

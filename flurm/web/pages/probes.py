@@ -138,6 +138,18 @@ class Probes:
         """Up to PIECE bytes of a job's output. Raises NotToBeHad."""
         return (await self._read(job, stream, offset)).data
 
+    async def course(self, job: Job, name: str) -> bytes:
+        """What a node has noted of a job's usage; nothing where it tells none. It is asked by the controller: only
+        the first node knows whose a job was that has ended."""
+        node = self._env.published.cluster.nodes.get(name)
+        if node is None or node.facts is None or not node.facts.is_flurm:
+            return b""
+        try:
+            asked = ForwardData(OutputPiece(job.id, "usage", 0).address)
+            return bytes(getattr(await self.ask(name, MessageType.REQUEST_FORWARD_DATA, asked), "data", b""))
+        except NotToBeHad:
+            return b""
+
     async def ask(self, name: str, msg_type: int, record: Record | None, job: Job | None = None) -> Any:
         """A node's answer, to the controller or to the owner of a job. Raises NotToBeHad."""
         env, signer = self._env, self._env.authority.signer
