@@ -7,6 +7,8 @@ Effects  publishes the term "health"
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from itertools import filterfalse
 from typing import Any
 
 import structlog
@@ -16,6 +18,7 @@ from actors.environment import ControllerEnvironment
 from flurm.core.nodes.equipment import unconfined
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
 FIRST_S = 0.2
@@ -86,17 +89,20 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         return state
 
 
-def census(cluster: Cluster | None) -> dict[str, Any]:
-    """Counts of nodes and jobs as /health shows them."""
+def census(
+    cluster: Cluster | None, hidden_nodes: int = 0, hides: Callable[[Job], bool] | None = None
+) -> dict[str, Any]:
+    """Counts of nodes and jobs as /health shows them; without a mask of nodes, and some jobs."""
     if cluster is None:
         return NO_FIGURES
-    down = sum(1 for node in cluster.nodes.values() if not node.is_up)
-    running = sum(1 for i in cluster.active if cluster.jobs[i].state is JobState.RUNNING)
+    nodes = [node for node in cluster.nodes.values() if not (hidden_nodes and hidden_nodes >> node.index & 1)]
+    active, waiting = (map(cluster.jobs.__getitem__, ids) for ids in (cluster.active, cluster.pending))
+    running = sum(1 for job in active if job.state is JobState.RUNNING and not (hides and hides(job)))
     pending = 0
-    for job_id in cluster.pending:
-        array = cluster.jobs[job_id].array
+    for job in filterfalse(hides, waiting) if hides else waiting:
+        array = job.array
         pending += array.waiting.bit_count() if array is not None and array.task_id is None else 1
-    total = len(cluster.nodes)
+    total, down = len(nodes), sum(1 for node in nodes if not node.is_up)
     return {
         "nodes": {"total": total, "up": total - down, "down": down},
         "jobs": {"running": running, "pending": pending},

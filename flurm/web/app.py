@@ -12,7 +12,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
+from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
 from starlette.applications import Starlette
 from starlette.middleware import Middleware
 from starlette.requests import Request
@@ -25,6 +25,7 @@ from flurm import __version__
 from flurm.config.records import bracketed
 from flurm.otp import OtpError
 from flurm.web import console, control, page, rest
+from flurm.web.asking import Asker
 from flurm.web.headers import Careful
 from flurm.web.metrics import TreeCollector
 from flurm.web.viewer import ADMINISTRATOR, STRANGER, Viewer
@@ -44,18 +45,20 @@ def create_control(system: ControllerSystem) -> Starlette:
 
 
 def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
-    registry = CollectorRegistry()
-    registry.register(TreeCollector(system, viewer))
+    def viewer_of(request: Request) -> Viewer:
+        """Who shows a token is shown what its user sees."""
+        asker = None if viewer.is_administrator else Asker.known(system, request)
+        return Viewer(system, asker.uid) if asker else viewer
 
     def metrics(request: Request) -> Response:
-        return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
+        return Response(generate_latest(TreeCollector(system, viewer_of(request))), media_type=CONTENT_TYPE_LATEST)
 
     def health(request: Request) -> Response:
         try:
             state = system.call("flurm_health_checker", "health", 2.0)
         except OtpError as error:
             state = {"status": "unhealthy", "reason": str(error)}
-        return JSONResponse(viewer.health(state), status_code=200 if state["status"] == "healthy" else 503)
+        return JSONResponse(viewer_of(request).health(state), status_code=200 if state["status"] == "healthy" else 503)
 
     def status() -> dict[str, Any]:
         config, (host, port) = system.env.config, system.env.listener.address

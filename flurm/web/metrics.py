@@ -17,10 +17,10 @@ from flurm import __version__
 from flurm.bridge import rights
 from flurm.bridge.context import Context
 from flurm.core.outcome import is_operator
-from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Node
 from flurm.otp import Dispatcher
 from flurm.web.viewer import Viewer
 from protocol.codec import message_name
@@ -32,7 +32,7 @@ FAILED = ("FAILED", "TIMEOUT", "NODE_FAIL", "OUT_OF_MEMORY", "BOOT_FAIL", "DEADL
 
 
 class TreeCollector(Collector):
-    """Collects from a running system; registered in a registry of its own."""
+    """Collects from a running system, for one request."""
 
     def __init__(self, system: ControllerSystem, viewer: Viewer) -> None:
         self._system = system
@@ -40,13 +40,12 @@ class TreeCollector(Collector):
         self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics; none of nodes or partitions that PrivateData keeps from whoever asks."""
+        """All metrics; no node, job or partition counts that is hidden from whoever asks."""
         published = self._system.env.published
-        cluster = published.known_cluster or Cluster()
-        yield from _jobs(cluster, published)
+        yield from _jobs(self._viewer.census()["jobs"], published)
         if self._viewer.sees_nodes():
-            yield from _nodes(cluster)
-            yield from _resources(cluster)
+            yield from _nodes(nodes := self._viewer.nodes())
+            yield from _resources([node for node in nodes if node.is_up])
         yield from _partitions(self._viewer.context)
         yield from _scheduler(published)
         yield from _protocol(self._system.env)
@@ -67,15 +66,13 @@ def _both(family: CounterMetricFamily) -> Iterator[Metric]:
     yield plain
 
 
-def _jobs(cluster: Cluster, published: Published) -> Iterator[Metric]:
+def _jobs(now: dict[str, int], published: Published) -> Iterator[Metric]:
     counters = published.job_counters
     ended = counters.ended if counters is not None else {}
-    running = sum(1 for i in cluster.active if cluster.jobs[i].state is JobState.RUNNING)
-    pending = sum(_tasks(cluster.jobs[job_id]) for job_id in cluster.pending)
     submitted = counters.submitted if counters is not None else 0
     yield CounterMetricFamily("flurm_jobs", "Total jobs submitted", submitted)
-    yield GaugeMetricFamily("flurm_jobs_running", "Currently running jobs", running)
-    yield GaugeMetricFamily("flurm_jobs_pending", "Jobs waiting to run", pending)
+    yield GaugeMetricFamily("flurm_jobs_running", "Currently running jobs", now["running"])
+    yield GaugeMetricFamily("flurm_jobs_pending", "Jobs waiting to run", now["pending"])
     completed, failed = (sum(ended.get(name, 0) for name in names) for names in (COMPLETED, FAILED))
     yield from _both(CounterMetricFamily("flurm_jobs_completed", "Successfully completed jobs", completed))
     yield from _both(CounterMetricFamily("flurm_jobs_failed", "Failed jobs", failed))
@@ -107,11 +104,9 @@ def _partitions(context: Context) -> Iterator[Metric]:
     yield family
 
 
-def _nodes(cluster: Cluster) -> Iterator[Metric]:
+def _nodes(nodes: list[Node]) -> Iterator[Metric]:
     idle = allocated = down = 0
-    for node in cluster.nodes.values():
-        if node.state is NodeState.FUTURE:  # nobody misses it
-            continue
+    for node in nodes:
         if not node.is_up:
             down += 1
         elif node.shown_state in (NodeState.ALLOCATED, NodeState.MIXED):
@@ -122,13 +117,12 @@ def _nodes(cluster: Cluster) -> Iterator[Metric]:
     yield GaugeMetricFamily("flurm_nodes_idle", "Idle nodes", idle)
     yield GaugeMetricFamily("flurm_nodes_allocated", "Nodes with jobs", allocated)
     yield GaugeMetricFamily("flurm_nodes_down", "Unreachable nodes", down)
-    drained = sum(1 for node in cluster.nodes.values() if node.flags and node.flags & NodeFlag.DRAIN)
+    drained = sum(1 for node in nodes if node.flags and node.flags & NodeFlag.DRAIN)
     yield GaugeMetricFamily("flurm_nodes_drained", "Nodes that take no new jobs, whatever else they are", drained)
 
 
-def _resources(cluster: Cluster) -> Iterator[Metric]:
+def _resources(nodes: list[Node]) -> Iterator[Metric]:
     """What the nodes that are up have for jobs, and what jobs hold of it."""
-    nodes = [node for node in cluster.nodes.values() if node.is_up]
     for name, total, allocated in (
         ("cpus", sum(node.job_cpus for node in nodes), sum(node.used.cpus for node in nodes)),
         (

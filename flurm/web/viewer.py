@@ -9,14 +9,17 @@ from __future__ import annotations
 
 import time
 from collections.abc import Iterable, Iterator
+from functools import partial
 from typing import Any
 
 import msgspec
 
 from actors.environment import ControllerSystem
+from actors.health_checker import census
 from actors.tracer import Span
 from flurm.bridge import requests, rights
 from flurm.bridge.context import Context
+from flurm.bridge.shown.jobs import is_hidden
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
@@ -49,6 +52,11 @@ def listed(context: Context, jobs: Iterable[Job]) -> Iterator[Job]:
     jobs = list(jobs)
     shown = set(map(id, rights.listed_jobs(context, jobs)))
     return (job for job in jobs if id(job) in shown or job.spec.user_id == context.uid)
+
+
+def _has_hidden(context: Context) -> bool:
+    some = any(each.hidden for each in context.cluster.partitions.values()) or rights.closed_partitions(context)
+    return bool(some) and not is_operator(context.cluster, context.uid)
 
 
 class Viewer:
@@ -98,10 +106,20 @@ class Viewer:
         answer = requests.refusal(msg_type, context) or requests.find(msg_type).function(request, context)
         return answer[1] if isinstance(answer, tuple) else None
 
+    def census(self) -> dict[str, Any]:
+        """Counts of nodes and jobs, but for those of partitions that are hidden from him or closed to him."""
+        context = self.context
+        if not _has_hidden(context):
+            return census(context.cluster)
+        hides = partial(is_hidden, context.cluster, show_flags=0, closed=rights.closed_partitions(context))
+        return census(context.cluster, rights.unlisted_nodes(context), hides)
+
     def health(self, health: dict[str, Any]) -> dict[str, Any]:
         """What the health checker says: to strangers what failed on the disk, but not with which file."""
         if self.is_administrator:
             return health
+        if "jobs" in health and _has_hidden(self.context):
+            health = health | self.census()
         told = {name: value for name, value in health.items() if name not in _OF_NODES or self.sees_nodes()}
         if "failing" in told:
             told["failing"] = dict.fromkeys(told["failing"], "flurm status and the log say why")

@@ -69,7 +69,7 @@ def test_a_stranger_finds_no_trace_of_private_jobs_users_nodes_and_partitions(co
     shown = pages(controller)
     assert len(shown) >= 6
     assert [(path, trace) for path, text in shown.items() for trace in traces if trace in text] == []
-    assert "flurm_nodes" not in shown["/metrics"] and "flurm_jobs_pending 2" in shown["/metrics"], "as sdiag has it"
+    assert "flurm_nodes" not in shown["/metrics"] and "flurm_jobs_pending 1" in shown["/metrics"], "the other is hidden"
 
 
 @pytest.mark.parametrize("controller", [""], indirect=True)

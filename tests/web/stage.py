@@ -48,7 +48,7 @@ class Stage:
         self.env.call_node = _nobody_there
         listening = socket.create_server(("127.0.0.1", 0))
         self.port = listening.getsockname()[1]
-        system = SimpleNamespace(env=self.env, tree=real.tree)
+        system = self.system = SimpleNamespace(env=self.env, tree=real.tree, processes=real.processes, past=real.past)
         self.servers = self.env.published.http_servers = Servers([serve(app.create(system), listening, Connection)])
 
     def show(self, site: Site) -> None:

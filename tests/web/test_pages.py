@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import pwd
 import re
 import shutil
@@ -9,6 +10,7 @@ import time
 
 import pytest
 
+from actors.health_checker import census
 from flurm import web
 from flurm.bridge import rights
 from flurm.bridge.context import Context
@@ -206,6 +208,18 @@ def test_no_page_tells_what_is_private_or_hidden(own_stage, private, user, seen)
     shown = planned(visitor).html + everything(visitor, "/jobs/1", "/jobs/2", "/jobs/3", "/?q=2&state=all")
     assert [word for word in WORDS if re.search(rf"\b{word}\b", shown)] == seen.split()
     assert visitor.get("/nodes/attic").status == (200 if user == "root" else 404)
+
+
+@pytest.mark.parametrize(("user", "jobs", "nodes"), [(None, 1, 2), ("nobody", 1, 2), ("root", 3, 3)])
+def test_totals_count_hidden_partitions_for_an_operators_token_alone(own_stage, user, jobs, nodes):
+    own_stage.show(site := secretive())
+    health = census(site.cluster) | {"status": "healthy"}
+    own_stage.system.call = lambda *_: health
+    token = {"Authorization": f"Bearer {token_of(own_stage.env, user)}"} if user else {}
+    told = json.loads(Visitor(own_stage.port).get("/health", **token).html)
+    assert (told["jobs"]["running"], told["nodes"]["total"]) == (jobs, nodes)
+    lines = Visitor(own_stage.port).get("/metrics", **token).html.splitlines()
+    assert {f"flurm_jobs_running {jobs}.0", f"flurm_nodes_total {nodes}.0"} <= set(lines)
 
 
 def test_usage_that_is_private_is_not_added_up_from_the_queue(stage):
