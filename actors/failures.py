@@ -12,6 +12,8 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
+from flurm.os_errors import in_words
+
 SOON_S = 60.0
 
 log = structlog.get_logger(__name__)
@@ -33,7 +35,7 @@ class Failures:
     def is_left_out(self, work: str, error: Exception) -> bool:
         """Note that some work has failed; whether it did so a moment ago as well."""
         again = work in self._recent()
-        self._failed[work] = self._now_s(), f"{type(error).__name__}: {error}"
+        self._failed[work] = self._now_s(), in_words(error)
         if not again:
             self._lasting.discard(work)
             return False

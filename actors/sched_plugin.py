@@ -19,6 +19,7 @@ import msgspec
 import structlog
 
 from actors import messages as m
+from flurm.os_errors import in_words
 from flurm.otp import GenServer, Ok, Reply, Sender
 from flurm.sched.policies import Policy
 
@@ -64,7 +65,7 @@ class SchedulerPlugin(GenServer):
                     plan = state.policy.plan(cluster, order, now_s)
                 except Exception as error:
                     log.exception("policy failed", plugin=self.name)
-                    return Reply(m.NoPlan(f"{type(error).__name__}: {error}"), self._afresh(state))
+                    return Reply(m.NoPlan(in_words(error)), self._afresh(state))
                 return Reply(plan, State(state.policy, state.plans + 1))
         raise NotImplementedError(repr(request))
 

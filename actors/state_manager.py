@@ -28,6 +28,7 @@ from flurm.core.effects import AskAgain, Effect, JobEnded, ProgramsChanged, Repl
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.watching import watched
+from flurm.os_errors import in_words
 from flurm.otp import GenServer, NoReply, Ok, Sender
 from flurm.raft import machine as log_machine
 from flurm.raft.effects import TakeSnapshot
@@ -123,7 +124,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             env.accounts.note(index, command.now_s, list(reports_of(change, env.store.blobs.get)))
         except Exception as error:  # every controller would die of it, again and again
             log.exception("a change is missing from the history", index=index)
-            env.failures.tell("reports for accounting", repr(error))
+            env.failures.tell("reports for accounting", in_words(error))
         return change.outcome
 
     def _outboxes(self) -> Sequence[Outbox]:

@@ -1,11 +1,24 @@
-"""What the operating system refuses, in a line for people."""
+"""What the operating system refuses, and any other failure, in a line for people."""
 
 from __future__ import annotations
 
-__all__ = ["told"]
+import re
+
+__all__ = ["in_words", "told"]
 
 
 def told(error: OSError) -> str:
     """The file or address where there is one, and what the system says: `/var/lib/flurm: Permission denied`."""
     places = [str(each) for each in (error.filename, error.filename2) if each is not None]
     return ": ".join([*places, error.strerror or str(error)])
+
+
+def in_words(error: BaseException) -> str:
+    """Without the name of its class, which is for the log; where it says nothing, the words of that name."""
+    if isinstance(error, OSError) and (said := told(error)):
+        return said
+    if isinstance(error, KeyError) and error.args:
+        return f"there is no {error}"
+    if isinstance(error, SystemExit):
+        return f"exit with {error.code or 0}"
+    return str(error) or " ".join(re.findall(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+", type(error).__name__)).lower()

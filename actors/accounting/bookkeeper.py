@@ -15,6 +15,7 @@ import structlog
 from actors.accounting.environment import AccountingEnvironment
 from flurm.accounting.errors import Away
 from flurm.accounting.keeper import Keeper
+from flurm.os_errors import in_words
 from flurm.otp import GenServer, NoReply, Ok
 
 LOOK = "look"
@@ -71,6 +72,6 @@ def _work(keeper: Keeper, before: Worked) -> Worked:
     except Away as error:
         return Worked(failure=str(error))
     except Exception as error:
-        if repr(error) != before.failure:
+        if in_words(error) != before.failure:
             log.exception("a bug in keeping the books")
-        return Worked(failure=repr(error))
+        return Worked(failure=in_words(error))

@@ -16,6 +16,7 @@ from actors.surroundings import Surroundings
 from actors.tracer import Span
 from actors.tracing.lives import Lives, Traced, trace_of
 from flurm.core.watching import Change
+from flurm.os_errors import in_words
 from flurm.threads import APPLICATION, helper
 
 __all__ = ["Export", "Unwanted"]
@@ -65,7 +66,7 @@ class Export:
                     self._keep(traced)
         except Exception as error:  # the state manager of every controller would die of it
             log.exception("a change is missing from the traces")
-            self._env.failures.tell(WORK, repr(error))
+            self._env.failures.tell(WORK, in_words(error))
         self._commands += 1
         if self._commands % TIDY_EVERY == 0:
             self._lives.forget_all_but(change.outcome.cluster)

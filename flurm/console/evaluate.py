@@ -12,7 +12,6 @@ import ctypes
 import io
 import threading
 import time
-import traceback
 from collections import OrderedDict
 from collections.abc import Callable
 from types import CodeType
@@ -21,8 +20,7 @@ from typing import Any
 import msgspec
 
 from flurm.console.source import GUARDS, BadExpression, parse
-from flurm.os_errors import told
-from flurm.otp.release import PACKAGES
+from flurm.os_errors import in_words
 from flurm.threads import helper
 
 __all__ = ["Evaluator", "Outcome"]
@@ -141,7 +139,7 @@ class _Run:
         except OutOfTime:
             return
         except BaseException as error:
-            self.outcome.error = _told(error)
+            self.outcome.error = in_words(error)
         with contextlib.suppress(OutOfTime):
             self.outcome.printed = self.printed()
             self._done.set()
@@ -155,18 +153,6 @@ class _Output(io.StringIO):
 
     def write(self, text: str, /) -> int:
         return super().write(text[: max(0, MAX_OUTPUT - self.tell())])
-
-
-def _told(error: BaseException) -> str:
-    """The error in a line: what FLURM refuses in its own words, a slip in the typed Python as Python tells it."""
-    *_, (frame, _) = traceback.walk_tb(error.__traceback__)
-    is_ours = type(error).__module__.partition(".")[0] in PACKAGES
-    is_raised_by_us = frame.f_globals.get("__name__", "").partition(".")[0] in PACKAGES
-    if isinstance(error, OSError):
-        return told(error)
-    if str(error) and (is_ours or (is_raised_by_us and isinstance(error, ValueError))):
-        return str(error)
-    return "".join(traceback.format_exception_only(error)).strip()
 
 
 def _last_name(text: str) -> str:

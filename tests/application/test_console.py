@@ -150,7 +150,7 @@ def test_the_remote_console_talks_completes_and_remembers(config, tmp_path):
     type_("(limit=0)\n")
     expect("flurm> ")
     type_("1/0\n")
-    expect("ZeroDivisionError")
+    expect("division by zero")
     expect("flurm> ")
     type_("exit\n")
     assert process.wait(10) == 0

@@ -25,9 +25,11 @@ def test_a_value_an_error_and_what_was_printed_come_back():
     console = evaluator()
     outcome = console.evaluate("print('hello', 1)\nanswer")
     assert (outcome.value, outcome.printed, outcome.error) == (42, "hello 1\n", None)
-    assert console.evaluate("1 / 0").error == "ZeroDivisionError: division by zero"
+    assert console.evaluate("1 / 0").error == "division by zero"
+    assert console.evaluate("{}[7]").error == "there is no 7"
+    assert console.evaluate("next(iter(()))").error == "stop iteration"
     assert "syntax error" in (console.evaluate("1 +").error or "")
-    assert console.evaluate("raise SystemExit(3)").error == "SystemExit: 3"
+    assert console.evaluate("raise SystemExit(3)").error == "exit with 3"
 
 
 def test_a_session_keeps_its_variables_and_the_last_value():
@@ -35,8 +37,8 @@ def test_a_session_keeps_its_variables_and_the_last_value():
     console.evaluate("x = answer + 1", "mine")
     assert console.evaluate("x", "mine").value == 43
     assert console.evaluate("_ + 1", "mine").value == 44
-    assert "NameError" in (console.evaluate("x", "another").error or "")
-    assert "NameError" in (console.evaluate("x").error or "")
+    assert "name 'x' is not defined" in (console.evaluate("x", "another").error or "")
+    assert "name 'x' is not defined" in (console.evaluate("x").error or "")
 
 
 def test_an_expression_that_never_ends_is_stopped():
@@ -67,7 +69,7 @@ def test_there_is_a_bounded_number_of_sessions():
     console.evaluate("x = 1", "first")
     for number in range(MAX_SESSIONS):
         console.evaluate("x = 2", str(number))
-    assert "NameError" in (console.evaluate("x", "first").error or "")
+    assert "name 'x' is not defined" in (console.evaluate("x", "first").error or "")
 
 
 def test_names_are_completed_without_calling_anything():

@@ -16,7 +16,7 @@ def test_the_first_failure_is_passed_on_and_the_next_is_told():
         failing(failures)
     assert failures.lasting() == {}
     failing(failures)
-    assert failures.lasting() == {"sweeping": "ValueError: dust"}
+    assert failures.lasting() == {"sweeping": "dust"}
 
 
 def test_other_work_is_not_blamed_for_it():

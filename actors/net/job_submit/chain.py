@@ -29,6 +29,7 @@ from flurm.bridge.jobs.hooks import ERROR, JobView, Verdict
 from flurm.bridge.readable import make_readable
 from flurm.config import Config, ConfigError
 from flurm.core.records.jobs import Job
+from flurm.os_errors import in_words
 from flurm.threads import APPLICATION, helper, name_of
 from protocol.messages import JobDescription
 
@@ -168,7 +169,7 @@ class _Worker:
                 turn.code = self._look(turn.case)
             except BaseException as error:
                 log.error("job_submit failed", reason=repr(error))
-                turn.case.failure = repr(error)
+                turn.case.failure = in_words(error)
                 turn.case.messages.append(_TOO_LONG if isinstance(error, TimeoutError) else _FAILED)
             finally:
                 if watch is not None:
