@@ -22,8 +22,6 @@ from flurm.api.names import Named
 from flurm.client.following import pauses
 from flurm.threads import pool
 
-__all__ = ["Cluster", "Job", "cancel", "job", "jobs", "map", "nodes", "submit"]
-
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 _LINES_AT_ONCE = 10_000
@@ -155,3 +153,4 @@ jobs = _NEAREST.jobs
 nodes = _NEAREST.nodes
 cancel = _NEAREST.cancel
 map = _NEAREST.map
+__all__ = [name for name in api.__all__ if name in globals()]

@@ -43,6 +43,7 @@ def test_every_name_is_offered_and_in_the_manual():
 
 
 def test_asyncio_has_the_same_with_the_same_arguments():
+    assert {name for name in flurm.api.__all__ if name.islower()} == set(flurm.aio.__all__) - {"Cluster", "Job"}
     for ours, theirs in ((flurm.Job, flurm.aio.Job), (flurm.Cluster, flurm.aio.Cluster)):
         for name, method in inspect.getmembers(ours, inspect.isfunction):
             if not name.startswith("_"):
