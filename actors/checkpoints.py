@@ -19,6 +19,7 @@ from actors.messages import Snapshots
 from actors.surroundings import Surroundings
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
+from flurm.os_errors import in_words
 from flurm.storage import backup
 from flurm.storage.errors import StorageError, StorageFull
 from flurm.storage.files import TEMPORARY, make_directory
@@ -111,7 +112,7 @@ class Checkpoints:
             failure = str(problem)
         except Exception as problem:
             log.exception("a bug in writing checkpoints")
-            failure = f"{type(problem).__name__}: {problem}"
+            failure = in_words(problem)
         now_s = self._env.clock.monotonic()
         self._pace.ended(begun_s, now_s)
         self._tell(failure, now_s - begun_s)

@@ -353,7 +353,7 @@ class StateManager(GenServer[ControllerEnvironment]):
             error, lost = str(problem), problem if isinstance(problem, BlobsLost) else None
         except Exception as problem:
             log.exception("a bug in taking snapshots")
-            error = f"{type(problem).__name__}: {problem}"
+            error = in_words(problem)
         self.system.info(self.pid, m.SnapshotTaken(index, term, error, self.monotonic_s() - began_s, lost))
 
     def handle_info(self, message: Any, state: State) -> NoReply:

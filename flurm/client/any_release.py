@@ -43,6 +43,8 @@ class AnyRelease(Controller):
         vars(self).update(vars(known))
         self._tells_of_the_key = tells_of_the_key
         self.version: int | None = None
+        self._away: set[tuple[str, int]] = set()
+        """Who has not been there for the last request: no other version helps, and a ping would wait as long."""
 
     def ask(
         self,
@@ -53,7 +55,7 @@ class AnyRelease(Controller):
         version: int = VERSION,
     ) -> Record:
         """As `Controller.ask`. Where a credential is refused, the error's message says which."""
-        spoken = max(version, self.version or VERSION)
+        spoken, self._away = max(version, self.version or VERSION), set()
         try:
             answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
         except Refused as error:
@@ -70,27 +72,35 @@ class AnyRelease(Controller):
         self.version = self.version or (spoken if spoken in SPOKEN else None)
         return _as_in_22_05(answer)
 
+    def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
+        if not _has_hung_up(error):
+            self._away.add(address)
+
     def _tell_of_the_key(self, address: tuple[str, int]) -> None:
         """Nothing is printed: slurmctld 24.11 says the same of a version that is too old."""
 
     def _understood(self) -> int | None:
         """The first version in which a ping is answered; None where there is none."""
-        for address in self.addresses:
+        for address in (each for each in self.addresses if each not in self._away):
             for version in SPOKEN:
                 try:
                     answer = rpc.call(
                         address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,
                         timeout_s=self.timeout_s, connect_s=self.config.tcp_timeout or None,
                     )  # fmt: skip
-                except (rpc.NoAnswer, ProtocolError):
-                    continue
-                except rpc.Unreachable as error:
-                    if isinstance(error.__cause__, ConnectionResetError | BrokenPipeError):
-                        continue  # it has hung up on what it had not read
+                except (rpc.Unreachable, ProtocolError) as error:
+                    if _has_hung_up(error):
+                        continue
                     break
                 if isinstance(answer.body, ReturnCode) and answer.body.return_code not in _NOT_UNDERSTOOD:
                     return version
         return None
+
+
+def _has_hung_up(error: Exception) -> bool:
+    """Or said something else than a frame: what a controller does with a version that it does not know."""
+    has_not_read = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
+    return has_not_read or isinstance(error, rpc.NoAnswer | ProtocolError)
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:

@@ -72,8 +72,9 @@ class Controller:
                 answer = call(each, msg_type, record, version=version, signer=self.signer, timeout_s=self.timeout_s)
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
-            except (Unreachable, ProtocolError):
+            except (Unreachable, ProtocolError) as error:
                 self.is_silent = True
+                self._has_failed(each, error)
                 continue
             self.is_silent = False
             if isinstance(answer.body, ReturnCode | ReturnCodeText):
@@ -88,6 +89,9 @@ class Controller:
                 return answer.body
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+
+    def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
+        """Of one controller, before the next is asked."""
 
     def _tell_of_the_key(self, address: tuple[str, int]) -> None:
         """What the error number does not say: whose credentials were refused."""

@@ -21,12 +21,11 @@ _RELEASE = {"version": {"major": 22, "micro": 8, "minor": 5}, "release": "22.05.
 
 
 def print_document(document: Mapping[str, Any], *, as_yaml: bool = False) -> None:
-    """Print a document the way Slurm lays JSON out: slashes escaped, empty lists over two lines.
-
-    JSON is YAML as well, but for escaped slashes, which not every reader of YAML knows.
-    """
+    """Print a document; JSON the way Slurm lays it out: slashes escaped, empty lists over two lines."""
     if as_yaml:
-        print(json.dumps(document, indent=2, ensure_ascii=False))
+        from flurm.rest import answers
+
+        print(b"".join(answers.as_yaml(document.items())).decode(), end="")
     else:
         print(_laid_out(document, 0), end="")
 

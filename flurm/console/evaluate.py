@@ -13,12 +13,13 @@ import io
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from types import CodeType
 from typing import Any
 
 import msgspec
 
+from flurm.config.errors import nearest
 from flurm.console.source import GUARDS, BadExpression, parse
 from flurm.os_errors import in_words
 from flurm.threads import helper
@@ -139,7 +140,7 @@ class _Run:
         except OutOfTime:
             return
         except BaseException as error:
-            self.outcome.error = in_words(error)
+            self.outcome.error = _told(error, self._names)
         with contextlib.suppress(OutOfTime):
             self.outcome.printed = self.printed()
             self._done.set()
@@ -153,6 +154,15 @@ class _Output(io.StringIO):
 
     def write(self, text: str, /) -> int:
         return super().write(text[: max(0, MAX_OUTPUT - self.tell())])
+
+
+def _told(error: BaseException, names: Iterable[str]) -> str:
+    """The error in a line; for a name that is not there, with the one that may have been meant."""
+    if not isinstance(error, NameError | AttributeError) or not error.name:
+        return in_words(error)
+    kind, known = ("attribute", dir(error.obj)) if isinstance(error, AttributeError) else ("name", names)
+    meant = nearest(error.name, [name for name in known if not name.startswith("_")])
+    return f"there is no {kind} {error.name!r}" + (f"; did you mean {meant!r}?" if meant else "")
 
 
 def _last_name(text: str) -> str:

@@ -119,7 +119,7 @@ class Viewer:
         if self.is_administrator:
             return health
         if "jobs" in health and _has_hidden(self.context):
-            health = health | self.census()
+            health = {name: value for name, value in health.items() if name != "unconfined"} | self.census()
         told = {name: value for name, value in health.items() if name not in _OF_NODES or self.sees_nodes()}
         if "failing" in told:
             told["failing"] = dict.fromkeys(told["failing"], "flurm status and the log say why")

@@ -2,10 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import socket
 
 import pytest
 
+from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from protocol.auth import MungeKey, Signer
@@ -35,3 +38,14 @@ def test_one_that_stands_by_is_passed_over_and_the_last_is_believed(code):
         assert refused.value.number == code
     for each in (standing_by, in_charge):
         each.close()
+
+
+def test_one_that_does_not_answer_is_not_waited_for_again_in_other_versions():
+    with socket.create_server(("127.0.0.1", 0)) as mute:
+        with pytest.raises(Refused):
+            AnyRelease(Controller([mute.getsockname()], SIGNER, timeout_s=0.05)).ask(MessageType.REQUEST_PING)
+        mute.setblocking(False)
+        with contextlib.suppress(BlockingIOError):  # a slow machine has not come as far
+            mute.accept()[0].close()
+        with pytest.raises(BlockingIOError):
+            mute.accept()

@@ -14,6 +14,7 @@ import re
 import shutil
 
 import pytest
+import yaml
 
 from tests.client.typed import Printed, Reader, lines_of, read
 from tests.thorough import THOROUGH
@@ -181,5 +182,5 @@ def test_the_same_is_printed_and_sent(program, tmp_path):
 def test_yaml_tells_what_json_tells(line, tmp_path):
     with Reader(tmp_path) as reader:
         as_json, as_yaml = (reader.ours(read(line.format(form))).said.out for form in ("json", "yaml"))
-    assert json.loads(as_yaml) == json.loads(as_json)
-    assert "\\/" in as_json and "\\/" not in as_yaml
+    assert yaml.safe_load(as_yaml) == json.loads(as_json)
+    assert "\\/" in as_json and as_yaml.startswith("meta:\n")

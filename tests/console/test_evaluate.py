@@ -26,6 +26,8 @@ def test_a_value_an_error_and_what_was_printed_come_back():
     outcome = console.evaluate("print('hello', 1)\nanswer")
     assert (outcome.value, outcome.printed, outcome.error) == (42, "hello 1\n", None)
     assert console.evaluate("1 / 0").error == "division by zero"
+    assert console.evaluate("anser").error == "there is no name 'anser'; did you mean 'answer'?"
+    assert console.evaluate("answer.rael").error == "there is no attribute 'rael'; did you mean 'real'?"
     assert console.evaluate("{}[7]").error == "there is no 7"
     assert console.evaluate("next(iter(()))").error == "stop iteration"
     assert "syntax error" in (console.evaluate("1 +").error or "")
@@ -37,8 +39,8 @@ def test_a_session_keeps_its_variables_and_the_last_value():
     console.evaluate("x = answer + 1", "mine")
     assert console.evaluate("x", "mine").value == 43
     assert console.evaluate("_ + 1", "mine").value == 44
-    assert "name 'x' is not defined" in (console.evaluate("x", "another").error or "")
-    assert "name 'x' is not defined" in (console.evaluate("x").error or "")
+    assert "there is no name 'x'" in (console.evaluate("x", "another").error or "")
+    assert "there is no name 'x'" in (console.evaluate("x").error or "")
 
 
 def test_an_expression_that_never_ends_is_stopped():
@@ -69,7 +71,7 @@ def test_there_is_a_bounded_number_of_sessions():
     console.evaluate("x = 1", "first")
     for number in range(MAX_SESSIONS):
         console.evaluate("x = 2", str(number))
-    assert "name 'x' is not defined" in (console.evaluate("x", "first").error or "")
+    assert "there is no name 'x'" in (console.evaluate("x", "first").error or "")
 
 
 def test_names_are_completed_without_calling_anything():

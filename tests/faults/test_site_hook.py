@@ -31,7 +31,7 @@ def test_a_hook_that_raises_costs_the_request_and_is_told(tmp_path):
         changed = cluster.client.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id=held, comment="odd"))
         assert changed.return_code
         cluster.await_end({cluster.client.submit("true")})
-        told = "failing     job submit plugins: KeyError('comment')"
+        told = "failing     job submit plugins: there is no 'comment'"
         cluster.await_that("it is told", lambda: told in cluster.run("status").stdout)
         assert restarted(cluster.ask_http("/api/tree")) == restarted(pids)
 

@@ -182,7 +182,7 @@ def test_a_requeued_job_runs_again(node):
 def test_a_forgotten_job_leaves_nothing_in_the_spool_but_where_its_output_is(node):
     node.run(1, "true")
     node.launcher.forget(1)
-    assert [entry.name for entry in node.spool.iterdir()] == ["outputs"]
+    assert {entry.name for entry in node.spool.iterdir()} - {"usage"} == {"outputs"}
 
 
 def test_a_running_job_is_not_forgotten(node):

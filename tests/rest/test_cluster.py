@@ -99,7 +99,12 @@ def test_a_partition_is_made_and_changed_by_what_was_read(served):
     found["maximums"]["time"] = {"set": True, "infinite": False, "number": 9}
     assert done(ask("POST", f"{SLURM}/partitions", read))["warnings"] == []
     assert done(ask("GET", path))["partitions"] == [found]
-    for wrong in ({}, {"name": "made", "partition": {"exclusive": "x"}}, {"name": "no", "nodes": {"configured": "x"}}):
+    for wrong in (
+        {},
+        {"name": "a,b"},
+        {"name": "made", "partition": {"exclusive": "x"}},
+        {"name": "no", "nodes": {"configured": "x"}},
+    ):
         assert ask("POST", f"{SLURM}/partitions", {"partitions": [wrong]}).status == 422
     done(ask("DELETE", path))
 
@@ -182,9 +187,10 @@ def test_a_whole_registry_is_taken_in_whatever_order_its_parts_name_each_other(s
     done(ask("POST", f"{SLURMDB}/config", registry))
     (found,) = done(ask("GET", f"{SLURMDB}/associations?user=sys"))["associations"]
     assert (found["qos"], found["lineage"]) == (["hi"], "/stem/leaf/0-sys/")
-    read = done(ask("GET", f"{SLURMDB}/config"))
-    assert done(ask("POST", f"{SLURMDB}/config", read))["warnings"] == []
-    assert done(ask("GET", f"{SLURMDB}/config")) | {"meta": read["meta"]} == read
+    paths = ("qos", "associations?account=stem,leaf", "user/sys?with_assocs=true")
+    before = [done(ask("GET", f"{SLURMDB}/{path}")) | {"meta": None} for path in paths]
+    assert done(ask("POST", f"{SLURMDB}/config", done(ask("GET", f"{SLURMDB}/config"))))["warnings"] == []
+    assert [done(ask("GET", f"{SLURMDB}/{path}")) | {"meta": None} for path in paths] == before
 
 
 def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):

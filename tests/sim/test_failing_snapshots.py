@@ -38,7 +38,7 @@ class Store:
 
 @pytest.mark.parametrize(
     ("wrong", "told"),
-    [(StorageFull("no space left in /state"), "no space left"), (OverflowError("a bug"), "OverflowError: a bug")],
+    [(StorageFull("no space left in /state"), "no space left"), (OverflowError("a bug"), "a bug")],
 )
 def test_a_snapshot_that_fails_is_told_and_tried_again_until_it_succeeds(wrong, told):
     store = Store(wrong)

@@ -17,10 +17,13 @@ from flurm.client.errors import CommandError
 from flurm.client.options import Argument, UsageError
 from flurm.client.sbatch.options import OPTIONS
 from flurm.web.pages import submit
+from protocol.auth import Signer
 from protocol.constants import JobState, MessageType
-from protocol.messages import TokenRequest
+from protocol.errno import Errno
+from protocol.job_output import OutputPiece
+from protocol.messages import ForwardData, NodeInfoRequest, TokenRequest
 from tests.application.controllers import running
-from tests.faults.daemons import BASE_STATE, Daemons
+from tests.faults.daemons import BASE_STATE, Client, Daemons, Refused
 from tests.thorough import thorough_only
 from tests.web.stage import PATIENCE_S, Visitor, token_of
 
@@ -115,6 +118,11 @@ def test_usage_is_shown_of_a_job_whose_page_is_first_opened_when_it_has_ended(cl
     job_id = submitted(me, tmp_path, f"until [ -s {cluster.spool}/slurmd/usage/$SLURM_JOB_ID ]; do sleep 0.1; done")
     cluster.await_end({job_id})
     page_with(cluster, me, f"/jobs/{job_id}", r"completed .* CPUs [\d.]+ of 1 .* Memory [\d.]+ MiB of")
+    node = cluster.client.ask(MessageType.REQUEST_NODE_INFO, NodeInfoRequest()).node_array[0]
+    other = Client((node.node_addr, node.port), Signer(cluster.client.signer.key, 65534, 65534))
+    with pytest.raises(Refused) as refused:
+        other.ask(MessageType.REQUEST_FORWARD_DATA, ForwardData(OutputPiece(job_id, "usage", 0).address))
+    assert refused.value.code == Errno.ESLURM_USER_ID_MISSING
 
 
 def test_who_may_holds_releases_and_cancels_and_who_may_not_is_told_so(cluster, me, tmp_path):

@@ -59,6 +59,7 @@ def test_flurm_login_prints_a_link_that_lets_its_user_in_until_he_logs_out(contr
     answer = visitor.post("/login", {"token": link, "back": "/nodes?state=idle"})
     assert (answer.headers["Location"], user_of(visitor)) == ("/nodes?state=idle", OWN_NAME)
     assert "HttpOnly" in answer.headers["Set-Cookie"] and link.partition("#")[2].strip() not in visitor.cookie
+    until(lambda: controller.system.env.published.cluster.machine_version > 1, 120)
     copied, elsewhere = visitor.cookie, Visitor(visitor.port, token_of(controller.system.env, OWN_NAME))
     assert (visitor.post("/logout", {}).status, user_of(visitor), user_of(elsewhere)) == (303, "", OWN_NAME)
     visitor.cookie = copied

@@ -179,7 +179,7 @@ def test_one_users_many_jobs_push_nobody_elses_out_of_the_meter():
     job = world.job(world.start())
 
     async def story():
-        measuring = meter.Meter(SimpleNamespace(published=World()), None)
+        measuring = meter.Meter(SimpleNamespace(published=World()), SimpleNamespace(course=no_past))
         measuring.watch(job.with_(spec=job.spec.with_(user_id=7)))
         for number in range(2, 2 * meter.MOST_JOBS):
             measuring.watch(job.with_(id=number))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
@@ -131,8 +132,10 @@ def _partitions(call: Call) -> Result:
 
 def _put_partitions(call: Call) -> None:
     """Those that exist are changed. They are made one after the other, up to the first that is refused."""
-    if not all(wish.name for wish in call.body.partitions):
-        raise Failure("expected a name for each partition", Errno.ESLURM_INVALID_PARTITION_NAME, "partitions")
+    if not all(re.fullmatch(r"[^\s,]+", wish.name or "") for wish in call.body.partitions):
+        raise Failure(
+            "expected a name for each, without comma or blank", Errno.ESLURM_INVALID_PARTITION_NAME, "partitions"
+        )
     answer = call.ask(MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, ShowFlag.ALL))
     there = {each.name for each in answer.partition_array}
     for wish in call.body.partitions:

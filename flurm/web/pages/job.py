@@ -56,6 +56,7 @@ async def gather(visit: Visit) -> None:
     visit.gathered["tail"] = None
     if (await _private(visit, job)).may_read:
         visit.site.meter.watch(job)
+        await visit.site.meter.recalled(job)
         if _has_output(job):
             visit.gathered["tail"] = await visit.site.probes.tail(job, _stream(visit))
 

@@ -19,7 +19,7 @@ from flurm.accounting.measured import from_wire
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import CPU, MEMORY
-from flurm.web.pages.probes import NotToBeHad, Probes
+from flurm.web.pages.probes import WAITED_S, NotToBeHad, Probes
 from protocol.constants import BATCH_STEP, NO_VAL, MessageType
 from protocol.messages import StepId, StepStat
 
@@ -53,6 +53,7 @@ class _Watched(NamedTuple):
     uid: int
     samples: list[Sample]
     task: asyncio.Task[None]
+    past: asyncio.Task[None]
 
 
 class Meter:
@@ -70,20 +71,31 @@ class Meter:
         elif job.state is not JobState.PENDING and job.node_names:
             his = [each for each, watched in self._watched.items() if watched.uid == uid]
             if len(his) >= OF_ONE_USER or len(self._watched) >= MOST_JOBS:
-                self._watched.pop(his[0] if len(his) >= OF_ONE_USER else next(iter(self._watched))).task.cancel()
+                dropped = self._watched.pop(his[0] if len(his) >= OF_ONE_USER else next(iter(self._watched)))
+                dropped.past.cancel()
+                dropped.task.cancel()
             samples: list[Sample] = []
-            self._watched[key] = _Watched(uid, samples, asyncio.create_task(self._measure(job, samples)))
+            past = asyncio.create_task(self._recall(job, samples))
+            self._watched[key] = _Watched(uid, samples, asyncio.create_task(self._measure(job, samples, past)), past)
+
+    async def recalled(self, job: Job) -> None:
+        """Wait a moment for the past of a job that is watched."""
+        if watched := self._watched.get((job.id, job.start_s)):
+            await asyncio.wait([watched.past], timeout=WAITED_S)
 
     def samples(self, job: Job) -> list[Sample]:
         """What was measured of its last run."""
         watched = self._watched.get((job.id, job.start_s))
         return list(watched.samples) if watched else []
 
-    async def _measure(self, run: Job, samples: list[Sample]) -> None:
+    async def _recall(self, run: Job, samples: list[Sample]) -> None:
         names = run.node_names[:MOST_PLACES]
         noted = b"".join(await asyncio.gather(*(self._probes.course(run, name) for name in names)))
         if noted:
             samples += await anyio.to_thread.run_sync(past_of, noted, run.start_s, len(run.node_names) / len(names))
+
+    async def _measure(self, run: Job, samples: list[Sample], past: asyncio.Task[None]) -> None:
+        await past
         began_s, before = time.time(), dict[_Place, tuple[float, int]]()
         while (job := self._env.published.cluster.jobs.get(run.id)) and job.start_s == run.start_s:
             if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
