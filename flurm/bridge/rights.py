@@ -7,13 +7,13 @@ Numbers of refusals are those that slurmctld 22.05 was seen to give.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from enum import StrEnum
 from typing import NamedTuple
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import is_hidden
+from flurm.bridge.shown.jobs import unhidden
 from flurm.bridge.shown.nodes import hidden_nodes
 from flurm.core.around.triggers import may_set
 from flurm.core.effects import Rejected
@@ -150,16 +150,13 @@ def shown(context: Context, show_flags: int) -> int:
     return show_flags | ShowFlag.ALL if is_operator(context.cluster, context.uid) else show_flags
 
 
-def listed_jobs(context: Context, jobs: Iterable[Job], show_flags: int = 0) -> Iterator[Job]:
+def listed_jobs(context: Context, jobs: Iterable[Job], show_flags: int = 0) -> Iterable[Job]:
     """Those jobs that a listing has: none that PrivateData keeps from whoever asks, and, unless he asks for all, none
     of which all partitions are hidden, or closed to him."""
-    private, closed = hides(context, PrivateData.JOBS), closed_partitions(context)
-    show_flags = shown(context, show_flags)
-    for job in jobs:
-        if private and job.spec.user_id != context.uid and not is_coordinator(context.cluster, context.uid, job):
-            continue
-        if not is_hidden(context.cluster, job, show_flags, closed):
-            yield job
+    cluster, uid = context.cluster, context.uid
+    if hides(context, PrivateData.JOBS):
+        jobs = (job for job in jobs if job.spec.user_id == uid or is_coordinator(cluster, uid, job))
+    return unhidden(cluster, jobs, shown(context, show_flags), closed_partitions(context))
 
 
 def unlisted_nodes(context: Context, show_flags: int = 0) -> int:

@@ -9,7 +9,7 @@ from immutables import Map
 
 from flurm.bridge.context import Context
 from flurm.bridge.requests import TABLE, By
-from flurm.bridge.shown.kept import KeptForms
+from flurm.bridge.shown.kept import MOST_FORMS, KeptForms
 from flurm.bridge.shown.stats import Counters
 from flurm.config.records import Config, PartitionConfig
 from flurm.core import snapshot
@@ -165,16 +165,6 @@ def test_only_operators_set_the_counters_back():
     assert (done[1].parts_packed, counters.jobs_submitted) == (0, 0)
 
 
-def test_a_kept_form_is_the_very_bytes_of_a_fresh_one_and_is_used_again():
-    cluster, kept = context().cluster, KeptForms()
-    name = {1001: "alice"}.get
-    first = kept.all_jobs(cluster, 0x2600, 0, 5, 0, name)
-    form = kept.job(cluster, cluster.jobs[70000], 0x2600, 0, name)
-    assert kept.job(cluster, cluster.jobs[70000], 0x2600, 0, name) is form
-    assert kept.all_jobs(cluster, 0x2600, 0, 5, 0, name) == first
-    assert KeptForms().all_jobs(cluster, 0x2600, 0, 5, 0, name) == first
-
-
 def test_a_list_that_no_job_changed_is_given_again_with_the_time_from_which_it_is_true():
     cluster, kept = context().cluster, KeptForms()
     then_s = cluster.jobs_changed_s + 1
@@ -221,34 +211,38 @@ def configured_anew(cluster):
     )
 
 
+def listed(kept, cluster):
+    return kept.all_jobs(cluster, 0x2600, 0, cluster.jobs_changed_s + 1, 0, Names().user)
+
+
 def test_forms_outlive_a_reconfiguration_that_changes_nothing_of_them():
     cluster, kept = context().cluster, KeptForms()
-    form = kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user)
-    assert kept.job(configured_anew(cluster), cluster.jobs[70007], 0x2600, 0, Names().user) is form
-    assert kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user) is form
+    body = listed(kept, cluster)
+    assert listed(kept, configured_anew(cluster).with_(partitions=cluster.partitions)) is body
+    assert listed(kept, cluster) is body
 
 
 def test_forms_do_not_outlive_a_change_of_the_nodes():
     cluster, kept = context().cluster, KeptForms()
-    form = kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user)
+    before = listed(kept, cluster)
     larger = Map({name: node.with_(cpus=64, sockets=32) for name, node in cluster.nodes.items()})
     cluster = cluster.with_(nodes=larger, shape_version=cluster.shape_version + 1)
-    assert kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user) is not form
+    assert before != listed(kept, cluster) == listed(KeptForms(), cluster)
 
 
 def test_forms_do_not_outlive_a_change_of_the_partitions():
     cluster, kept = context().cluster, KeptForms()
-    before = kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user)
+    before = listed(kept, cluster)
     shorter = cluster.partitions["debug"].with_(default_time_min=3)
     cluster = cluster.with_(partitions=cluster.partitions.set("debug", shorter))
-    assert kept.job(cluster, cluster.jobs[70007], 0x2600, 0, Names().user) != before
+    assert before != listed(kept, cluster) == listed(KeptForms(), cluster)
 
 
 def test_only_so_many_kinds_of_forms_are_kept():
     cluster, kept = context().cluster, KeptForms()
     for flags in range(40):
         kept.all_jobs(cluster, 0x2600, flags, 5, 0, Names().user)
-    assert kept.size <= 8 * len(cluster.jobs)
+    assert kept.size <= MOST_FORMS * len(cluster.jobs)
 
 
 def test_many_threads_may_read_while_jobs_change():

@@ -7,9 +7,12 @@ What takes more than one field (memory, partitions, whose it is) has a function 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from copy import copy
+from functools import cache
 from itertools import compress
-from operator import attrgetter, ne
-from typing import Any, NamedTuple
+from operator import attrgetter, is_not, ne
+from typing import NamedTuple
 
 import msgspec
 
@@ -17,7 +20,7 @@ from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import INFINITE16, MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.messages import JobDescription, JobInfo, MultiCoreData
 
-__all__ = ["ELSEWHERE", "FIELDS", "Changes", "Field", "form", "given", "show_script", "split", "told"]
+__all__ = ["ELSEWHERE", "FIELDS", "SHOWN_OF_SCRIPT", "Changes", "Field", "form", "given", "split", "told"]
 
 Changes = dict[str, object]
 _MULTI = "boards_per_node"
@@ -180,7 +183,10 @@ _VALUES = attrgetter(*(field.asked for field in FIELDS if field.asked))
 _ASKED = tuple((field.name, field.offset, _TYPES[field.name]) for field in FIELDS if field.asked)
 _UNSAID = tuple(_DEFAULTS[field.asked] for field in FIELDS if field.asked)
 _SHOWN = tuple(field for field in FIELDS if field.shown and field.name not in _OF_SCRIPT)
-_SHOWN_OF_SCRIPT = tuple((field.name, field.shown) for field in FIELDS if field.shown and field.name in _OF_SCRIPT)
+_SHOWN_VALUES = attrgetter(*(field.name for field in _SHOWN))
+_SHOWN_DEFAULTS = _SHOWN_VALUES(JobSpec())
+SHOWN_OF_SCRIPT = {field.name: field.shown for field in FIELDS if field.shown and field.name in _OF_SCRIPT}
+"""Fields of `Script` that clients are shown as they are, with their names in JobInfo."""
 
 
 def split(fields: Changes) -> tuple[Changes, Changes]:
@@ -220,27 +226,28 @@ def _memory(value: int) -> Changes:
 
 def form(spec: JobSpec) -> JobInfo:
     """What clients are shown of every job that asks for this."""
-    info = JobInfo()
-    layout: dict[str, Any] = {}
-    for field in _SHOWN:
+    info = copy(_form_of_nothing())
+    info.boards_per_node = copy(info.boards_per_node)
+    _show(info, spec, compress(_SHOWN, map(is_not, _SHOWN_VALUES(spec), _SHOWN_DEFAULTS)))
+    return info
+
+
+@cache
+def _form_of_nothing() -> JobInfo:
+    info = JobInfo(boards_per_node=MultiCoreData(flag=0xFF))
+    _show(info, JobSpec(), _SHOWN)
+    return info
+
+
+def _show(info: JobInfo, spec: JobSpec, fields: Iterable[Field]) -> None:
+    for field in fields:
         value = getattr(spec, field.name)
         if value is None or (field.zero and not value):
             value = field.none
         elif isinstance(value, bool | int):
             value = int(value) + field.offset
         outer, _, inner = field.shown.partition(".")
-        if inner:
-            layout[inner] = value
-        else:
-            setattr(info, outer, value)
-    info.boards_per_node = MultiCoreData(flag=0xFF, **layout)
-    return info
-
-
-def show_script(info: JobInfo, script: Script) -> None:
-    """Put what is the job's own into the record that clients are shown."""
-    for name, shown in _SHOWN_OF_SCRIPT:
-        setattr(info, shown, getattr(script, name))
+        setattr(getattr(info, outer) if inner else info, inner or outer, value)
 
 
 def told(info: JobInfo) -> Changes:

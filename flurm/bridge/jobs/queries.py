@@ -11,6 +11,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import steps as show_steps
 from flurm.bridge.shown.jobs import in_listing_order
+from flurm.bridge.shown.kept import View
 from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import records_of
 from flurm.core.outcome import is_operator
@@ -40,23 +41,31 @@ _NO_SUCH_JOB = number(Errno.ESLURM_INVALID_JOB_ID)
 
 def job_info(request: wire.JobInfoRequest, context: Context) -> Answer:
     """REQUEST_JOB_INFO: squeue, scontrol show jobs."""
-    if is_unchanged(request.last_update, context.cluster.jobs_changed_s):
+    if _has_no_news(context, request.last_update):
         return NO_CHANGE
     if request.job_ids:
         jobs = [job for job_id in request.job_ids for job in _seen(context, job_id)]
         return _jobs(context, jobs, rights.shown(context, request.show_flags))
-    show_flags = rights.shown(context, request.show_flags)
-    if rights.hides(context, PrivateData.JOBS) or _has_closed_partitions(context, show_flags):
-        return _jobs(context, list(rights.listed_jobs(context, _all_jobs(context), show_flags)), show_flags)
+    return _listing(context, request.show_flags)
+
+
+def _listing(context: Context, show_flags: int, user_id: int | None = None) -> Answer:
+    """All jobs, or one user's, that whoever asks is listed."""
+    show_flags = rights.shown(context, show_flags)
+    if rights.hides(context, PrivateData.JOBS):
+        if user_id not in (None, context.uid):
+            return _jobs(context, [], show_flags)
+        user_id = context.uid
+    view = View(user_id, frozenset() if show_flags & ShowFlag.ALL else rights.closed_partitions(context))
+    backfill_s = context.counters.backfill.last_s
     body = context.kept.all_jobs(
-        context.cluster,
-        context.version,
-        show_flags,
-        context.now_s,
-        context.counters.backfill.last_s,
-        context.names.user,
+        context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
     )
     return MessageType.RESPONSE_JOB_INFO, body
+
+
+def _has_no_news(context: Context, last_update_s: int) -> bool:
+    return is_unchanged(last_update_s, context.kept.news.changed_s(context.cluster, context.now_s))
 
 
 def job_info_single(request: wire.JobIdRequest, context: Context) -> Answer:
@@ -68,9 +77,7 @@ def job_info_single(request: wire.JobIdRequest, context: Context) -> Answer:
 
 def job_user_info(request: wire.UserJobsRequest, context: Context) -> Answer:
     """REQUEST_JOB_USER_INFO: squeue of one user."""
-    show_flags = rights.shown(context, request.show_flags)
-    jobs = [job for job in _all_jobs(context) if job.spec.user_id == request.user_id]
-    return _jobs(context, list(rights.listed_jobs(context, jobs, show_flags)), show_flags)
+    return _listing(context, request.show_flags, request.user_id)
 
 
 def _jobs(context: Context, jobs: list[Job], show_flags: int) -> Answer:
@@ -125,15 +132,7 @@ def _job_seen(context: Context, job_id: int) -> Job | None:
 
 def _all_jobs(context: Context) -> list[Job]:
     """All jobs that PrivateData does not keep from whoever asks."""
-    jobs = (context.cluster.jobs[job_id] for job_id in in_listing_order(context.cluster))
-    if not rights.hides(context, PrivateData.JOBS):
-        return list(jobs)
-    return [job for job in jobs if job.spec.user_id == context.uid]
-
-
-def _has_closed_partitions(context: Context, show_flags: int) -> bool:
-    """Whether a listing without all partitions leaves some out for the groups of whoever asks."""
-    return not show_flags & ShowFlag.ALL and bool(rights.closed_partitions(context))
+    return View(context.uid if rights.hides(context, PrivateData.JOBS) else None).jobs(context.cluster)
 
 
 def job_ready(request: wire.JobIdRequest, context: Context) -> Answer:
@@ -200,7 +199,7 @@ def batch_script(request: wire.JobIdRequest, context: Context) -> Answer:
 
 def step_info(request: wire.StepInfoRequest, context: Context) -> Answer:
     """REQUEST_JOB_STEP_INFO: squeue --steps, scontrol show steps."""
-    if is_unchanged(request.last_update, context.cluster.jobs_changed_s):
+    if _has_no_news(context, request.last_update):
         return NO_CHANGE
     wanted, step = request.step_id.job_id, request.step_id.step_id
     jobs = _all_jobs(context) if wanted in (0, NO_VAL) else _jobs_of_steps(context, wanted, step)
@@ -219,7 +218,10 @@ def _jobs_of_steps(context: Context, job_id: int, step: int) -> list[Job]:
         job = _job_seen(context, job_id)
         return [job] if job is not None else []
     ids = {job_id, *context.cluster.arrays.get(job_id, ())}
-    return [job for job in _all_jobs(context) if job.id in ids]
+    jobs = [job for job in map(context.cluster.jobs.get, ids) if job is not None]
+    if rights.hides(context, PrivateData.JOBS):
+        jobs = [job for job in jobs if job.spec.user_id == context.uid]
+    return [context.cluster.jobs[each] for each in in_listing_order(context.cluster, jobs)]
 
 
 def step_layout(request: wire.StepId, context: Context) -> Answer:

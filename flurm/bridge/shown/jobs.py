@@ -8,11 +8,12 @@ partition, the configured shape of its nodes, and the request's show flags.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import pairwise
+from operator import attrgetter
 
-from flurm.bridge.jobs.fields import form, show_script
+from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
 from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
 from flurm.core.jobs.dependencies import describe as describe_dependencies
@@ -36,24 +37,30 @@ from protocol.constants import (
     ShowFlag,
 )
 from protocol.hostlist import fold
-from protocol.messages import JobInfo, StepId
+from protocol.messages import JobInfo, JobResources, StepId
 from protocol.versions import Version
 from protocol.wire import Bits
 
 __all__ = [
+    "OF_PLACE",
+    "OF_SCRIPT",
     "REASONS",
     "SHARED_APART",
     "Alike",
+    "expected_s",
     "in_listing_order",
     "is_blocked",
     "is_hidden",
     "job_info",
+    "of_place",
+    "of_script",
     "reason_number",
     "requested_cpus",
     "requested_memory",
     "requested_memory_mib",
     "shared",
     "time_limit_min",
+    "unhidden",
 ]
 
 UserName = Callable[[int], str | None]
@@ -88,16 +95,13 @@ def job_info(
     info = _form_of(cluster, job, partition, version, show_flags, Alike() if alike is None else alike)
     info.step_id = StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL)
     info.job_id = job.id
-    info.batch_host = job.batch_host
     info.bitflags = _bitflags(job)
     info.mail_user = spec.mail_user or user_name(spec.user_id)
     info.priority = 0 if job.pause.by_hand else job.priority
     info.restart_cnt = min(job.restarts, 0xFFFF)
-    show_script(info, script)
-    info.std_err = _in_work_dir(script, script.std_err)
-    info.std_in = _in_work_dir(script, script.std_in) or "/dev/null"
-    info.std_out = _in_work_dir(script, script.std_out)
-    info.command = _command(script, version)
+    own = *of_script(script, version), *of_place(cluster, job, version, show_flags)
+    for name, value in zip(OF_SCRIPT + OF_PLACE, own, strict=True):
+        setattr(info, name, value)
     info.batch_flag = 1 + job.launch_failures if script.digest is not None else 0
     _show_state(info, job, version)
     _show_times(info, job, partition)
@@ -108,13 +112,46 @@ def job_info(
     _show_nodes(info, cluster, job)
     if version >= Version.V25_05:
         info.user_name = spec.user_name or user_name(spec.user_id)
-    if show_flags & _SHOW_DETAIL:
-        info.job_resrcs = job_resources(cluster, job, requested_cpus(job))
-    if job.allocation is not None and job.allocation.gres and job.id in cluster.active:
-        held = [(cluster.node_at(share.node), share.gres) for share in job.allocation.shares]
-        info.gres_total = gres.in_all(held[0][0], job.allocation.gres)
-        info.gres_detail_str = [gres.held_on(*each, version) for each in held]
     return info
+
+
+OF_SCRIPT = (*SHOWN_OF_SCRIPT.values(), "std_err", "std_in", "std_out", "command")
+_AS_THEY_ARE = attrgetter(*SHOWN_OF_SCRIPT)
+
+
+def of_script(script: Script, version: int) -> tuple[str | None, ...]:
+    """What is shown of a script: the values of the fields `OF_SCRIPT`."""
+    return (
+        *_AS_THEY_ARE(script),
+        _in_work_dir(script, script.std_err),
+        _in_work_dir(script, script.std_in) or "/dev/null",
+        _in_work_dir(script, script.std_out),
+        _command(script, version),
+    )
+
+
+OF_PLACE = ("batch_host", "sched_nodes", "nodes", "node_inx", "job_resrcs", "gres_total", "gres_detail_str")
+
+
+def of_place(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple[object, ...]:
+    """What is shown of where a job is, or is to be: the values of the fields `OF_PLACE`."""
+    allocation = job.allocation
+    if allocation is None:
+        return job.batch_host, node_list(cluster, job.planned_nodes), None, None, JobResources(), None, []
+    resources = job_resources(cluster, job, requested_cpus(job)) if show_flags & _SHOW_DETAIL else JobResources()
+    in_all, on_each = None, []
+    if allocation.gres and job.id in cluster.active:
+        held = [(cluster.node_at(share.node), share.gres) for share in allocation.shares]
+        in_all, on_each = gres.in_all(held[0][0], allocation.gres), [gres.held_on(*each, version) for each in held]
+    return (
+        job.batch_host,
+        None,
+        fold(job.node_names),
+        node_bits(cluster, allocation.node_mask),
+        resources,
+        in_all,
+        on_each,
+    )
 
 
 _MOST_FORMS = 1024
@@ -156,20 +193,42 @@ def is_hidden(cluster: Cluster, job: Job, show_flags: int, closed: frozenset[str
     return bool(found) and all(partition.hidden or partition.name in closed for partition in found)
 
 
-def in_listing_order(cluster: Cluster) -> list[int]:
-    """Job ids in slurmctld's order: as submitted; an array's waiting rest moves behind what was there at each split."""
+def unhidden(
+    cluster: Cluster, jobs: Iterable[Job], show_flags: int, closed: frozenset[str] = frozenset()
+) -> Iterable[Job]:
+    """Those that are not `is_hidden`."""
+    if show_flags & ShowFlag.ALL or not (closed or any(each.hidden for each in cluster.partitions.values())):
+        return jobs
+    hides: dict[tuple[str, tuple[str, ...], bool], bool] = {}
+
+    def is_shown(job: Job) -> bool:
+        where = job.partition, job.spec.partitions, job.allocation is None
+        if where not in hides:
+            hides[where] = is_hidden(cluster, job, show_flags, closed)
+        return not hides[where]
+
+    return filter(is_shown, jobs)
+
+
+def in_listing_order(cluster: Cluster, jobs: Iterable[Job] | None = None) -> list[int]:
+    """The ids of these jobs, or of all, in slurmctld's order: as submitted; an array's waiting rest moves behind what
+    was there at each split."""
+    if jobs is None:
+        ids, arrays = list(cluster.jobs), set(cluster.arrays)
+    else:
+        some = list(jobs)
+        ids, arrays = [job.id for job in some], {job.array.job_id for job in some if job.array is not None}
     place: dict[int, int] = {}
-    for array_id, members in cluster.arrays.items():
+    for array_id in arrays:
+        members = cluster.arrays.get(array_id, ())
         split = sorted(job_id for job_id in members if job_id != array_id)
         if split:
             place[split[0]] = array_id
             place.update((later, earlier) for earlier, later in pairwise(split))
             place[array_id] = split[-1]
-    ids = list(cluster.jobs)
-    if not place:
-        ids.sort()
-        return ids
-    ids.sort(key=lambda job_id: (place.get(job_id, job_id), job_id))
+    ids.sort()
+    if place:
+        ids.sort(key=lambda job_id: place.get(job_id, job_id))
     return ids
 
 
@@ -233,13 +292,18 @@ def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     eligible_s = 0 if is_blocked(job) else job.eligible_s
     end_s = job.end_s
     if job.state is JobState.PENDING:
-        end_s = job.start_s + 60 * min(limit, 365 * 24 * 60) if job.start_s else 0
+        end_s = job.start_s + expected_s(limit) if job.start_s else 0
     info.time_limit = limit
     info.submit_time = job.submit_s
     info.eligible_time = info.accrue_time = eligible_s
     info.start_time = job.start_s
     info.end_time = end_s
     info.last_sched_eval = job.last_evaluated_s or job.submit_s
+
+
+def expected_s(limit_min: int) -> int:
+    """For how long a waiting job with this time limit is expected to run."""
+    return 60 * min(limit_min, 365 * 24 * 60)
 
 
 def is_blocked(job: Job) -> bool:
@@ -326,15 +390,12 @@ def _shown_max_nodes(job: Job, expected_nodes: int, version: int) -> int:
 def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     info.billable_tres = float(requested_cpus(job) if job.restarts else NO_VAL)
     if job.allocation is None:
-        info.sched_nodes = node_list(cluster, job.planned_nodes)
         named = job.spec.partitions if job.state is JobState.PENDING else ()
         info.partition = ",".join(named) or job.partition
         return
     allocation, partition = job.allocation, job.partition
     held = tres.given(cluster, job.spec, partition, allocation)
     info.partition = partition
-    info.nodes = fold(job.node_names)
-    info.node_inx = node_bits(cluster, allocation.node_mask)
     info.num_cpus, info.num_nodes, info.billable_tres = held[CPU], held[NODE], held[BILLING]
     info.tres_alloc_str = tres_text(cluster, held)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s

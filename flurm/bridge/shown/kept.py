@@ -1,51 +1,61 @@
-"""Kept wire forms: a job is packed once per release and request flags, and answers are joined from the pieces.
+"""Kept wire forms: the last listing of jobs for each release, set of flags and view, from which the next is made.
 
-A form is valid while the very same `Job` object stands in the table, and while what it was made from beside the job
-(partitions, settings, the order and size of the nodes) is equal; so nothing ever has to be told that it is stale, and a
-reconfiguration that changes none of that costs nothing. Readers in many threads share one `KeptForms` without a lock:
-every access is one dict operation on values that are never changed in place, and two threads that pack the same job at
-the same time merely do it twice.
+What is kept holds while what it was made from beside the jobs (partitions, settings, registry, the order and size of
+the nodes) is equal, so a reconfiguration that changes none of that costs nothing. Readers in many threads share one
+`KeptForms` without a lock: every access is one dict operation on values that are never changed in place, and two
+threads that make the same listing at the same time merely do it twice.
 
-The whole list is kept with the time at which it was given. As long as no job changes it is given again as the very
-same bytes, time included: it says as of when it is true, and a client that brings that time back learns that nothing
-changed. So it is neither copied nor hashed again.
+As long as no job changes a listing is given again as the very same bytes, time included: it says as of when it is true,
+and a client that brings that time back learns that nothing changed. So it is neither copied nor hashed again.
 """
 
 from __future__ import annotations
 
+import weakref
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from struct import Struct
+from functools import partial
+from typing import NamedTuple
 
-from flurm.bridge.shown.jobs import Alike, UserName, in_listing_order, is_hidden, job_info
+from flurm.bridge.shown.jobs import UserName, in_listing_order, unhidden
+from flurm.bridge.shown.listing import Listing, listing_of
+from flurm.bridge.shown.moulds import Moulds
+from flurm.bridge.shown.news import News
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from protocol.codec import pack
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 
-__all__ = ["KeptForms"]
+__all__ = ["KeptForms", "View"]
 
-_COUNT_AND_TIMES = Struct(">Iqq")
-_MOST_VARIANTS = 8
+MOST_VARIANTS = 8
 """Combinations of release and flags that are kept at once; the one that was made first goes first."""
+MOST_LISTINGS = 256
+MOST_FORMS = 4
+"""For each job that there is, in all listings together. Beyond either the one that was given longest ago goes."""
+UNUSED_SWEEPS = 20
+"""A listing that nobody has asked for while there were so many sweeps goes too."""
 
 _SEEN_FLAGS = int(ShowFlag.ALL | ShowFlag.DETAIL)
 
 
-@dataclass(frozen=True)
-class _Answer:
-    """The body of a listing of all of `jobs`, and the times that stand in it."""
+class View(NamedTuple):
+    """Which jobs somebody is listed."""
 
-    jobs: object
-    count: int
-    now_s: int
-    backfill_s: int
-    body: bytes
+    user_id: int | None = None
+    """Whose; None: everybody's."""
+    closed: frozenset[str] = frozenset()
+    """Partitions that count as hidden."""
 
-    def is_current(self, cluster: Cluster, backfill_s: int) -> bool:
-        """Whether it is what a client would be told now, by the times too: a list that was given within the second of
-        the last change must not tell that second, or its client would be sent the same list again and again."""
-        return self.jobs is cluster.jobs and self.backfill_s == backfill_s and self.now_s > cluster.jobs_changed_s
+    def jobs(self, cluster: Cluster) -> list[Job]:
+        """Those of this user, in slurmctld's order."""
+        his: Iterable[Job] | None = None
+        if self.user_id is not None:
+            his = (job for job in cluster.jobs.values() if job.spec.user_id == self.user_id)
+        return list(map(cluster.jobs.__getitem__, in_listing_order(cluster, his)))
+
+
+_EVERYBODYS = View()
 
 
 class _Basis:
@@ -72,7 +82,8 @@ class _Basis:
 
     @staticmethod
     def _known_by(cluster: Cluster) -> tuple[object, ...]:
-        return cluster.partitions, cluster.settings, cluster.scheduling, cluster.node_order, cluster.shape_version
+        terms = cluster.settings, cluster.scheduling, cluster.registry
+        return cluster.partitions, *terms, cluster.node_order, cluster.shape_version
 
     @staticmethod
     def _sizes_in(cluster: Cluster) -> list[tuple[int, ...]]:
@@ -80,103 +91,91 @@ class _Basis:
         return [(n.cpus, n.sockets, n.cores_per_socket, n.threads_per_core, n.real_memory_mib) for n in nodes]
 
 
+@dataclass(slots=True, eq=False)
 class _Variant:
-    """The forms for one release and one set of flags, all made from the same `basis`."""
+    """What makes the forms of one release and one set of flags."""
 
-    __slots__ = ("alike", "answer", "basis", "forms")
+    key: tuple[int, int]
+    basis: _Basis
+    moulds: Moulds
 
-    def __init__(self, basis: _Basis) -> None:
-        self.basis = basis
-        self.forms: dict[int, tuple[Job, bytes]] = {}
-        self.answer: _Answer | None = None
-        self.alike = Alike()
+
+@dataclass(slots=True)
+class _Kept:
+    """A listing, the table that it is of, and the sweeps since it was given."""
+
+    listing: Listing
+    table: Callable[[], object]
+    unused: int = 0
 
 
 class KeptForms:
-    """Packed jobs, and the joined list of them, for as long as they are true."""
+    """Listings of jobs, for as long as something in them is true and somebody asks."""
 
     def __init__(self) -> None:
         self._variants: dict[tuple[int, int], _Variant] = {}
-
-    def job(self, cluster: Cluster, job: Job, version: int, show_flags: int, user_name: UserName) -> bytes:
-        """One job as it stands in a RESPONSE_JOB_INFO of this version."""
-        return self._job(self._variant(cluster, version, show_flags), cluster, job, version, show_flags, user_name)
+        self._listings: dict[tuple[_Variant, View], _Kept] = {}
+        self.news = News()
 
     def all_jobs(
-        self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserName
-    ) -> bytes:
-        """The body of RESPONSE_JOB_INFO for all jobs that a request with these flags may see."""
-        variant = self._variant(cluster, version, show_flags)
-        answer = variant.answer
-        if answer is not None and answer.is_current(cluster, backfill_s):
-            return answer.body
-        jobs = cluster.jobs
-        if answer is not None and answer.jobs is jobs:
-            pieces: list[bytes | memoryview] = [memoryview(answer.body)[_COUNT_AND_TIMES.size :]]
-            count = answer.count
+        self, cluster: Cluster, version: int, show_flags: int, now_s: int, backfill_s: int, user_name: UserName,
+        view: View = _EVERYBODYS,
+    ) -> bytes:  # fmt: skip
+        """The body of RESPONSE_JOB_INFO for all jobs of a view that a request with these flags may see.
+
+        One that was given within the second of the last change is not given again with that second, or its client would
+        be sent the same list again and again.
+        """
+        variant, changed_s = self._variant(cluster, version, show_flags), self.news.changed_s(cluster, now_s)
+        kept = self._listings.get((variant, view))
+        if kept is None or kept.table() is not cluster.jobs:
+            jobs = list(unhidden(cluster, view.jobs(cluster), show_flags, view.closed))
+            pack = partial(variant.moulds.forms, cluster, user_name)
+            listing = listing_of(jobs, now_s, backfill_s, pack, kept.listing if kept else None)
+        elif kept.listing.backfill_s != backfill_s or kept.listing.now_s <= changed_s:
+            listing = kept.listing.told_at(now_s, backfill_s)
         else:
-            pieces = self._pieces(variant, cluster, version, show_flags, user_name)
-            count = len(pieces)
-        body = b"".join((_COUNT_AND_TIMES.pack(count, now_s, backfill_s), *pieces))
-        variant.answer = _Answer(jobs, count, now_s, backfill_s, body)
-        return body
+            listing = kept.listing
+        self._listings.pop((variant, view), None)
+        self._listings[variant, view] = _Kept(listing, weakref.ref(cluster.jobs))
+        self._keep_within_bounds(cluster)
+        return listing.body
 
     def some_jobs(
         self, cluster: Cluster, jobs: list[Job], version: int, show_flags: int, now_s: int, backfill_s: int,
         user_name: UserName,
     ) -> bytes:  # fmt: skip
         """The body of RESPONSE_JOB_INFO for these jobs, in this order."""
-        variant = self._variant(cluster, version, show_flags)
-        forms = [self._job(variant, cluster, job, version, show_flags, user_name) for job in jobs]
-        return _COUNT_AND_TIMES.pack(len(forms), now_s, backfill_s) + b"".join(forms)
+        pack = partial(self._variant(cluster, version, show_flags).moulds.forms, cluster, user_name)
+        return listing_of(jobs, now_s, backfill_s, pack).body
 
     def sweep(self, cluster: Cluster) -> None:
-        """Forget the forms of jobs that are gone."""
-        for variant in list(self._variants.values()):
-            for job_id in [i for i in list(variant.forms) if i not in cluster.jobs]:
-                variant.forms.pop(job_id, None)
+        """Forget listings that nobody asks for any more or whose jobs are gone, and what users were called."""
+        for key, kept in self._listings.copy().items():
+            kept.unused += 1
+            if kept.unused > UNUSED_SWEEPS or len(kept.listing.jobs) > 2 * len(cluster.jobs):
+                self._listings.pop(key, None)
+        for variant in self._variants.copy().values():
+            variant.moulds = Moulds(*variant.key)
 
     @property
     def size(self) -> int:
         """How many forms are kept."""
-        return sum(len(variant.forms) for variant in self._variants.values())
+        return sum(len(kept.listing.jobs) for kept in self._listings.copy().values())
 
-    def _pieces(
-        self, variant: _Variant, cluster: Cluster, version: int, show_flags: int, user_name: UserName
-    ) -> list[bytes | memoryview]:
-        forms, jobs = variant.forms, cluster.jobs
-        may_hide = not show_flags & ShowFlag.ALL and any(p.hidden for p in cluster.partitions.values())
-        pieces: list[bytes | memoryview] = []
-        fresh: dict[int, tuple[Job, bytes]] = {}
-        for job_id in in_listing_order(cluster):
-            job = jobs[job_id]
-            form = forms.get(job_id)
-            if form is None or form[0] is not job:
-                form = (job, pack(job_info(cluster, job, version, show_flags, user_name, variant.alike), version))
-            fresh[job_id] = form
-            if not may_hide or not is_hidden(cluster, job, show_flags):
-                pieces.append(form[1])
-        variant.forms = fresh
-        return pieces
-
-    def _job(
-        self, variant: _Variant, cluster: Cluster, job: Job, version: int, show_flags: int, user_name: UserName
-    ) -> bytes:
-        form = variant.forms.get(job.id)
-        if form is None or form[0] is not job:
-            form = (job, pack(job_info(cluster, job, version, show_flags, user_name, variant.alike), version))
-            variant.forms[job.id] = form
-        return form[1]
+    def _keep_within_bounds(self, cluster: Cluster) -> None:
+        room = MOST_FORMS * len(cluster.jobs)
+        for younger, (key, kept) in enumerate(reversed(self._listings.copy().items())):
+            room -= len(kept.listing.jobs)
+            if room < 0 or younger >= MOST_LISTINGS or self._variants.get(key[0].key) is not key[0]:
+                self._listings.pop(key, None)
 
     def _variant(self, cluster: Cluster, version: int, show_flags: int) -> _Variant:
         key = (version, show_flags if version < Version.V24_11 else show_flags & _SEEN_FLAGS)
         variant = self._variants.get(key)
         if variant is None or not variant.basis.holds(cluster):
             self._variants.pop(key, None)
-            for oldest in list(self._variants)[: 1 - _MOST_VARIANTS]:
+            for oldest in list(self._variants)[: 1 - MOST_VARIANTS]:
                 self._variants.pop(oldest, None)
-            variant = self._variants[key] = _Variant(_Basis(cluster))
-        elif len(variant.forms) > 2 * len(cluster.jobs) + 1000:
-            jobs = cluster.jobs
-            variant.forms = {job_id: form for job_id, form in list(variant.forms.items()) if job_id in jobs}
+            variant = self._variants[key] = _Variant(key, _Basis(cluster), Moulds(*key))
         return variant
