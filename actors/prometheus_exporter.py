@@ -4,6 +4,7 @@ Both sockets lie in the state directory. The control socket has an application o
 
 Calls    "status" -> dict
 Infos    Renew
+Continue "serve": loading what that takes is a sixth of a start, and Slurm's clients need not wait
 Effects  threads with the HTTP servers; metrics are read off the published state when they are asked for
 Errors   a port that is taken is reported and costs the page and the metrics, never the cluster
 """
@@ -15,25 +16,27 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
 
 from actors.environment import ControllerEnvironment
-from actors.net.http_servers import Connection, OwnersConnection, Servers, UsersConnection, serve
 from actors.published import Page
 from flurm.config import Config
 from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve
 
+if TYPE_CHECKING:
+    from actors.net.http_servers import Servers
+
 SERVED = {
-    CONTROL_SOCKET: ("flurm.web.app:create_control", OwnersConnection),
-    USERS_SOCKET: ("flurm.web.app:create", UsersConnection),
-    None: ("flurm.web.app:create", Connection),
+    CONTROL_SOCKET: ("flurm.web.app:create_control", "OwnersConnection"),
+    USERS_SOCKET: ("flurm.web.app:create", "UsersConnection"),
+    None: ("flurm.web.app:create", "Connection"),
 }
-"""Name of a socket's file, None for TCP -> its application, and who may connect."""
+"""Name of a socket's file, None for TCP -> its application, and the class in `http_servers` that says who may connect."""
 MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
 CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
 """Modules whose functions a running application holds, which therefore go on as they were when the modules change."""
@@ -45,8 +48,10 @@ log = structlog.get_logger(__name__)
 class State(msgspec.Struct):
     """The HTTP servers and where they listen."""
 
-    server: Servers
+    server: Servers | None
     addresses: tuple[str, ...]
+    unserved: tuple[socket.socket, ...] = ()
+    """Until there are servers."""
 
 
 class Renew(msgspec.Struct, frozen=True):
@@ -63,8 +68,11 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         if published.http_servers is not None:
             published.http_servers.stop()
             published.http_servers = None
-        sockets = list(self._opened(self.system.env.config))
-        return Ok(State(self._serve(sockets), tuple(map(_shown, sockets))))
+        sockets = tuple(self._opened(self.system.env.config))
+        return Ok(State(None, tuple(map(_shown, sockets)), sockets), continue_="serve")
+
+    def handle_continue(self, what: Any, state: State) -> NoReply:
+        return NoReply(State(self._serve(state.unserved), state.addresses))
 
     def _opened(self, config: Config) -> Iterator[socket.socket]:
         """The sockets to serve on, but for those that cannot be had; what became of the page is told by then."""
@@ -81,11 +89,14 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
                 yield found
 
     def _serve(self, sockets: Iterable[socket.socket]) -> Servers:
+        from actors.net import http_servers
+
         servers = []
         for each in sockets:
             application, connection = SERVED[Path(each.getsockname()).name if each.family == socket.AF_UNIX else None]
-            servers.append(serve(resolve(application)(self.system), each, connection))
-        served = self.system.env.published.http_servers = Servers(servers)
+            made = resolve(application)(self.system)
+            servers.append(http_servers.serve(made, each, getattr(http_servers, connection)))
+        served = self.system.env.published.http_servers = http_servers.Servers(servers)
         return served
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
@@ -95,7 +106,7 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(message))
 
     def handle_info(self, message: Any, state: State) -> NoReply:
-        if not isinstance(message, Renew):
+        if not isinstance(message, Renew) or state.server is None:
             return NoReply(state)
         before = state.server
         after = self._serve([each.dup() for each in before.sockets])
@@ -103,7 +114,10 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return NoReply(State(after, state.addresses))
 
     def terminate(self, reason: Any, state: State) -> None:
-        state.server.stop()
+        for each in state.unserved:
+            each.close()
+        if state.server is not None:
+            state.server.stop()
         self.system.env.published.http_servers = None
 
     def code_change(self, old_vsn: Any, state: Any, extra: Any) -> Any:

@@ -79,6 +79,9 @@ class Published:
     Of several controllers one is in charge: it leads, and has applied everything that was committed before its term. It
     plans, talks to nodes and carries effects out; the others only follow the log. One that was in charge and lost the
     others goes on to think so for at most an election timeout; what it decides meanwhile is never committed."""
+    is_starting: bool = False
+    """Of the application, until it has let clients in. A plan that is made before would hold up the first answer, and
+    be dropped where the configuration is stored after it."""
     leader: str | None = None
     """The member that leads, as far as consensus here knows."""
     is_alone: bool = False

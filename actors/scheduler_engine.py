@@ -204,7 +204,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _plan(self, state: State, force: bool) -> m.CycleReport:
         """Plan on the newest snapshot, if anything is new, and propose what was decided."""
-        if not self.system.env.published.in_charge:
+        if not self.system.env.published.in_charge or self.system.env.published.is_starting:
             return m.CycleReport()
         cluster: Cluster = self.system.env.published.cluster
         now_s = int(self.now_s())

@@ -120,6 +120,7 @@ class Members(Side):
         first, *_ = [self.start_one(name) for name in self.names]
         self._await_answer()
         self.up_s = time.monotonic() - began_s
+        self.await_that("all are up", lambda: self._all_say("FLURM serves") and self.run("sinfo -h").exit == 0)
         return first
 
     def start_one(self, name: str) -> subprocess.Popen[bytes]:
@@ -182,9 +183,12 @@ class Members(Side):
 
     def _await_answer(self) -> None:
         """Wait until clients are answered. One that comes too early sleeps a second, so none is asked before."""
+        self.await_that("all serve", lambda: self._all_say("clients are served"))
+        self.await_that("all answer", self._all_up)
+
+    def _all_say(self, words: str) -> bool:
         logs = [Path(f"{self.directory}/{name}.out.log") for name in self.names]
-        self.await_that("all serve", lambda: all(log.exists() and "FLURM serves" in log.read_text() for log in logs))
-        self.await_that("all answer", lambda: self.run("sinfo -h").exit == 0 and self._all_up())
+        return all(log.exists() and words in log.read_text() for log in logs)
 
     def _all_up(self) -> bool:
         return self.run("scontrol ping").stdout.count("UP") == len(self.names)

@@ -144,18 +144,26 @@ class Application:
         self._reconfiguring = Reconfiguring(self.system, self._read_config, self._configure_live, self._find_plugins)
         if self.peering is not None:
             self.peering.join(self.system)
+        self.system.env.published.is_starting = True
         with _uncollected():
             self.system.start("supervisors.flurm_sup:SPEC", "flurm_sup")
-        if self.peering is None:
-            self._configure(config, keep_changes=True)
-            self.listener.open()
-        else:
-            self.peering.watch()
+            self._let_clients_in()
+            self.system.call("flurm_prometheus_exporter", "status", READY_TIMEOUT_S)  # then HTTP is served too
         client_conf.write(config)
         if config.join_port:
             self.join_door = self.system.env.join_door = preparing.join_door_of(config, self.system, join_key)
         if config.embedded_node_name is not None:
             self._node = EmbeddedNode(lambda: self.config, self.config_path, self._files)
+
+    def _let_clients_in(self) -> None:
+        assert self.system is not None
+        if self.peering is None:
+            self._configure(self.config, keep_changes=True)
+            self.listener.open()
+        else:
+            self.peering.watch()
+        self.system.env.published.is_starting = False
+        self.system.cast("flurm_scheduler_engine", m.Changed())
 
     def _furnished(
         self, system: ControllerSystem, authority: Authority, reading: configure.Reading

@@ -91,7 +91,7 @@ def _drop_nodes(cluster: Cluster, command: Configure) -> tuple[Cluster, tuple[Ef
 def _fail_displaced(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
     """End jobs that are in a partition that is gone, and those that wait for what is gone."""
     effects: list[Effect] = []
-    for job_id in (*cluster.active, *cluster.pending):
+    for job_id in (*cluster.active, *_maybe_displaced(cluster)):
         job = cluster.jobs[job_id]
         if job.state is JobState.PENDING:
             left = _without_lost_partitions(cluster, job)
@@ -104,6 +104,16 @@ def _fail_displaced(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect
         cluster = outcome.cluster
         effects.extend(outcome.effects)
     return cluster, tuple(effects)
+
+
+def _maybe_displaced(cluster: Cluster) -> list[int]:
+    """The waiting jobs that name nodes, or a partition that is gone. Each start of a controller asks."""
+    known = frozenset(cluster.partitions)
+    return [
+        job.id
+        for job in map(cluster.jobs.__getitem__, cluster.pending)
+        if job.partition not in known or job.spec.required_nodes or not known.issuperset(job.spec.partitions)
+    ]
 
 
 def _without_lost_partitions(cluster: Cluster, job: Job) -> Job:

@@ -24,6 +24,7 @@ from flurm.core import first_release, machine
 from flurm.core.records import encoding
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.record import is_index
+from flurm.core.records.stored_jobs import JobReader
 from flurm.core.records.tables import reindexed
 
 MAGIC = b"FLURM-3\n"
@@ -101,13 +102,17 @@ def load(data: bytes) -> Cluster:
     _, plain = next(found)
     machine.check(_versions.decode(plain).machine_version)
     tables: dict[str, Any] = {name: Map().mutate() for name in TABLES}
+    reader, jobs = JobReader(), []
     try:
         fields = msgspec.structs.asdict(_plain.decode(plain))
         for name, rows in found:
-            tables[name].update(_rows[name].decode(rows))
+            if name == "jobs":
+                jobs += reader.read(rows)
+            else:
+                tables[name].update(_rows[name].decode(rows))
     except (KeyError, msgspec.ValidationError) as unknown:
         raise machine.Unsupported(f"the state holds what this release does not know: {unknown}") from unknown
-    return reindexed(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}))
+    return reindexed(Cluster(**fields, **{name: table.finish() for name, table in tables.items()}), jobs)
 
 
 def _split(data: bytes) -> Iterator[tuple[str, msgspec.Raw]]:

@@ -36,11 +36,28 @@ def after(names: Namesakes, before: Job | None, job: Job | None) -> Namesakes:
 
 def with_all(names: Namesakes, jobs: Iterable[Job]) -> Namesakes:
     """The table with jobs that are not in it yet."""
-    found: dict[Name, int | Map[int, int]] = {}
+    found: dict[Name, int | dict[int, int]] = {}
     for job in jobs:
         name = name_of(job)
-        found[name] = _with(found[name] if name in found else names.get(name), job)
-    return names.update(found)
+        known = found.get(name)
+        if known is None and job.array is None:
+            found[name] = job.id
+            continue
+        if not isinstance(known, dict):
+            known = found[name] = {} if known is None else {known: 0}
+        known[job.id] = job.array.job_id if job.array is not None else 0
+    return names.update(
+        (name, ids if isinstance(ids, int) and not (names and name in names) else _joined(names.get(name), ids))
+        for name, ids in found.items()
+    )
+
+
+def _joined(known: int | Map[int, int] | None, ids: int | dict[int, int]) -> Map[int, int]:
+    return _table(known).update({ids: 0} if isinstance(ids, int) else ids)
+
+
+def _table(known: int | Map[int, int] | None) -> Map[int, int]:
+    return Map() if known is None else Map({known: 0}) if isinstance(known, int) else known
 
 
 def _without(names: Namesakes, job: Job) -> Namesakes:
@@ -53,5 +70,4 @@ def _without(names: Namesakes, job: Job) -> Namesakes:
 def _with(known: int | Map[int, int] | None, job: Job) -> int | Map[int, int]:
     if known is None and job.array is None:
         return job.id
-    others = Map() if known is None else Map({known: 0}) if isinstance(known, int) else known
-    return others.set(job.id, job.array.job_id if job.array is not None else 0)
+    return _table(known).set(job.id, job.array.job_id if job.array is not None else 0)

@@ -1,7 +1,7 @@
 """What jobs have in common is kept once.
 
 Users submit in loops: thousands of jobs that ask for the same, differ in a name or an argument, and repeat the rest.
-So a job that is taken, changed or read from a snapshot gets the `JobSpec` of an earlier one where it is the same, and
+So a job that is taken, changed or read (`stored_jobs`) gets the `JobSpec` of an earlier one where it is the same, and
 those texts of its `Script` that others have too. Nothing else can tell: records are compared by value.
 
 What is remembered outlives its jobs, so one with long texts is not: nobody could count those.
@@ -19,21 +19,22 @@ MOST = 1024
 
 _newer: dict[JobSpec, JobSpec] = {}
 _older: dict[JobSpec, JobSpec] = {}
-_TEXTS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
+TEXTS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
 
 
 def keep_once(job: Job) -> Job:
     """The same job, which nobody else has seen yet, with what others have in common with it."""
-    force_setattr(job, "spec", _shared(job.spec))
+    force_setattr(job, "spec", shared(job.spec))
     script = job.script
-    for name in _TEXTS:
+    for name in TEXTS:
         text = getattr(script, name)
         if text:
             force_setattr(script, name, intern(text))
     return job
 
 
-def _shared(spec: JobSpec) -> JobSpec:
+def shared(spec: JobSpec) -> JobSpec:
+    """An equal one that others have already, or this one."""
     global _newer, _older
     known = _newer.get(spec)
     if known is None:

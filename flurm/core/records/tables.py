@@ -16,15 +16,17 @@ from flurm.core.records import namesakes
 from flurm.core.records.awaiting import stirred_by, with_job
 from flurm.core.records.bulk import counted
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import Payer, payer_of
-from flurm.core.records.sharing import keep_once
 
 K = TypeVar("K", int, str, Payer)
 _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
+_PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
+"""Asking an enum for its member takes as long as all else that is asked of a job here."""
 INDEXES = ("pending", "active", "ended", "timed", "dependent")
+_ID = attrgetter("id")
 _INDEXED = attrgetter(
     "state", "flags", "spec", "script", "array", "dependencies", "submit_s", "end_s", "completing"
 )  # fmt: skip
@@ -86,11 +88,11 @@ def put_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
     return _indexed(cluster.with_(jobs=table, bulky=cluster.bulky.update(sizes)), known)
 
 
-def reindexed(cluster: Cluster) -> Cluster:
-    """A cluster whose indexes are all empty, with those that its tables make."""
+def reindexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
+    """A cluster that was read, whose indexes are all empty, with its jobs and the indexes that its tables make."""
     rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot is not None}
-    cluster = cluster.with_(rebooting=Map(rebooting))
-    return _indexed(cluster, [keep_once(cluster.jobs[job_id]) for job_id in sorted(cluster.jobs)])
+    jobs = sorted(jobs, key=_ID)
+    return _indexed(cluster.with_(jobs=Map(zip(map(_ID, jobs), jobs, strict=True)), rebooting=Map(rebooting)), jobs)
 
 
 def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
@@ -118,7 +120,7 @@ def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
     return _counted_in(cluster, ((job, 1) for job in jobs)).with_(
         arrays=cluster.arrays.update(members),
         awaited=awaited,
-        namesakes=namesakes.with_all(cluster.namesakes, (job for job in jobs if job.id not in ended)),
+        namesakes=namesakes.with_all(cluster.namesakes, [job for job in jobs if job.id not in ended]),
         tasks_without_record=cluster.tasks_without_record + more,
         **{name: getattr(cluster, name).update(found) for name, found in zip(INDEXES, places, strict=True)},
     )
@@ -183,12 +185,12 @@ def _tasks_without_record(job: Job) -> int:
 
 
 def _waits_for_the_clock(job: Job) -> bool:
-    return bool(job.dependencies) or job.reason is Reason.BEGIN_TIME or job.spec.deadline_s > 0
+    return bool(job.dependencies) or job.reason is _BEGIN_TIME or job.spec.deadline_s > 0
 
 
 def _places(job: Job) -> tuple[int | None, ...]:
     """What each of INDEXES says of a job; None where the job is not in it."""
-    pending, completing = job.state is JobState.PENDING, job.is_completing
+    pending, completing = job.state is _PENDING, job.flags is not _NO_FLAG and job.is_completing
     waits = pending and not completing
     holds = completing or job.state in _HOLDING
     return (
