@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from flurm.core import commands
+from flurm.core import commands, snapshot
 from flurm.core.apply import apply
 from flurm.core.places import known
-from flurm.core.records import bulk, sharing
+from flurm.core.records import bulk, sharing, stored_jobs
+from flurm.core.records.jobs import Job
+from flurm.core.records.tables import put
 from flurm.core.snapshot import dump, load
 from tests.core.world import EMPTY, World
 
@@ -81,3 +83,21 @@ def test_what_is_shared_is_written_as_if_it_were_not():
     for command in world.log:
         again = apply(again, commands.decode(commands.encode(command))).cluster
     assert dump(again) == dump(world.cluster)
+
+
+def test_the_same_script_again_is_kept_once_also_when_it_is_read():
+    world = World()
+    jobs = [world.job(world.submit(digest="d", argv=("/a/job.sh",))) for _ in range(3)]
+    assert distinct(job.script for job in jobs) == 1
+    assert distinct(job.script for job in load(dump(world.cluster)).jobs.values()) == 1
+
+
+def test_jobs_are_read_whole_where_more_differ_than_are_remembered(monkeypatch):
+    monkeypatch.setattr(stored_jobs, "_MOST", 2)
+    monkeypatch.setattr(snapshot, "ROWS_IN_A_PART", 3)
+    world = World()
+    for minutes in range(1, 8):
+        in_a_loop(world, 2, time_limit_min=minutes)
+    cluster = put(world.cluster, Job(99, world.job(1).spec))
+    assert load(dump(cluster)) == cluster
+    assert dump(load(dump(cluster))) == dump(cluster)

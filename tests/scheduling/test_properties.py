@@ -75,7 +75,7 @@ def test_nothing_is_given_twice_no_limit_is_broken_and_all_have_their_turn(
             assert not reserved.meets(site.now_s, site.now_s + 1)
         if site.cluster.active and chance.random() > 0.9:
             again = snapshot.load(snapshot.dump(site.cluster))
-            assert again.with_(namesakes=site.cluster.namesakes) == site.cluster  # that index has two ways to say "one"
+            assert again == site.cluster
             site.cancel(chance.choice(sorted(site.cluster.active)))
     assert not (site.cluster.pending or site.cluster.active or site.cluster.submitted or site.refused)
     assert len({(run.id, run.restarts) for run in site.runs}) == len(site.runs)

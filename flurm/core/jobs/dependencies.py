@@ -156,9 +156,10 @@ class Look:
         return state
 
     def _has_earlier_namesake(self, job: Job) -> bool:
-        own = job.array.job_id if job.array else None
+        own, jobs = job.array.job_id if job.array else None, self._cluster.jobs
         known = namesakes.of(self._cluster.namesakes, namesakes.name_of(job))
-        return any(other < job.id and array != own for other, array in known)
+        earlier = (jobs[other].array for other in known if other < job.id)
+        return any(array is None or array.job_id != own for array in earlier)
 
 
 def test(cluster: Cluster, job: Job, now_s: int, look: Look | None = None) -> tuple[tuple[Dependency, ...], str]:

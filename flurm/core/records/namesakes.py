@@ -1,17 +1,20 @@
 """Jobs that wait or hold resources, by user and name: what a singleton has to know of (sbatch(1), --dependency).
 
-Most names have one job, which then stands there by its id alone; else there is a table of ids, each with that of its
-array, 0 for jobs of none.
+A name of one job has its id. Else the ids mostly follow each other, as those of a loop or an array do, and are bits: a
+table has a mask for each stretch of `_STRETCH` ids in which there are any.
 """
 
 from collections.abc import Iterable
 
 from immutables import Map
 
+from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import Job
 
 Name = tuple[int, str]
-Namesakes = Map[Name, int | Map[int, int]]
+_Ids = int | Map[int, int]
+Namesakes = Map[Name, _Ids]
+_STRETCH = 256
 
 
 def name_of(job: Job) -> Name:
@@ -19,10 +22,9 @@ def name_of(job: Job) -> Name:
     return job.spec.user_id, job.script.name
 
 
-def of(names: Namesakes, name: Name) -> Iterable[tuple[int, int]]:
-    """The ids of the jobs of that name, each with that of its array."""
-    known = names.get(name)
-    return () if known is None else ((known, 0),) if isinstance(known, int) else known.items()
+def of(names: Namesakes, name: Name) -> Iterable[int]:
+    """The ids of the jobs of that name."""
+    return _each(_table(names.get(name)))
 
 
 def after(names: Namesakes, before: Job | None, job: Job | None) -> Namesakes:
@@ -31,43 +33,46 @@ def after(names: Namesakes, before: Job | None, job: Job | None) -> Namesakes:
         return names
     if before is not None:
         names = _without(names, before)
-    return names if job is None else names.set(name_of(job), _with(names.get(name_of(job)), job))
+    if job is None:
+        return names
+    name = name_of(job)
+    return names.set(name, _with(names.get(name), job.id))
 
 
 def with_all(names: Namesakes, jobs: Iterable[Job]) -> Namesakes:
     """The table with jobs that are not in it yet."""
-    found: dict[Name, int | dict[int, int]] = {}
+    found: dict[Name, _Ids] = {}
     for job in jobs:
-        name = name_of(job)
-        known = found.get(name)
-        if known is None and job.array is None:
-            found[name] = job.id
-            continue
-        if not isinstance(known, dict):
-            known = found[name] = {} if known is None else {known: 0}
-        known[job.id] = job.array.job_id if job.array is not None else 0
-    return names.update(
-        (name, ids if isinstance(ids, int) and not (names and name in names) else _joined(names.get(name), ids))
-        for name, ids in found.items()
-    )
+        name = job.spec.user_id, job.script.name
+        known = found.get(name) or (names.get(name) if names else None)
+        found[name] = job.id if known is None else _with(known, job.id)
+    return names.update(found)
 
 
-def _joined(known: int | Map[int, int] | None, ids: int | dict[int, int]) -> Map[int, int]:
-    return _table(known).update({ids: 0} if isinstance(ids, int) else ids)
-
-
-def _table(known: int | Map[int, int] | None) -> Map[int, int]:
-    return Map() if known is None else Map({known: 0}) if isinstance(known, int) else known
+def _with(known: _Ids | None, job_id: int) -> _Ids:
+    if known is None:
+        return job_id
+    table, (stretch, bit) = _table(known), divmod(job_id, _STRETCH)
+    return table.set(stretch, table.get(stretch, 0) | 1 << bit)
 
 
 def _without(names: Namesakes, job: Job) -> Namesakes:
     name = name_of(job)
     known = names[name]
-    left = None if isinstance(known, int) else known.delete(job.id)
-    return names.set(name, left) if left else names.delete(name)
+    if isinstance(known, int):
+        return names.delete(name)
+    stretch, bit = divmod(job.id, _STRETCH)
+    mask = known[stretch] & ~(1 << bit)
+    left = known.set(stretch, mask) if mask else known.delete(stretch)
+    is_one = len(left) == 1 and sum(left.values()).bit_count() == 1
+    return names.set(name, next(iter(_each(left))) if is_one else left)
 
 
-def _with(known: int | Map[int, int] | None, job: Job) -> int | Map[int, int]:
-    if known is None and job.array is None:
-        return job.id
-    return _table(known).set(job.id, job.array.job_id if job.array is not None else 0)
+def _table(known: _Ids | None) -> Map[int, int]:
+    if isinstance(known, int):
+        return Map({known // _STRETCH: 1 << known % _STRETCH})
+    return Map() if known is None else known
+
+
+def _each(table: Map[int, int]) -> Iterable[int]:
+    return (stretch * _STRETCH + bit for stretch, mask in table.items() for bit in bits_of(mask))

@@ -1,10 +1,11 @@
 """What jobs have in common is kept once.
 
 Users submit in loops: thousands of jobs that ask for the same, differ in a name or an argument, and repeat the rest.
-So a job that is taken, changed or read (`stored_jobs`) gets the `JobSpec` of an earlier one where it is the same, and
-those texts of its `Script` that others have too. Nothing else can tell: records are compared by value.
+So a job that is taken or changed gets the `JobSpec` of an earlier one where it is the same, those texts of its `Script`
+that others have too, and the whole script and the times of the job before it; `stored_jobs` does as much for those of a
+snapshot. Nothing else can tell: records are compared by value.
 
-What is remembered outlives its jobs, so one with long texts is not: nobody could count those.
+What is remembered outlives its jobs, so but for the last job nothing with long texts is: nobody could count those.
 """
 
 from sys import intern
@@ -19,17 +20,26 @@ MOST = 1024
 
 _newer: dict[JobSpec, JobSpec] = {}
 _older: dict[JobSpec, JobSpec] = {}
+_last = Job(0, JobSpec())
 TEXTS = ("name", "digest", "environment_digest", "work_dir", "std_in", "std_out", "std_err")
 
 
 def keep_once(job: Job) -> Job:
     """The same job, which nobody else has seen yet, with what others have in common with it."""
+    global _last
+    last, script = _last, job.script
     force_setattr(job, "spec", shared(job.spec))
-    script = job.script
-    for name in TEXTS:
-        text = getattr(script, name)
-        if text:
-            force_setattr(script, name, intern(text))
+    if job.submit_s == last.submit_s:
+        force_setattr(job, "submit_s", last.submit_s)
+    if job.eligible_s == last.eligible_s:
+        force_setattr(job, "eligible_s", last.eligible_s)
+    if script.digest is not None and script == last.script:
+        force_setattr(job, "script", last.script)
+    else:
+        for name in TEXTS:
+            if text := getattr(script, name):
+                force_setattr(script, name, intern(text))
+    _last = job
     return job
 
 

@@ -21,19 +21,17 @@ __all__ = ["JobReader"]
 _MOST = 16_384
 """Requests, scripts and other values that are remembered, of each."""
 _COMMON = ("partition", "hold", "scheduled_by", "node_names", "submit_s", "eligible_s")
-_UNREAD = {"spec": (msgspec.Raw,), "script": (msgspec.Raw, msgspec.Raw())}
-_Stored = msgspec.defstruct(
-    "Job",
-    [(each.name, *_UNREAD.get(each.name, (each.type,) if each.required else (each.type, each.default)))
-     for each in msgspec.structs.fields(Job)],
-    forbid_unknown_fields=True,
-    gc=False,
-)  # fmt: skip
+_FIELDS: dict[str, Any] = {
+    each.name: (each.name, each.type) if each.required else (each.name, each.type, each.default)
+    for each in msgspec.structs.fields(Job)
+} | {"spec": ("spec", msgspec.Raw), "script": ("script", msgspec.Raw, msgspec.Raw())}
+_Stored = msgspec.defstruct("Job", _FIELDS.values(), forbid_unknown_fields=True, gc=False)
 """A job whose request and script are still bytes."""
 
 _NO_SCRIPT = Job(0, JobSpec()).script
 _rows: msgspec.msgpack.Decoder[Any] = encoding.decoder(list[tuple[int, _Stored]])  # type: ignore[valid-type]
-_specs, _scripts = encoding.decoder(JobSpec), encoding.decoder(Script)
+_specs: msgspec.msgpack.Decoder[JobSpec] = encoding.decoder(JobSpec)
+_scripts: msgspec.msgpack.Decoder[Script] = encoding.decoder(Script)
 
 
 class JobReader:
@@ -64,8 +62,8 @@ class JobReader:
         return list(starmap(Job, map(astuple, stored)))
 
     def _share(self, records: Sequence[msgspec.Struct], names: Sequence[str]) -> None:
-        """Give these fields values that were read before, where there are equal ones; field by field, which is loops
-        of the interpreter's own."""
+        """Give these fields values that were read before, where there are equal ones; a field at a time, so that the
+        loops run in C."""
         for name in names:
             values = list(map(attrgetter(name), records))
             if any(values):
