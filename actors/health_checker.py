@@ -8,7 +8,6 @@ Effects  publishes the term "health"
 from __future__ import annotations
 
 from collections.abc import Callable
-from itertools import filterfalse
 from typing import Any
 
 import structlog
@@ -96,12 +95,12 @@ def census(
     if cluster is None:
         return NO_FIGURES
     nodes = [node for node in cluster.nodes.values() if not (hidden_nodes and hidden_nodes >> node.index & 1)]
-    active, waiting = (map(cluster.jobs.__getitem__, ids) for ids in (cluster.active, cluster.pending))
+    active = map(cluster.jobs.__getitem__, cluster.active)
     running = sum(1 for job in active if job.state is JobState.RUNNING and not (hides and hides(job)))
-    pending = 0
-    for job in filterfalse(hides, waiting) if hides else waiting:
-        array = job.array
-        pending += array.waiting.bit_count() if array is not None and array.task_id is None else 1
+    pending = len(cluster.pending) - (sum(hides(cluster.jobs[each]) for each in cluster.pending) if hides else 0)
+    for rest in (cluster.jobs[each] for each in cluster.arrays if each in cluster.pending):
+        if rest.array is not None and rest.array.waiting and not (hides and hides(rest)):
+            pending += rest.array.waiting.bit_count() - 1
     total, down = len(nodes), sum(1 for node in nodes if not node.is_up)
     return {
         "nodes": {"total": total, "up": total - down, "down": down},

@@ -60,6 +60,7 @@ class State(msgspec.Struct):
     ended: dict[str, int] = msgspec.field(default_factory=dict)
     submitted: int = 0
     collected_s: float = 0.0
+    purged_s: int = 0
     away: frozenset[str] | None = None
     """Backup controllers that are away, as long as a trigger waits for one."""
 
@@ -126,12 +127,12 @@ class JobManager(GenServer[ControllerEnvironment]):
             case m.Request(command):
                 self._execute(command)
             case m.TookCharge():
-                self._take_charge()
+                self._take_charge(state)
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)
 
-    def _take_charge(self) -> None:
+    def _take_charge(self, state: State) -> None:
         with self._failures.of("the cluster's configuration"):
             self._configure()
         self._programs.stop()  # what an earlier term of this controller began is begun anew
@@ -140,7 +141,7 @@ class JobManager(GenServer[ControllerEnvironment]):
         with self._failures.of("triggers for controllers"):
             self._tell_of_controller()
         with self._failures.of("times of jobs"):
-            self._look_at_the_clock(int(self.now_s()))
+            self._look_at_the_clock(int(self.now_s()), state)
 
     def _count_end(self, how: str, state: State) -> None:
         state.ended[how] = state.ended.get(how, 0) + 1
@@ -174,7 +175,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             self._follow_programs()
         if self.system.env.published.in_charge and keeps_up(self.system, CONSENSUS):
             with self._failures.of("times of jobs"):
-                self._look_at_the_clock(int(self.now_s()))
+                self._look_at_the_clock(int(self.now_s()), state)
             with self._failures.of("reservations, crontabs and turns"):
                 for command in calendars.due(self._cluster(), int(self.now_s())):
                     self._execute(command)
@@ -249,8 +250,10 @@ class JobManager(GenServer[ControllerEnvironment]):
         else:
             self.cast(NODE_MANAGER, request)
 
-    def _look_at_the_clock(self, now_s: int) -> None:
-        for command in due(self._cluster(), now_s).commands(now_s):
+    def _look_at_the_clock(self, now_s: int, state: State) -> None:
+        found = due(self._cluster(), now_s, state.purged_s)
+        state.purged_s = found.purged_s
+        for command in found.commands(now_s):
             self._execute(command)
 
     def _collect_blobs(self, state: State) -> None:

@@ -36,7 +36,7 @@ SERVED = {
     USERS_SOCKET: ("flurm.web.app:create", "UsersConnection"),
     None: ("flurm.web.app:create", "Connection"),
 }
-"""Name of a socket's file, None for TCP -> its application, and the class in `http_servers` that says who may connect."""
+"""Name of a socket's file, None for TCP -> its application, and who may connect (a class of `http_servers`)."""
 MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
 CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
 """Modules whose functions a running application holds, which therefore go on as they were when the modules change."""

@@ -1,9 +1,9 @@
 """Protocol encoder: owns the kept wire forms of records.
 
-Infos    "sweep": drop the forms of jobs that are gone
+Infos    "sweep": drop listings that nobody asks for, or whose jobs are gone
 Continue "populate": fill the acceptor pool; the encoder is the last to start, so decoder and forms are there
 Calls    "status" -> dict
-Effects  publishes the term "kept": a job's bytes are packed once per version and joined into every listing
+Effects  publishes the term "kept": a job's bytes are packed once per version and copied into the next listing
 """
 
 from __future__ import annotations

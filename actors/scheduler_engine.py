@@ -37,6 +37,8 @@ STATE_MANAGER = "flurm_state_manager"
 QUEUE_MANAGER = "flurm_queue_manager"
 PLUGIN_SUP = "flurm_sched_plugin_sup"
 PLUGIN_TIMEOUT_S = 30.0
+JOBS_A_TIMEOUT = 100_000
+"""For a longer queue FLURM's own plugins have so much longer: another one would only begin anew."""
 SITE_TIMEOUT_S = 3.0
 """A site's own plugin has so long, and a millisecond for each job."""
 MAX_CYCLE_S = 60
@@ -217,7 +219,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         began = self.monotonic_s()
         completing = that_complete(cluster, now_s, self.system.env.config.complete_wait)
         try:
-            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), PLUGIN_TIMEOUT_S)
+            order = self.call(QUEUE_MANAGER, m.QueueOrder(cluster, now_s), _patience_s(cluster))
             may_start = admitted(cluster, order, groups_of, completing)
             plugin, plan = self._first_plan(state, m.MakePlan(may_start.cluster, may_start.order, now_s))
         except (OtpError, PolicyFailed) as error:
@@ -231,8 +233,9 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
             self.system.env.published.verdicts = plan.verdicts
         plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks))
         if plan.is_news:
-            state.proposing = True
-            self.send_request(STATE_MANAGER, m.Request(plan.command(cluster, now_s)), "plan")
+            now = plan.bounded()
+            state.proposing, state.again = True, state.again or len(now.starts) < len(plan.starts)
+            self.send_request(STATE_MANAGER, m.Request(now.command(cluster, now_s)), "plan")
         return m.CycleReport(len(order), len(plan.starts), duration_us, state.proposing)
 
     def _first_plan(self, state: State, request: m.MakePlan) -> tuple[str, Plan]:
@@ -253,9 +256,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _ask(self, name: str, request: m.MakePlan, selection: Selection) -> Plan | None:
         self._ensure_plugins(name)
-        patience_s = (
-            PLUGIN_TIMEOUT_S if name in BUILT_IN else min(PLUGIN_TIMEOUT_S, SITE_TIMEOUT_S + len(request.order) / 1000)
-        )
+        of_a_site_s = min(PLUGIN_TIMEOUT_S, SITE_TIMEOUT_S + len(request.order) / 1000)
+        patience_s = _patience_s(request.cluster) if name in BUILT_IN else of_a_site_s
         try:
             plan = self.call(name, request, patience_s)
         except CallTimeout:
@@ -328,3 +330,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def format_status(self, state: State) -> Any:
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}
+
+
+def _patience_s(cluster: Cluster) -> float:
+    return PLUGIN_TIMEOUT_S * max(1, len(cluster.pending) / JOBS_A_TIMEOUT)

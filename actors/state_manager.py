@@ -44,6 +44,8 @@ SNAPSHOT_AGAIN = "snapshot again"
 CHECKPOINT = "checkpoint"
 SNAPSHOT_AGAIN_S = 30.0
 """After a failure: a full disk takes somebody some time, and each try costs the disk as much as a snapshot does."""
+JOBS_AN_INTERVAL = 100_000
+"""With n times as many jobs, snapshots are n intervals apart: each entry pays for the same share of one."""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
@@ -321,7 +323,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _maybe_snapshot(self, state: State) -> None:
         """Every so many entries; members at different ones, for all are slower while they write a large state out."""
         config = self.system.env.config
-        every = config.raft_snapshot_interval
+        every = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // JOBS_AN_INTERVAL)
         if state.index - state.snapshot_index <= every // 2:
             return
         members = sorted(self.system.env.published.members.members)

@@ -10,6 +10,9 @@ from flurm.core.records.bits import EMPTY, Mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 
+MOST_AT_ONCE = 40_000
+"""Jobs that one command starts, and that it tells why they wait; the next pass finds the others again."""
+
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
     """Why a job does not start now in one partition."""
@@ -45,6 +48,12 @@ class Plan(msgspec.Struct, frozen=True):
     def is_news(self) -> bool:
         """Whether anything is to change."""
         return bool(self.starts or self.outlooks or self.preemptions or self.site_factors)
+
+    def bounded(self) -> Plan:
+        """This one, or its beginning where all of it may be too much for an entry of the log."""
+        if max(len(self.starts), len(self.outlooks)) <= MOST_AT_ONCE:
+            return self
+        return msgspec.structs.replace(self, starts=self.starts[:MOST_AT_ONCE], outlooks=self.outlooks[:MOST_AT_ONCE])
 
     def command(self, cluster: Cluster, now_s: int) -> ApplyPlan:
         """What carries it out, where it was made of this cluster."""

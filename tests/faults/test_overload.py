@@ -121,7 +121,7 @@ class LateConsensus(GenServer):
 
 def test_what_the_clock_finds_does_not_pile_up_before_a_consensus_that_lags(system, monkeypatch):
     late = Due(timed_out=(7,), past_deadline=(), purgeable=(), wake=False)
-    monkeypatch.setattr("actors.job_manager.due", lambda cluster, now_s: late)
+    monkeypatch.setattr("actors.job_manager.due", lambda *asked: late)
     system.env = surroundings({"cluster": Cluster()}, proposed=queue.SimpleQueue(), config=Config())
     system.start(Supervisor(children=(Child("flurm_consensus", LateConsensus), Child("flurm_job_manager", JobManager))))
     consensus = system.find("flurm_consensus")

@@ -37,16 +37,8 @@ _IN_HOLES = {
 """Fields of `Job` that fill holes; what else follows from them is in the key of a mould."""
 _NOT_SHOWN = {
     *("hold", "launch", "completing", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
-    *(
-        "warned_s",
-        "queued_s",
-        "run_queued_s",
-        "ending_steps",
-        "has_fixed_priority",
-        "ageless_s",
-        "revision",
-        "is_drawn",
-    ),
+    *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "ageless_s", "revision"),
+    "is_drawn",
 }
 _SHARED = attrgetter(*(name for name in Job.__struct_fields__ if name not in _IN_HOLES | _NOT_SHOWN))
 _NUMBERS = (

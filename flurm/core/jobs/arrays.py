@@ -64,7 +64,10 @@ def records_of(cluster: Cluster, array_job_id: int) -> list[Job]:
 
 def running_tasks(cluster: Cluster, array_job_id: int) -> int:
     """How many tasks of the array hold resources."""
-    return sum(1 for i in cluster.arrays.get(array_job_id, ()) if i in cluster.active)
+    ids = cluster.arrays.get(array_job_id, ())
+    if len(ids) <= len(cluster.active):
+        return sum(1 for i in ids if i in cluster.active)
+    return sum(1 for i in cluster.active if (array := cluster.jobs[i].array) and array.job_id == array_job_id)
 
 
 def records_named(cluster: Cluster, target: Target) -> list[Job]:

@@ -1,6 +1,7 @@
 """What becomes due by the clock alone: a pure question that the job manager asks once a second."""
 
 from collections.abc import Iterator
+from itertools import islice
 from typing import NamedTuple
 
 from flurm.core import commands as c
@@ -14,6 +15,11 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.record import UNLIMITED
 
+MOST_PURGED = 10_000
+"""By one command; whatever else is asked waits behind it."""
+LOOKED_AT = 20_000
+"""Jobs that have ended, in a second: where there are more, they are looked at less often."""
+
 
 class Due(NamedTuple):
     """Ids by what is due for them, and whether a waiting job's time has come."""
@@ -26,6 +32,8 @@ class Due(NamedTuple):
     triggers: bool = False
     reboots: bool = False
     steps: tuple[tuple[int, int], ...] = ()
+    purged_s: int = 0
+    """When all jobs that had ended were last looked at."""
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
@@ -47,8 +55,8 @@ class Due(NamedTuple):
             yield c.Wake(now_s=now_s)
 
 
-def due(cluster: Cluster, now_s: int) -> Due:
-    """All that is due at `now_s`."""
+def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
+    """All that is due at `now_s`. `purged_s` is what the last `Due` has said."""
     settings = cluster.settings
     timed_out: list[int] = []
     past_deadline: list[int] = []
@@ -75,28 +83,31 @@ def due(cluster: Cluster, now_s: int) -> Due:
             past_deadline.append(job_id)  # it cannot end in time any more
         else:
             wake = wake or is_woken(cluster, job, now_s)
+    purgeable: tuple[int, ...] = ()
+    if abs(now_s - purged_s) >= len(cluster.ended) // LOOKED_AT:
+        purgeable = tuple(islice(_purgeable(cluster, now_s), MOST_PURGED))
+        purged_s = now_s if len(purgeable) < MOST_PURGED else 0
     return Due(
-        tuple(timed_out), tuple(past_deadline), _purgeable(cluster, now_s), wake, tuple(reminders),
-        triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s),
+        tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
+        triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
     )  # fmt: skip
 
 
-def _purgeable(cluster: Cluster, now_s: int) -> tuple[int, ...]:
+def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
     """Jobs that are over for long enough; the tasks of an array are kept until all of them are."""
     age_s = cluster.settings.min_job_age_s
     if not age_s:
-        return ()
-    found: list[int] = []
+        return
     alive: dict[int, bool] = {}
     for job_id, end_s in cluster.ended.items():
         if now_s - end_s < age_s:
             continue
-        array = cluster.jobs[job_id].array
-        if array is None:
-            found.append(job_id)
+        job = cluster.jobs[job_id]
+        if (array := job.array) is None:
+            if not job.recurs:
+                yield job_id
             continue
         if array.job_id not in alive:
             alive[array.job_id] = any(i not in cluster.ended for i in cluster.arrays.get(array.job_id, ()))
         if not alive[array.job_id]:
-            found.append(job_id)
-    return tuple(found)
+            yield job_id

@@ -34,7 +34,7 @@ from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate
 from flurm.core.records.statuses import exit_parts, signal_text
-from flurm.core.records.tables import drop, put, put_node
+from flurm.core.records.tables import drop_all, put, put_node
 
 _ENDS = {
     "succeed": JobState.COMPLETED,
@@ -367,8 +367,6 @@ def is_woken(cluster: Cluster, job: Job, now_s: int) -> bool:
 
 def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
     """Forget ended jobs; an array goes as a whole, when all of it has ended."""
-    for job_id in command.ids:
-        job = cluster.jobs.get(job_id)
-        if job is not None and job.state.is_finished and not job.completing and not job.recurs:
-            cluster = drop(cluster, job)
-    return Outcome(cluster.with_(jobs_changed_s=command.now_s))
+    named = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
+    over = [job for job in named if job.state.is_finished and not job.completing and not job.recurs]
+    return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))

@@ -4,7 +4,7 @@
 the same for many at once, `reindexed` for all, when a cluster has been read.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from itertools import chain, count
 from operator import attrgetter
 from typing import TypeVar
@@ -22,6 +22,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import Payer, payer_of
 
 K = TypeVar("K", int, str, Payer)
+V = TypeVar("V")
 _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
 """Asking an enum for its member takes as long as all else that is asked of a job here."""
@@ -160,6 +161,36 @@ def drop(cluster: Cluster, job: Job) -> Cluster:
         arrays=arrays,
         tasks_without_record=cluster.tasks_without_record - _tasks_without_record(job),
     )
+
+
+def drop_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
+    """Forget many jobs, each named once; those that are over in a time that does not grow with their arrays."""
+    over: dict[int, Job] = {}
+    for job in jobs:
+        if job.id in cluster.ended:
+            over[job.id] = job
+        else:
+            cluster = drop(cluster, job)
+    arrays = cluster.arrays
+    for array_id in {job.array.job_id for job in over.values() if job.array is not None}:
+        left = tuple(each for each in arrays[array_id] if each not in over)
+        arrays = arrays.set(array_id, left) if left else arrays.delete(array_id)
+    return cluster.with_(
+        jobs=_without(cluster.jobs, over),
+        ended=_without(cluster.ended, over),
+        bulky=_without(cluster.bulky, [each for each in cluster.bulky if each in over]),
+        arrays=arrays,
+        tasks_without_record=cluster.tasks_without_record - sum(map(_tasks_without_record, over.values())),
+    )
+
+
+def _without(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
+    if not keys:
+        return table
+    changing = table.mutate()
+    for key in keys:
+        del changing[key]
+    return changing.finish()
 
 
 def _is_indexed(cluster: Cluster, before: Job, job: Job) -> bool:

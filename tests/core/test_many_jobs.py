@@ -1,0 +1,139 @@
+"""What is done at once to very many jobs has bounds, and comes to the same as one by one."""
+
+from __future__ import annotations
+
+import random
+import subprocess
+import sys
+from functools import reduce
+
+import pytest
+from immutables import Map
+
+from flurm.core import commands
+from flurm.core.jobs import arrays, deadlines
+from flurm.core.records import namesakes
+from flurm.core.records.cluster import Settings
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.tables import drop, drop_all, put, put_all
+from flurm.core.snapshot import dump, load
+from flurm.sched import verdict
+from flurm.sched.plan import plan
+from flurm.sched.queue import queue_order
+from tests.core.world import World
+
+AGE_S = Settings().min_job_age_s
+
+
+def with_ended(count):
+    world = World()
+    for _ in range(count):
+        world.kill(world.submit())
+    return world
+
+
+def busy_world():
+    world = World(cpus=4)
+    for name in ("a", "a", "b"):
+        world.submit(name=name, array="0-4")
+        world.submit(name=name, comment="x" * 20_000)
+        world.submit(name=name, dependency="singleton")
+    started = world.schedule()
+    for job_id in started[:3]:
+        world.end(job_id)
+    for job_id in (started[3], 2, 5, 7):
+        world.kill(job_id)
+    return world
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_forgetting_many_is_forgetting_each(seed):
+    cluster = busy_world().cluster
+    jobs = random.Random(seed).sample(sorted(cluster.jobs.values(), key=lambda job: job.id), len(cluster.jobs) - seed)
+    assert drop_all(cluster, jobs) == reduce(drop, jobs, cluster)
+
+
+def test_storing_many_is_storing_each():
+    cluster = busy_world().cluster
+    jobs = [cluster.jobs[job_id] for job_id in sorted(cluster.jobs)]
+    empty = reduce(drop, jobs, cluster)
+    for known in (0, 2, 8):
+        some = reduce(put, jobs[:known], empty)
+        assert put_all(some, jobs[known:]) == reduce(put, jobs[known:], some).with_(stirred=some.stirred)
+
+
+def test_a_job_that_is_named_twice_is_forgotten_once():
+    world = with_ended(2)
+    world.do(commands.PurgeJobs(now_s=world.now_s, ids=(1, 1, 7)))
+    assert list(world.cluster.jobs) == [2]
+    assert load(dump(world.cluster)) == world.cluster
+
+
+def test_the_running_tasks_of_an_array_are_counted_alike_among_few_jobs_and_many():
+    world = World(cpus=2)
+    array = world.submit(array="0-9%3")
+    world.submit()
+    for job_id in world.schedule()[1:3]:
+        assert arrays.running_tasks(world.cluster, array) == len(world.cluster.active) - 1
+        world.end(job_id)
+    assert len(world.cluster.arrays[array]) > len(world.cluster.active)
+    assert arrays.running_tasks(world.cluster, array) == 1
+
+
+def test_so_many_are_purged_at_once_and_the_next_without_delay(monkeypatch):
+    monkeypatch.setattr(deadlines, "MOST_PURGED", 4)
+    monkeypatch.setattr(deadlines, "LOOKED_AT", 1)
+    world, purged_s, lots = with_ended(10), 0, []
+    for now_s in range(world.now_s + AGE_S, world.now_s + AGE_S + 3):
+        found = deadlines.due(world.cluster, now_s, purged_s)
+        world.do(*found.commands(now_s))
+        purged_s = found.purged_s
+        lots.append(len(found.purgeable))
+    assert (lots, len(world.cluster.jobs)) == ([4, 4, 2], 0)
+
+
+def test_many_jobs_that_have_ended_are_looked_at_less_often(monkeypatch):
+    monkeypatch.setattr(deadlines, "LOOKED_AT", 2)
+    world = with_ended(10)
+    looked_s = world.now_s + AGE_S - 1
+    assert deadlines.due(world.cluster, looked_s).purged_s == looked_s
+    assert [len(deadlines.due(world.cluster, looked_s + s, looked_s).purgeable) for s in (4, 5)] == [0, 10]
+
+
+def test_plans_that_are_cut_short_start_and_tell_the_same_in_the_end(monkeypatch):
+    whole, cut = World(cpus=3), World(cpus=3)
+    for world in (whole, cut):
+        for _ in range(11):
+            world.submit()
+    whole.schedule()
+    monkeypatch.setattr(verdict, "MOST_AT_ONCE", 2)
+    for _ in range(4):
+        some = plan(cut.cluster, queue_order(cut.cluster, cut.now_s), cut.now_s).bounded()
+        assert max(len(some.starts), len(some.outlooks)) <= 2
+        cut.do(some.command(cut.cluster, cut.now_s))
+    assert cut.cluster.jobs == whole.cluster.jobs
+
+
+def test_namesakes_are_known_whatever_their_ids_and_in_whichever_order_they_come_and_go():
+    chance, names, there = random.Random(1), Map(), []
+    jobs = [Job(job_id, JobSpec()) for job_id in (1, 2, 255, 256, 257, 70_000, 0x03FF0000)]
+    for job in chance.choices(jobs, k=300):
+        names = namesakes.after(names, *((job, None) if job in there else (None, job)))
+        (there.remove if job in there else there.append)(job)
+        assert sorted(namesakes.of(names, (0, ""))) == sorted(each.id for each in there)
+        assert names == namesakes.with_all(Map(), there)
+
+
+@pytest.mark.parametrize(("long_s", "is_left_aside"), [(-1, True), (1000, False)])
+def test_the_collector_does_not_look_again_at_what_took_it_long(long_s, is_left_aside):
+    program = f"""
+import gc
+from flurm import collector
+collector.LONG_S = {long_s}
+collector.spare_the_collector()
+kept = []
+gc.collect()
+print(not any(each is kept for each in gc.get_objects()))
+"""
+    said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+    assert said.strip() == str(is_left_aside)
