@@ -97,6 +97,7 @@ bench: compiled slurm ## FLURM and Debian's slurmctld side by side, as ratios; w
 	$(PY) -m bench.sched_pass
 	$(VENV)/bin/pip install -q -e '.[bench]'
 	$(PY) -m bench.hyperqueue
+	$(PY) -m bench.million 10000 100000
 
 failover: compiled slurm ## kill -9 of the leading controller twenty times under load, gaps measured; cut lines; members that come and go
 	FLURM_KILLS=20 FLURM_AWAY=50000 FLURM_THOROUGH=1 $(PY) -m pytest -s --timeout 1200 tests/faults/test_failover.py tests/faults/test_partitions.py tests/faults/test_members.py
