@@ -7,7 +7,7 @@ from flurm.core.places.asks import Ask
 from flurm.core.places.demand import Demand
 from flurm.core.places.free import Free
 from flurm.core.records.bits import bits_of
-from flurm.core.records.jobs import Allocation
+from flurm.core.records.jobs import Allocation, NodeShare
 
 
 class Capacities(dict[int, int]):
@@ -17,6 +17,7 @@ class Capacities(dict[int, int]):
         self._demand, self._free = demand, free
         self._dealt = [ask for ask in demand.gres if ask.is_dealt]
         self._alike: dict[tuple[object, ...], int] = {}
+        self._shares: dict[tuple[object, ...], NodeShare | None] = {}
         self.largest = free.layout.most_cores * free.layout.most_threads
 
     def __missing__(self, index: int) -> int:
@@ -31,6 +32,14 @@ class Capacities(dict[int, int]):
         free = self._free
         stock = free.stock(index) if self._demand.gres or self._demand.whole_nodes else ()
         return offers.Room(free.layout.nodes[index], free.cores[index], free.memory[index], stock)
+
+    def _share(self, index: int, cpus: int, counts: tuple[int, ...]) -> NodeShare | None:
+        free = self._free
+        key = free.layout.kind_of[index], free.cores[index], free.memory[index], free.granted.get(index), cpus, counts
+        if (alike := self._shares.get(key)) is not None:
+            return NodeShare(index, alike.cores, alike.held, alike.gres)
+        share = self._shares[key] = offers.share(self._demand, self._room(index), cpus, counts)
+        return share
 
     def _devices(self, index: int, ask: Ask) -> int:
         return offers.most_devices(self._room(index), ask, self[index])
@@ -78,18 +87,18 @@ class Capacities(dict[int, int]):
 
     def allocation(self, chosen: dict[int, int]) -> Allocation | None:
         """Each node gives its floor, earlier ones as much as they can, but no half core that later ones can spare."""
-        demand, shares = self._demand, []
+        demand, shares, layout = self._demand, [], self._free.layout
         counts, floors = self._deal_devices(chosen)
         cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
         for (index, most), own, floor in zip(chosen.items(), counts, floors, strict=True):
-            room, later_floors, later_most = self._room(index), later_floors - floor, later_most - most
+            later_floors, later_most = later_floors - floor, later_most - most
             here = max(floor, min(most, cpus - later_floors))
-            if later_most and demand.unit == 1:
-                whole = here - here % min(demand.threads, room.node.cpus_per_core)
+            if later_most and demand.unit == 1 and layout.most_threads > 1:
+                whole = here - here % min(demand.threads, layout.nodes[index].cpus_per_core)
                 here = whole if whole >= max(floor, cpus - later_most) else here
             here = min(most, here + -here % demand.unit)
             cpus -= here
-            if (share := offers.share(demand, room, here, own)) is None:
+            if (share := self._share(index, here, own)) is None:
                 return None
             shares.append(share)
         shares.sort(key=lambda share: share.node)

@@ -11,6 +11,7 @@ Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N 
 """
 
 from bisect import bisect_left
+from itertools import accumulate
 
 from msgspec.structs import replace
 
@@ -42,6 +43,15 @@ def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     return found.with_(shared_in=demand.shared_in, counted_in=None if quota is None else quota.partition)
 
 
+def fits(demand: Demand, free: Free, candidates: int) -> bool:
+    """Whether `place` finds room. Where any nodes will do, their CPUs are only counted."""
+    is_choosy = demand.gres or demand.quota or demand.shared_in or demand.max_nodes < UNLIMITED or not demand.is_plain
+    if is_choosy or demand.cpus <= demand.floor or free.layout.switches or free.layout.most_threads > 1:
+        return place(demand, free, candidates) is not None
+    nodes, capacities = bits_of(_able(demand, free, candidates)), Capacities(demand, free)
+    return any(cpus >= demand.cpus for cpus in accumulate(map(capacities.__getitem__, nodes)))
+
+
 def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     """`place` on the cores that are free here."""
     if not free.layout.switches:
@@ -69,7 +79,8 @@ def _place_in(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     return _place_as_is(near, free, candidates & alike) or found
 
 
-def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | None:
+def _able(demand: Demand, free: Free, candidates: int) -> int:
+    """The candidates that may have a share for it; none where it is plain to see that they are too few."""
     most_threads = free.layout.most_threads
     mask = candidates & free.usable & free.with_cores(-(-demand.floor // most_threads))
     if demand.memory_per_node_mib:
@@ -79,15 +90,21 @@ def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | No
     for ask in demand.gres:
         mask &= free.with_gres(ask, ask.on_a_node(1, demand.sockets))
     if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
-        return None
+        return 0
     if mask.bit_count() < demand.cpus and free.cores_in(mask) * min(demand.threads, most_threads) < demand.cpus:
+        return 0
+    return mask
+
+
+def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | None:
+    if not (mask := _able(demand, free, candidates)):
         return None
     capacities = Capacities(demand, free)
     if demand.gres:
         is_single = demand.target_nodes == 1 and demand.is_plain
         if is_single and (index := capacities.snuggest(_lightest(free, mask), demand.cpus)) is not None:
             return capacities.allocation({index: capacities[index]})
-    elif demand.is_plain and most_threads == 1:
+    elif demand.is_plain and free.layout.most_threads == 1:
         if demand.cpus <= demand.floor and demand.target_nodes == 1:
             return _place_on_one(demand, free, mask, capacities)
         chosen = _choose(demand, free, {}, mask, capacities)
@@ -207,17 +224,18 @@ def _fill(demand: Demand, free: Free, chosen: dict[int, int], others: int, capac
             if cpus > 0 or nodes > 0:
                 chosen[index] = capacities[index]
                 cpus, nodes, others = cpus - capacities[index], nodes - 1, others ^ 1 << index
-        stretches = _stretches(others & group)
-        ranked: list[tuple[int, int, range]] | None = None
+        stretches = _stretches(others & group) if cpus > 0 or nodes > 0 else []
+        ranked: list[tuple[int, int, range]] = []
         while stretches and (cpus > 0 or nodes > 0):
             stretch = None
-            if ranked is None or ranked[-1][0] >= cpus:
+            if not ranked or ranked[-1][0] >= cpus:
                 stretch = _smallest_sufficient(stretches, capacities, cpus, nodes)
             if stretch is None:
-                if ranked is None:
-                    ranked = sorted((sum([capacities[i] for i in run]), -run.start, run) for run in stretches)
+                if not ranked:
+                    ranked = sorted([(sum(map(capacities.__getitem__, run)), -run.start, run) for run in stretches])
+                    stretches = [entry[2] for entry in ranked]
                 stretch = ranked.pop()[2]
-                stretches = [entry[2] for entry in ranked]
+                stretches.pop()
             for index in _in_filling_order(stretch, capacities, cpus, nodes):
                 chosen[index] = capacities[index]
                 cpus -= capacities[index]

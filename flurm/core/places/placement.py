@@ -13,7 +13,7 @@ from flurm.core.places.demand import Demand, demand_of
 from flurm.core.places.eligible import eligible_for, eligible_nodes
 from flurm.core.places.free import Free, Layout
 from flurm.core.places.oversubscription import Shared
-from flurm.core.places.packing import fits_when_idle, place
+from flurm.core.places.packing import fits, fits_when_idle, place
 from flurm.core.places.wanted import Wanted, wanted_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
@@ -33,6 +33,7 @@ __all__ = [
     "demand_of",
     "eligible_for",
     "eligible_nodes",
+    "fits",
     "fits_when_idle",
     "has_room",
     "misfit",

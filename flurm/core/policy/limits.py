@@ -140,8 +140,8 @@ def bounds_of(
 
 
 def _open(rows: tuple[Limit, ...], limits: Limits, settled: set[tuple[str, int]]) -> Iterator[tuple[Limit, int, int]]:
-    for limit in rows if limits else ():
-        value = limits.get(limit.name, {})
+    for limit in [each for each in rows if each.name in limits] if limits else ():
+        value = limits[limit.name]
         for tres, most in sorted(value.items()) if isinstance(value, dict) else [(WALL, int(value))]:
             if (limit.name, tres) not in settled:
                 yield limit, tres, most
@@ -149,6 +149,8 @@ def _open(rows: tuple[Limit, ...], limits: Limits, settled: set[tuple[str, int]]
 
 def reason_of(registry: Registry, limit: Limit, tres: int) -> str:
     """Why a job waits that this keeps back, as clients print it."""
+    if "{" not in limit.reason:
+        return limit.reason
     irregular = dict(zip((CPU, MEMORY, NODE), limit.of_the_first.split(), strict=False))
     return irregular.get(tres) or limit.reason.format(_WORDS.get(name_of(registry, tres).partition("/")[0], "Unknown"))
 

@@ -94,8 +94,10 @@ def totals_of(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
 
 def _terms(cluster: Cluster, payer: Payer) -> Terms:
     partition = cluster.partitions.get(payer.partition)
-    lineage = tuple(cluster.registry.lineage(_association(cluster, payer)))
-    own, of_partition = qos_named(cluster, payer.qos), qos_named(cluster, partition.qos if partition else None)
+    association, of_partition = _association(cluster, payer), qos_named(cluster, partition.qos if partition else None)
+    if payer.partition and of_partition is None and not (association and association.partition):
+        return terms_of(cluster, payer, "")  # the partition has no say: all such share them
+    lineage, own = tuple(cluster.registry.lineage(association)), qos_named(cluster, payer.qos)
     both = [(of_partition, partition), (None if own is of_partition else own, None)]
     in_order = both[::-1] if own and own.flags & OVER_PART_QOS else both
     qos = tuple(_absolute(cluster, each, where) for each, where in in_order if each is not None)
