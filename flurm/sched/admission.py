@@ -7,6 +7,7 @@ it is open to him again. Groups are what the host's database says, so whoever as
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from operator import attrgetter
 from typing import NamedTuple
 
 from flurm.core.commands import Outlook
@@ -30,6 +31,7 @@ __all__ = [
 
 GroupsOf = Callable[[int], frozenset[str]]
 """uid -> the names of all his groups."""
+_ASKER = attrgetter("spec.user_id", "spec.user_name", "spec.account", "spec.partitions", "partition")
 
 
 def closed_to(cluster: Cluster, partition: Partition, user_id: int, groups_of: GroupsOf) -> Refusal | None:
@@ -79,16 +81,15 @@ def admitted(
     }  # fmt: skip
     if not restricted and not completing:
         return Admitted(cluster, order)
+    waiting = [*map(cluster.jobs.__getitem__, order)]
+    askers = [*map(_ASKER, waiting)]
+    one_of_each = dict(zip(askers, waiting, strict=True))
+    found = {asker: _open_to(cluster, job, restricted, groups_of) for asker, job in one_of_each.items()}
+    if not completing and all(found[asker][0] == _named(job) for asker, job in one_of_each.items()):
+        return Admitted(cluster, order)
     jobs, kept, outlooks = cluster.jobs.mutate(), [], []
-    for job_id in order:
-        job = cluster.jobs[job_id]
-        named = _named(job)
-        open_ = tuple(
-            name for name in named
-            if name not in restricted or not closed_to(cluster, cluster.partitions[name], job.spec.user_id, groups_of)
-        )  # fmt: skip
-        reason = Reason.ACCOUNT_NOT_ALLOWED if open_ else Reason.PARTITION_CONFIG
-        open_ = tuple(n for n in open_ if n not in restricted or is_welcome(cluster, job.spec, cluster.partitions[n]))
+    for job, (open_, reason) in zip(waiting, map(found.__getitem__, askers), strict=True):
+        job_id, named = job.id, _named(job)
         if open_ and completing:
             open_ = tuple(name for name in open_ if name not in completing)
         elif not open_ and job.reason is not reason:
@@ -99,6 +100,16 @@ def admitted(
         if len(open_) < len(named):
             jobs[job_id] = job.with_(spec=job.spec.with_(partitions=open_))
     return Admitted(cluster.with_(jobs=jobs.finish()), tuple(kept), tuple(outlooks))
+
+
+def _open_to(cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupsOf) -> tuple[tuple[str, ...], Reason]:
+    """Those of its partitions that are open to a job, and what it is told where none is."""
+    open_ = tuple(
+        name for name in _named(job)
+        if name not in restricted or not closed_to(cluster, cluster.partitions[name], job.spec.user_id, groups_of)
+    )  # fmt: skip
+    welcome = tuple(n for n in open_ if n not in restricted or is_welcome(cluster, job.spec, cluster.partitions[n]))
+    return welcome, Reason.ACCOUNT_NOT_ALLOWED if open_ else Reason.PARTITION_CONFIG
 
 
 def is_in_its_groups(reservation: Reservation, user_id: int, groups_of: GroupsOf) -> bool:
