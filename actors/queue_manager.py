@@ -15,15 +15,16 @@ from actors import messages as m
 from actors.environment import ControllerEnvironment
 from flurm.core.records.cluster import Cluster
 from flurm.otp import GenServer, Ok, Reply, Sender
-from flurm.sched.queue import queue_order
+from flurm.sched.queue import Queue
 
 
 class State(msgspec.Struct):
-    """The last order, and of which state it is: a quiet queue need not be sorted twice."""
+    """The last order, and of which state it is: the next one is that, corrected by what has changed."""
 
     cluster: Cluster | None = None
     now_s: int = 0
     order: tuple[int, ...] = ()
+    queue: Queue | None = None
 
 
 class QueueManager(GenServer[ControllerEnvironment]):
@@ -38,12 +39,20 @@ class QueueManager(GenServer[ControllerEnvironment]):
         match request:
             case m.QueueOrder(cluster, now_s):
                 if state.cluster is not cluster or state.now_s != now_s:
-                    order: tuple[int, ...] = ()
+                    queue = None
                     with self.system.env.failures.of("the order of the queue"):
-                        order = queue_order(cluster, now_s)
-                    state = State(cluster, now_s, order)
+                        queue = state.queue.following(cluster, now_s) if state.queue else Queue(cluster, now_s)
+                    order = () if queue is None else queue.order
+                    state = State(cluster, now_s, order, queue=queue)
                 return Reply(state.order, state)
         raise NotImplementedError(repr(request))
+
+    def runs_code_of(self, state: State) -> tuple[str, ...]:
+        return (Queue.__module__,)
+
+    def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
+        """What the old code has sorted may be wrong for the new one."""
+        return State()
 
     def format_status(self, state: State) -> Any:
         return {"length": len(state.order), "first": state.order[:10]}

@@ -10,6 +10,7 @@ Errors   a policy that raises is passed over and begins afresh: what makes one r
 from __future__ import annotations
 
 import importlib
+import sys
 from collections.abc import Iterable, Mapping
 from importlib.metadata import entry_points
 from pkgutil import resolve_name
@@ -28,6 +29,8 @@ BUILT_IN = {
     "flurm_sched_backfill": "flurm.sched.policies:Backfill",
     "flurm_sched_fairshare": "flurm.sched.policies:Fairshare",
 }
+REMEMBERING = ("flurm.sched.", "flurm.core.places.", "flurm.core.policy.")
+"""Packages of whose work a policy keeps something from one pass to the next."""
 
 log = structlog.get_logger(__name__)
 
@@ -70,7 +73,8 @@ class SchedulerPlugin(GenServer):
         raise NotImplementedError(repr(request))
 
     def runs_code_of(self, state: State) -> tuple[str, ...]:
-        return tuple(cls.__module__ for cls in type(state.policy).__mro__ if issubclass(cls, Policy))
+        own = (cls.__module__ for cls in type(state.policy).__mro__ if issubclass(cls, Policy))
+        return (*own, *[name for name in sys.modules.copy() if name.startswith(REMEMBERING)])
 
     def code_change(self, old_vsn: Any, state: State, extra: Any) -> State:
         """What the old code remembered may be wrong for the new one."""

@@ -1,7 +1,7 @@
 """In what jobs are alike, as keys that are quick to compare.
 
-A pass asks that of every job in the queue, and reading it off some forty fields would take most of its time. It follows
-from the spec alone, so it is kept from one pass to the next, for no more specs than twice the jobs that wait.
+Reading that off some forty fields would take most of the time of a pass that begins anew. It follows from the spec
+alone, so it is kept, for no more specs than twice the jobs that wait.
 """
 
 import marshal
@@ -10,20 +10,24 @@ from operator import attrgetter
 import msgspec
 
 from flurm.core.places.placement import Wanted
+from flurm.core.places.tenancy import WITH_ITS_USER
+from flurm.core.records.bulk import SMALL
 from flurm.core.records.jobs import JobSpec
 
-_ASKING = attrgetter(*Wanted._fields, "licenses", "prefer", "time_min_min")
-_WHERE = attrgetter("partitions", "qos", "reservation", "req_switch")
-_PAYER = attrgetter("user_id", "user_name", "account", "qos")
+NO_LINE = b""
+_WHERE = "partitions", "qos", "reservation", "req_switch"
+_REQUEST = attrgetter(*_WHERE, *Wanted._fields, "licenses", "prefer", "time_min_min")
+_PAYER = attrgetter("user_id", "user_name", "account", "qos", "partitions")
 _BY_VALUE = 2
 """The version of `marshal` that does not tell equal values from the very same ones."""
 
 
 class Likeness(msgspec.Struct, frozen=True, gc=False):
-    """Each is equal for jobs that ask for the same; for that in the same places and QOS; on the same terms."""
+    """Each is equal for jobs that ask for the same; for that in the same places and QOS; on the same terms there."""
 
     asking: bytes
-    queue: bytes
+    line: bytes
+    """NO_LINE unless it is plain: with one partition to try, and no need but room on its nodes."""
     payer: bytes
 
 
@@ -31,14 +35,22 @@ class Likenesses(dict[JobSpec, Likeness]):
     """Of any spec that is looked up."""
 
     def __init__(self) -> None:
-        self._keys: dict[bytes, bytes] = {}
-        """Each once, so that they stay in the processor's cache."""
+        self._requests: dict[tuple[object, ...], tuple[bytes, bytes]] = {}
+        self._payers: dict[tuple[object, ...], bytes] = {}
 
     def __missing__(self, spec: JobSpec) -> Likeness:
-        asking = marshal.dumps(_ASKING(spec), _BY_VALUE)
-        where, payer = marshal.dumps(_WHERE(spec), _BY_VALUE), marshal.dumps(_PAYER(spec), _BY_VALUE)
-        found = self[spec] = Likeness(*map(self._keys.setdefault, keys := (asking, asking + where, payer), keys))
+        if (request := self._requests.get(fields := _REQUEST(spec))) is None:
+            asking = marshal.dumps(fields[len(_WHERE) :], _BY_VALUE)
+            is_plain = len(asking) <= SMALL and len(spec.partitions) == 1 and not _is_special(spec)
+            request = self._requests[fields] = asking, marshal.dumps(fields, _BY_VALUE) if is_plain else NO_LINE
+        if (payer := self._payers.get(fields := _PAYER(spec))) is None:
+            payer = self._payers[fields] = marshal.dumps(fields, _BY_VALUE)
+        found = self[spec] = Likeness(*request, payer)
         return found
+
+
+def _is_special(spec: JobSpec) -> bool:
+    return bool(spec.reservation or spec.req_switch or spec.licenses or spec.exclusive == WITH_ITS_USER)
 
 
 _known = Likenesses()

@@ -8,18 +8,17 @@ behind it is the reservation `depth`, the number of blocked jobs per partition t
 - more, up to conservative backfill: who does not delay any of so many.
 
 Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`), may
-others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are `shapes`. Nothing is proposed
-for a job whose record already says what was found.
+others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are `shapes`, and what passes
+leave to one another (`memory`). Nothing is proposed for a job whose record already says what was found.
 """
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable
+from collections.abc import Iterable
 
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
 from flurm.core.places import licenses
-from flurm.core.places.placement import Free
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
@@ -29,15 +28,17 @@ from flurm.core.records.registry import NODE
 from flurm.core.reservations.access import names_in
 from flurm.sched import limits, together
 from flurm.sched.limits import Standing
+from flurm.sched.memory import Memory
 from flurm.sched.preemption import Preemptor
-from flurm.sched.queue import is_ready, next_begin_s, partitions_to_try
+from flurm.sched.queue import is_ready, partitions_to_try
+from flurm.sched.roster import Entry
 from flurm.sched.screening import Screen
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
 from flurm.sched.waiting import BEHIND, Waiting
 
-__all__ = ["Plan", "plan"]
+__all__ = ["Pass", "Plan", "plan"]
 
 START_TOLERANCE_S = 60
 """An expected start that moved by no more than this is not worth a change of the record."""
@@ -47,28 +48,29 @@ LOOK_AGAIN_S = 30
 
 def plan(cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
     """Decide what starts now. `order` holds the ids of pending jobs, the first to start first: it is what counts."""
-    admitted = dict.fromkeys(order)
-    scheduler = Pass(cluster, now_s, depth, admitted)
-    for job in map(cluster.jobs.get, admitted):
-        if job is not None and is_ready(job, now_s):
-            scheduler.consider(job)
+    scheduler = Pass(Memory(cluster, now_s), depth)
+    scheduler.walk(order)
     return scheduler.result()
 
 
 class Pass:
-    """One pass under way. `consider` is told the `admitted` jobs in queue order."""
+    """One pass under way, over the state and at the moment that its memory is of."""
 
-    def __init__(self, cluster: Cluster, now_s: int, depth: int, admitted: Container[int]) -> None:
-        self.cluster, self.now_s, self.depth = cluster, now_s, depth
-        self.timeline = Timeline(cluster, now_s, Free.of(cluster))
+    def __init__(self, memory: Memory, depth: int) -> None:
+        cluster, now_s = memory.cluster, memory.now_s
+        memory.roster.begin_a_pass()
+        self.memory, self.cluster, self.now_s, self.depth = memory, cluster, now_s, depth
+        self.timeline = Timeline(cluster, now_s, memory.free.copy(), memory.holders)
         self.starts: list[Start] = []
-        self.outlooks: list[Outlook] = []
+        self.outlooks: dict[int, Outlook] = {}
         self.verdicts: dict[int, Verdict] = {}
         self.considered = 0
-        self._admitted = admitted
+        self.admitted: dict[int, None] = {}
+        self._settled: dict[tuple[bytes, int], Verdict] = {}
+        """By line and most nodes: what further jobs are told that nothing bars, since no more can be done for them."""
         self._rules = cluster.scheduling.backfilling
         self._waiting = Waiting(self.timeline, depth, self._rules)
-        self._screen = Screen(cluster, self.timeline, self._waiting)
+        self._screen = Screen(cluster, self.timeline, self._waiting, memory.roster)
         self._calendar, self._tally = self._screen.calendar, self._screen.tally
         self._preemptor = Preemptor(cluster, self.timeline)
         self._may_preempt = cluster.scheduling.preempting.by != "none" or bool(self._calendar.lending)
@@ -78,34 +80,61 @@ class Pass:
 
     def result(self) -> Plan:
         """What has been decided."""
-        begin_s = next_begin_s(self.cluster, self.now_s) if self.considered < len(self.cluster.pending) else None
+        begin_s = self.memory.next_begin_s() if self.considered < len(self.cluster.pending) else None
         wakes = {begin_s, *self._screen.wakes_s, *self._preemptor.wakes_s}
         if self.verdicts and (self.cluster.accounting.has_limits or self._calendar.booked or self._rules.least_age_s):
             wakes.add(self.now_s + LOOK_AGAIN_S)
         wake_s, preemptions = min(filter(None, wakes), default=None), tuple(self._preemptor.decided.values())
-        return Plan(tuple(self.starts), tuple(self.outlooks), wake_s, self.considered, preemptions, {}, self.verdicts)
+        outlooks = tuple(self.outlooks.values())
+        return Plan(tuple(self.starts), outlooks, wake_s, self.considered, preemptions, {}, self.verdicts.copy())
 
-    def consider(self, job: Job) -> None:
+    def walk(self, order: Iterable[int]) -> None:
+        """Through these jobs, which stand behind all that it has seen."""
+        self.cluster, ids = self.memory.cluster, dict.fromkeys(order)
+        screen, settled, verdicts = self._screen, self._settled, self.verdicts
+        self.admitted |= ids
+        entries = self.memory.roster.of(ids, self.cluster, self.now_s)
+        self.considered += len(entries)
+        for entry in entries:
+            line, payer = entry.line, entry.payer
+            if line and (payer.terms or screen.may_go_by_its_line(entry)):
+                barred = payer.bars[line] if line in payer.bars else screen.bar(entry)
+                verdict = barred or settled.get((line, payer.most_nodes)) or self._try_for_its_line(entry)
+            else:
+                verdict = self._try_alone(entry.job)
+            if verdict is not None:
+                verdicts[entry.id] = verdict
+                if verdict != entry.told:
+                    self._tell(entry, verdict)
+
+    def _try_alone(self, job: Job) -> Verdict | None:
         """Start the job, or as many tasks of the array record as fit, or say why not."""
-        self.considered += 1
         if job.parts:
             if job.parts not in self._together:
                 self._together[job.parts] = self._start_parts(self.cluster.parts_of(job))
-            verdict = self._together[job.parts]
-        elif job.array is not None:
-            verdict = self._start_tasks(job, job.array)
-        else:
-            verdict = self._screen.as_others(job.spec) or self.try_to_start(job, None)
-        if verdict is None:
-            return
-        self.verdicts[job.id] = verdict
+            return self._together[job.parts]
+        return self.try_to_start(job, None) if job.array is None else self._start_tasks(job, job.array)
+
+    def _tell(self, entry: Entry, verdict: Verdict) -> None:
+        job = entry.job
         if (
             job.reason is not verdict.reason
             or job.reason_text != verdict.text
             or job.planned_nodes != verdict.nodes
             or abs(job.start_s - verdict.start_s) > START_TOLERANCE_S
         ):
-            self.outlooks.append(Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes))
+            self.outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes)
+        else:
+            entry.told = verdict
+
+    def _try_for_its_line(self, entry: Entry) -> Verdict | None:
+        if (found := self._screen.prepare_line(entry)) is None:
+            return self.try_to_start(entry.job, None)
+        job, (shape, standing) = entry.job, found
+        verdict = self._settled_for(job, shape) or self._find_a_place(job, None, shape, standing)
+        if (settled := self._settled_for(job, shape)) is not None:
+            self._settled[entry.line, entry.payer.most_nodes] = settled
+        return verdict
 
     def _start_tasks(self, job: Job, array: ArrayTask) -> Verdict | None:
         """Start the record's one task, or its waiting tasks from the lowest, as far as the array's limit allows."""
@@ -129,7 +158,7 @@ class Pass:
         """Start all parts of a heterogeneous job, each in the first partition that it can run in, or none."""
         prepared = []
         for job in parts:
-            if job.id not in self._admitted or not is_ready(job, self.now_s):
+            if job.id not in self.admitted or not is_ready(job, self.now_s):
                 return Verdict(Reason.RESOURCES, f"Part {job.parts[0]}+{job.parts.index(job.id)} is not ready")
             reservation, names = next(iter(names_in(job.spec)), None), partitions_to_try(self.cluster, job)
             tries = [
@@ -187,10 +216,13 @@ class Pass:
         if isinstance(found, Verdict):
             return found
         shape, standing = found
-        if shape.settled is not None and not (self._may_preempt and self._preemptor.may_help(job, shape)):
-            self._screen.settle(job.spec, shape, standing)
-            return shape.settled
-        return self._find_a_place(job, task_id, shape, standing)
+        return self._settled_for(job, shape) or self._find_a_place(job, task_id, shape, standing)
+
+    def _settled_for(self, job: Job, shape: Shape) -> Verdict | None:
+        """What its like were told, unless it may preempt."""
+        if shape.settled is None or (self._may_preempt and self._preemptor.may_help(job, shape)):
+            return None
+        return shape.settled
 
     def _find_a_place(self, job: Job, task_id: int | None, shape: Shape, standing: Standing) -> Verdict | None:
         if (shape.partition.name, shape.reservation) in self._waiting.blocked and not self._waiting.may_overtake(

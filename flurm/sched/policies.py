@@ -15,7 +15,8 @@ import msgspec
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched import fairshare
-from flurm.sched.plan import Plan, plan
+from flurm.sched.plan import Plan
+from flurm.sched.planner import Planner
 
 MOST_FACTOR = 0x7FFFFFFD
 _DECIDING = attrgetter("jobs", "nodes", "partitions", "settings", "scheduling", "registry", "ranking", "reservations")
@@ -30,6 +31,7 @@ class Policy:
         self._seen: tuple[object, ...] = ()
         self._order: tuple[int, ...] = ()
         self._quiet_until_s: int | None = None
+        self._planner = Planner()
 
     def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
         """What starts now and why the rest waits."""
@@ -70,7 +72,7 @@ class Fifo(Policy):
 
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """See Policy."""
-        return plan(cluster, order, now_s, depth=0)
+        return self._planner.plan(cluster, order, now_s, depth=0)
 
 
 class Backfill(Policy):
@@ -87,7 +89,7 @@ class Backfill(Policy):
     def decide(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan:
         """See Policy."""
         depth = cluster.scheduling.backfilling.depth or self.depth
-        return plan(cluster, order, now_s, depth=depth)
+        return self._planner.plan(cluster, order, now_s, depth=depth)
 
 
 class Fairshare(Backfill):

@@ -87,16 +87,12 @@ class Preemptor:
     @cached_property
     def _kinds(self) -> list[list[Job]]:
         """Jobs that stay, by all that decides who outranks them."""
-        found = defaultdict(list)
-        for job in self._timeline.active:
-            if not (job.is_completing or job.preempted_s or job.pause.by_hand):
-                found[job.partition, job.spec.qos].append(job)
-        return list(found.values())
+        return [[*jobs.values()] for kind, jobs in self._timeline.holders.by(_kind).items() if kind]
 
     @cached_property
     def _leaving(self) -> list[Victim]:
         found = []
-        for job in self._timeline.active:
+        for _, job in sorted(self._timeline.holders.by(_kind).get(None, {}).items()):
             if job.allocation is not None and (job.preempted_s or job.is_completing):
                 until_s = (job.end_s or job.queued_s) + self._cluster.settings.kill_wait_s + PATIENCE_S
                 if until_s > self._now_s:
@@ -260,6 +256,10 @@ class Preemptor:
                 if mode != SUSPEND:
                     self._without(self._soon, (each,), self._gone)
                     self._leaving.append(Victim(job, each.nodes))
+
+
+def _kind(job: Job) -> tuple[str, str | None] | None:
+    return None if job.is_completing or job.preempted_s or job.pause.by_hand else (job.partition, job.spec.qos)
 
 
 def _share(job: Job, node: int) -> NodeShare:

@@ -6,28 +6,106 @@ priority, and by age.
 
 from __future__ import annotations
 
+from bisect import bisect_left, insort
+from collections.abc import Iterable
+
+from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 
-_Rank = list[tuple[int, int, int]]
+_Place = tuple[int, int, int, int]
 _RESERVED = 1 << 29
 _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 
 
 def queue_order(cluster: Cluster, now_s: int) -> tuple[int, ...]:
     """Ids of all pending jobs that may be considered now, the first to start first. Array records are one entry."""
-    tiers = {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
-    might, ranks, ranked = _might(cluster), dict[tuple[object, ...], _Rank](), dict[int, _Rank]()
-    for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):  # mostly that is their order already
-        if is_ready(job, now_s):
-            spec = job.spec
-            named = spec.partitions or (job.partition,)
-            if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
-                tier = max(tiers.get(name, 0) for name in named) + might.get(spec.qos, 0)
-                rank = ranks[kind] = ranked.setdefault(-tier - (_RESERVED if spec.reservation else 0), [])
-            rank.append((-job.priority, job.submit_s, job.id))
-    return tuple([key[2] for tier in sorted(ranked) for key in sorted(ranked[tier])])
+    return Queue(cluster, now_s).order
+
+
+class Queue:
+    """`queue_order` as its `order`, kept from one state to the next."""
+
+    def __init__(self, cluster: Cluster, now_s: int) -> None:
+        self._cluster, self._now_s = cluster, now_s
+        self._tiers, self._might = _tiers(cluster), _might(cluster)
+        jobs = [*map(cluster.jobs.__getitem__, sorted(cluster.pending))]  # mostly that is their order already
+        self._places = self._places_of(jobs)
+        self._begins = Begins(jobs if len(self._places) < len(jobs) else (), now_s)
+        self._ids = sorted(self._places, key=self._places.__getitem__)
+        self.order = tuple(self._ids)
+
+    def following(self, cluster: Cluster, now_s: int) -> Queue:
+        """The queue of another state: this one corrected, or a new one where that is less work."""
+        if now_s < self._now_s or (_tiers(cluster), _might(cluster)) != (self._tiers, self._might):
+            return Queue(cluster, now_s)
+        ids = {*self._begins.come(now_s), *changed_jobs(self._cluster, cluster)}
+        self._cluster, self._now_s = cluster, now_s
+        for job_id in ids:
+            self._begins.note(job_id, cluster, now_s)
+        places = self._places_of(cluster.jobs[job_id] for job_id in ids if job_id in cluster.pending)
+        moved = [job_id for job_id in ids if places.get(job_id) != self._places.get(job_id)]
+        if len(moved) > len(cluster.pending) // 4 + 100:
+            return Queue(cluster, now_s)
+        for job_id in moved:
+            self._move(job_id, places.get(job_id))
+        if moved:
+            self.order = tuple(self._ids)
+        return self
+
+    def _places_of(self, jobs: Iterable[Job]) -> dict[int, _Place]:
+        """Of those that are ready; the lowest is the first."""
+        now_s, ranks, places = self._now_s, dict[tuple[object, ...], int](), {}
+        for job in jobs:
+            if is_ready(job, now_s):
+                spec = job.spec
+                named = spec.partitions or (job.partition,)
+                if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
+                    tier = max(self._tiers.get(name, 0) for name in named) + self._might.get(spec.qos, 0)
+                    rank = ranks[kind] = -tier - (_RESERVED if spec.reservation else 0)
+                places[job.id] = rank, -job.priority, job.submit_s, job.id
+        return places
+
+    def _move(self, job_id: int, place: _Place | None) -> None:
+        if job_id in self._places:
+            del self._ids[bisect_left(self._ids, self._places[job_id], key=self._places.__getitem__)]
+            del self._places[job_id]
+        if place is not None:
+            self._places[job_id] = place
+            insort(self._ids, job_id, key=self._places.__getitem__)
+
+
+class Begins:
+    """The begin times that are still to come among pending jobs: when the queue changes by itself."""
+
+    def __init__(self, pending: Iterable[Job], now_s: int) -> None:
+        self._times_s = {job.id: job.spec.begin_s for job in pending if job.spec.begin_s > now_s}
+
+    @property
+    def next_s(self) -> int | None:
+        """The earliest."""
+        return min(self._times_s.values(), default=None)
+
+    def note(self, job_id: int, cluster: Cluster, now_s: int) -> None:
+        """A job has changed."""
+        if job_id in cluster.pending and (begin_s := cluster.jobs[job_id].spec.begin_s) > now_s:
+            self._times_s[job_id] = begin_s
+        else:
+            self._times_s.pop(job_id, None)
+
+    def come(self, now_s: int) -> list[int]:
+        """Forget the jobs whose time has come, and tell which."""
+        if not self._times_s or min(self._times_s.values()) > now_s:
+            return []
+        found = [job_id for job_id, begin_s in self._times_s.items() if begin_s <= now_s]
+        for job_id in found:
+            del self._times_s[job_id]
+        return found
+
+
+def _tiers(cluster: Cluster) -> dict[str, int]:
+    return {partition.name: partition.priority_tier for partition in cluster.partitions.values()}
 
 
 def _might(cluster: Cluster) -> dict[str | None, int]:
@@ -49,12 +127,6 @@ def is_ready(job: Job, now_s: int) -> bool:
     if job.priority == 0 or job.dependencies or job.spec.begin_s > now_s:
         return False
     return job.state is _PENDING and (job.flags is _NO_FLAGS or job.is_pending)
-
-
-def next_begin_s(cluster: Cluster, now_s: int) -> int | None:
-    """The earliest begin time that is still to come among pending jobs: when the queue changes by itself."""
-    times = [job.spec.begin_s for job in map(cluster.jobs.__getitem__, cluster.pending) if job.spec.begin_s > now_s]
-    return min(times, default=None)
 
 
 def partitions_to_try(cluster: Cluster, job: Job) -> list[str]:

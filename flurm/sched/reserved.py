@@ -16,6 +16,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Grants
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.resources import NOTHING, Resources
 from flurm.core.reservations import access
@@ -78,6 +79,7 @@ class Fence(NamedTuple):
 
 
 OPEN = Fence()
+_BOOKED = Memo[str, Booked]("reservations node_order shape_version")
 
 
 class Calendar:
@@ -85,15 +87,14 @@ class Calendar:
 
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self._cluster, self._now_s = cluster, now_s
-        self.booked = {
-            name: Booked(
-                each.at(now_s),
-                access.nodes_of(cluster, each),
-                access.cores_of(cluster, each) if each.cores else {},
-                access.grants_of(cluster, each),
-            )
-            for name, each in sorted(cluster.reservations.items())
-        }
+        known = _BOOKED.of(cluster)
+        self.booked: dict[str, Booked] = {}
+        for name, each in sorted(cluster.reservations.items()):
+            if name not in known:
+                cores = access.cores_of(cluster, each) if each.cores else {}
+                known[name] = Booked(each, access.nodes_of(cluster, each), cores, access.grants_of(cluster, each))
+            self.booked[name] = known[name]._replace(reservation=each.at(now_s))
+        self._fences: dict[tuple[str | None, tuple[str, ...]], Fence] = {}
         every = [each.reservation for each in self.booked.values()]
         self.magnetic = [each for each in every if each.has("MAGNETIC") and each.meets(now_s, now_s + 1)]
         self.lending = [each for each in every if each.max_start_delay_s]
@@ -110,6 +111,11 @@ class Calendar:
 
     def fence(self, name: str | None, borrowed: tuple[str, ...] = ()) -> Fence:
         """Around a job in the reservation of this name, or in none."""
+        if (name, borrowed) not in self._fences:
+            self._fences[name, borrowed] = self._fence(name, borrowed)
+        return self._fences[name, borrowed]
+
+    def _fence(self, name: str | None, borrowed: tuple[str, ...]) -> Fence:
         own = self.booked.get(name or "")
         others = [each for key, each in self.booked.items() if each is not own and key not in borrowed]
         if own is not None and own.reservation.has("MAINT", "OVERLAP"):

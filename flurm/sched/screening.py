@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from copy import copy
-from dataclasses import replace
+from operator import attrgetter
 
 from flurm.core.places import licenses
 from flurm.core.places.placement import wanted_of
@@ -20,12 +20,16 @@ from flurm.sched import limits, shapes
 from flurm.sched.likeness import likenesses
 from flurm.sched.limits import Standing
 from flurm.sched.reserved import OPEN, Calendar, Fence
+from flurm.sched.roster import Entry, Roster
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import ClosedAt, Timeline
 from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
-_STANDINGS = Memo[tuple[bytes, str], Standing]("registry partitions accounting scheduling settings ranking", MOST_KEPT)
+_OWNER = attrgetter("owner")
+_STANDINGS = Memo[tuple[bytes, str], Standing](
+    "registry partitions accounting scheduling settings ranking.fair_shares", MOST_KEPT
+)
 _BLANKS = Memo[tuple[object, ...], Shape]("node_order shape_version partitions settings machine_version")
 """Shapes outside of reservations, as they are before a pass has found anything out."""
 
@@ -33,23 +37,27 @@ _BLANKS = Memo[tuple[object, ...], Shape]("node_order shape_version partitions s
 class Screen:
     """Limits, licenses, reservations and whose nodes are whose, as they stand in one pass."""
 
-    def __init__(self, cluster: Cluster, timeline: Timeline, waiting: Waiting) -> None:
-        self._cluster, self._timeline, self._waiting = cluster, timeline, waiting
+    def __init__(self, cluster: Cluster, timeline: Timeline, waiting: Waiting, roster: Roster) -> None:
+        self._cluster, self._timeline, self._waiting, self._roster = cluster, timeline, waiting, roster
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = Calendar(cluster, self._now_s)
-        self.tally = Tally(cluster, self._now_s, timeline.active)
+        self.tally = Tally(cluster, self._now_s, timeline.holders)
         self.wakes_s: set[int] = set()
         self._limits_block = cluster.scheduling.backfilling.limits_block
         self._likenesses = likenesses(len(cluster.pending))
         self._standings, self._blanks = _STANDINGS.of(cluster), _BLANKS.of(cluster)
         self._shapes: dict[tuple[object, ...], Shape] = {}
-        self._settled: dict[bytes, tuple[Shape, int]] = {}
+        self._of_lines: dict[tuple[bytes, int], Shape] = {}
         self._last_need = Need({}, 0)
         self._stays: list[tuple[int, int, Allocation]] = []
         self._tenants: Tenants | None = None
         """Only where somebody has nodes for his own jobs alone, or wants to."""
-        if any(node.owner is not None for node in self._layout.nodes):
+        if {*map(_OWNER, self._layout.nodes)} - {None}:
             self._tenants = self._who_is_where()
+        self._has_lines = not (self._limits_block or self.calendar.magnetic or self.calendar.lending)
+        """Whether a plain job has its one try and no other, and one that is kept back does nothing to others."""
+        if not self._has_lines:
+            roster.forget_terms()
 
     def prepare(self, job: Job, partition: Partition, reservation: str | None) -> tuple[Shape, Standing] | Verdict:
         """For a try in one partition and reservation."""
@@ -68,24 +76,43 @@ class Screen:
             standing = self._standings[payer] = limits.standing_of(self._cluster, spec, partition)
         return standing
 
-    def settle(self, spec: JobSpec, shape: Shape, standing: Standing) -> None:
-        """Nothing more can be done for such a job: if it had this one chance, `as_others` answers for its like."""
-        is_special = spec.reservation or spec.req_switch or spec.licenses or len(spec.partitions) != 1
-        if not (is_special or self._tenants or self._limits_block or self.calendar.magnetic or self.calendar.lending):
-            shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
-            self._settled[self._likenesses[spec].queue] = shape, standing.most_nodes
+    def may_go_by_its_line(self, entry: Entry) -> bool:
+        """Whether `bar` and `prepare_line` are for it, whose payer has no terms so far; if so, he has them now."""
+        spec, payer = entry.job.spec, entry.payer
+        partition = self._cluster.partitions.get(spec.partitions[0]) if self._has_lines else None
+        if partition is None or partition.exclusive_user:
+            return False
+        standing = self._standing_of(spec, partition)
+        payer.terms, payer.most_nodes = (partition, standing), standing.most_nodes
+        return True
 
-    def as_others(self, spec: JobSpec) -> Verdict | None:
-        """The short way, which most of a long queue takes: its payer's limit, or else what its like were told."""
-        like = self._likenesses[spec]
-        if (found := self._settled.get(like.queue)) is None:
+    def bar(self, entry: Entry) -> Verdict | None:
+        """What `prepare` would answer, if that is a verdict; noted for its like."""
+        payer, line = entry.payer, entry.line
+        assert payer.terms is not None
+        standing, shape = payer.terms[1], self._of_lines.get((line, payer.most_nodes)) or self._shape_of_line(entry)
+        if not payer.bars:
+            self._roster.watch(payer, standing)
+        found = standing.refused or shape.standing
+        if found is None and standing.terms.bounds:
+            shape.need = shape.need or limits.need_of(self._cluster, entry.job.spec, shape)
+            if excess := self.tally.excess(standing.terms, shape.need):
+                found = limits.verdict_of(excess)
+        payer.bars[line] = found
+        return found
+
+    def prepare_line(self, entry: Entry) -> tuple[Shape, Standing] | None:
+        """What it would answer one that nothing bars; None where that is not the same shape for all users."""
+        payer = entry.payer
+        if self._tenants is not None or payer.terms is None:
             return None
-        shape, most_nodes = found
-        standing = self._standings.get((like.payer, shape.partition.name)) or self._standing_of(spec, shape.partition)
-        if standing.refused is not None or standing.most_nodes != most_nodes or shape.need is None:
-            return None
-        excess = self.tally.excess(standing.terms, shape.need) if standing.terms.bounds else None
-        return shape.settled if excess is None else limits.verdict_of(excess)
+        return self._of_lines.get((entry.line, payer.most_nodes)) or self._shape_of_line(entry), payer.terms[1]
+
+    def _shape_of_line(self, entry: Entry) -> Shape:
+        assert entry.payer.terms is not None
+        shape = self.shape_of(entry.job.spec, *entry.payer.terms, None, 0)
+        self._of_lines[entry.line, entry.payer.most_nodes] = shape
+        return shape
 
     def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
         """By a limit or by licenses: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""
@@ -122,6 +149,7 @@ class Screen:
             self._tenants.start(*self._stays[-1])
         if self._cluster.accounting.has_limits:
             self.tally.add(standing.terms, self._need(job, shape, allocation))
+            self._roster.take(standing.terms.groups)
         if job.spec.licenses:
             self.calendar.take_licenses(job.spec, shape.reservation)
 
@@ -165,7 +193,7 @@ class Screen:
         else:
             if lasting not in self._blanks:
                 self._blanks[lasting] = self._new_shape(spec, partition, standing, OPEN, most_switches)
-            shape = replace(self._blanks[lasting], fence=fence)
+            shape = self._blanks[lasting].behind(fence)
         self._shapes[key] = shape
         if shape.alone and self._tenants is None:
             self._tenants = self._who_is_where()

@@ -43,6 +43,12 @@ class Shape:
     settled: Verdict | None = None
     """What all further ones are told, since no more of them is promised anything."""
 
+    def behind(self, fence: Fence) -> Shape:
+        """One for another pass, of which nothing is known yet."""
+        return Shape(
+            self.partition, self.demand, self.eligible, self.duration_s, self.standing, fence, alone=self.alone
+        )
+
     def owned(self, allocation: Allocation) -> Allocation:
         """With its user, if he has the nodes for himself."""
         return allocation.with_(owner=self.user_id) if self.alone else allocation

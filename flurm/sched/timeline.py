@@ -1,25 +1,26 @@
 """Free resources over time: what is free now, what running jobs will release, what is promised to waiting ones.
 
-A running job releases its share at its time limit (a little later where that has passed), and nothing else ever frees
-resources, so that, promises aside, the earliest moment a demand fits is found by bisection over the ends. A
-`Promise` is a place in the future that planning keeps for a job; whoever runs into its time may not use its cores.
+Nothing frees resources but the ends of running jobs (`releases`), so that, promises aside, the earliest moment a demand
+fits is found by bisection over these. A `Promise` is a place in the future that planning keeps for a job;
+whoever runs into its time may not use its cores.
 """
 
 from __future__ import annotations
 
-from bisect import insort
+from bisect import bisect_right, insort
 from collections.abc import Callable, Iterator
 from functools import reduce
 from operator import or_
 from typing import NamedTuple
 
-from flurm.core.places.placement import Demand, Free, place
-from flurm.core.places.quotas import held_by
+from flurm.core.places.all_cores import AllCores, as_bits
+from flurm.core.places.placement import Demand, Free, fits
+from flurm.core.policy.holders import Holders
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
+from flurm.sched.releases import Releases, goes_on
 from flurm.sched.reserved import OPEN, Fence
 
 YEAR_S = 365 * 24 * 3600
@@ -30,7 +31,6 @@ MOST_PROBES = 100
 
 
 ClosedAt = Callable[[int], int]
-Releases = dict[int, list[Allocation | Job]]
 
 
 def _nothing(_: int) -> int:
@@ -47,12 +47,13 @@ class Promise(NamedTuple):
     spare: dict[int, int]
     nodes: int
     cores: int
+    bits: int
 
 
 class Timeline:
     """The free resources of now (`free`, which planning takes from) and of later."""
 
-    def __init__(self, cluster: Cluster, now_s: int, free: Free) -> None:
+    def __init__(self, cluster: Cluster, now_s: int, free: Free, holders: Holders | None = None) -> None:
         self.now_s = now_s
         self.soon_s = (now_s // 60 + 1) * 60
         """When jobs are over that should have ended."""
@@ -67,8 +68,8 @@ class Timeline:
         """By node: the cores that this pass has given out."""
         self.contested: set[int] = set()
         """Nodes where suspended jobs wait for their cores, which are kept for them."""
-        self.active = cluster.active_jobs()
-        for job in [job for job in self.active if job.pause.since_s and _goes_on(job)]:
+        self.holders = holders or Holders(cluster)
+        for job in self.holders.by(_contests).get(True, {}).values():
             for share in job.allocation.shares if job.allocation and job.allocation.is_idle else ():
                 free.close(share.node, share.cores)
                 self.contested.add(share.node)
@@ -94,7 +95,7 @@ class Timeline:
         if self._releases is None:
             self._started.append((end_s, allocation))
         else:
-            self._releases.setdefault(end_s, []).append(allocation)
+            self._releases.add(end_s, allocation)
 
     def promise(self, job_id: int, start_s: int, duration_s: int, allocation: Allocation, then: Free) -> None:
         """Keep a place that `earliest` found. `then` is what it found to be free at that moment.
@@ -105,7 +106,8 @@ class Timeline:
         self._leave_less(allocation, start_s, start_s + duration_s)
         spare = {share.node: then.memory[share.node] - share.held.memory_mib for share in allocation.shares}
         cores = sum(share.cores.bit_count() for share in allocation.shares)
-        promised = Promise(start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores)
+        bits = as_bits(allocation, then.layout)
+        promised = Promise(start_s, start_s + duration_s, job_id, allocation, spare, allocation.node_mask, cores, bits)
         insort(self.promises, promised, key=lambda p: p[:3])
         self._shadows.clear()
 
@@ -159,48 +161,52 @@ class Timeline:
         self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _nothing, fence: Fence = OPEN
     ) -> Iterator[tuple[int, int, Free, Free]]:
         """The moments at which it may fit: with the open candidates, what is free then, and what stays so."""
-        moments, releases = self._release_times()
-        free, passed = self._first_fit(demand, candidates, moments, releases, closed_at)
-        first_s = moments[passed - 1] if passed else self.now_s
-        later = {*moments[passed:], *(promise.end_s for promise in self.promises)}
-        probes = [first_s, *sorted(moment for moment in later if moment > first_s)]
+        releases = self._release_times()
+        free, passed = self._first_fit(demand, candidates, releases, closed_at)
+        room: AllCores | None = None
+        for moment in self._probes(releases.moments, passed, fence):
+            before, passed = passed, bisect_right(releases.moments, moment)
+            releases.give(free, before, passed)
+            if room is not None:
+                room.note(free, (each for at_s in releases.moments[before:passed] for each in releases.at(at_s)))
+            met = [each for each in self.promises if each.start_s < moment + duration_s and each.end_s > moment]
+            if met and demand.most_on_a_core == 1:
+                room = room or AllCores(free, candidates)
+                if room.count_but(each.bits for each in met) * free.layout.most_threads < demand.cpus:
+                    continue
+            open_ = candidates & ~closed_at(moment)
+            if not self._is_too_full(demand, free, open_, moment):
+                yield moment, open_, *_window(free, met, moment)
+
+    def _probes(self, moments: list[int], passed: int, fence: Fence) -> Iterator[int]:
+        """The last moment that has passed, which mostly will do; then later ones at which something is given up."""
+        yield (first_s := moments[passed - 1] if passed else self.now_s)
+        probes = [first_s, *moments[bisect_right(moments, first_s) :]]
+        for end_s in (promise.end_s for promise in self.promises if promise.end_s > first_s):
+            if probes[(place := bisect_right(probes, end_s)) - 1] != end_s:
+                probes.insert(place, end_s)
         if len(probes) > MOST_PROBES:
             step = -(-len(probes) // MOST_PROBES)
             probes = [*probes[:MOST_PROBES], *probes[MOST_PROBES::step], probes[-1]]
         if fence.others:
             probes = sorted({*probes, *(end_s for each in (first_s, probes[-1]) for _, end_s in fence.windows(each))})
-        for moment in probes:
-            while passed < len(moments) and moments[passed] <= moment:
-                self._give(free, releases[moments[passed]])
-                passed += 1
-            open_ = candidates & ~closed_at(moment)
-            if self._is_too_full(demand, free, open_, moment):
-                continue
-            yield moment, open_, *self._window(free, moment, moment + duration_s)
+        yield from probes[1:]
 
-    def _first_fit(
-        self,
-        demand: Demand,
-        candidates: int,
-        moments: list[int],
-        releases: Releases,
-        closed_at: ClosedAt,
-    ) -> tuple[Free, int]:
+    def _first_fit(self, demand: Demand, candidates: int, releases: Releases, closed_at: ClosedAt) -> tuple[Free, int]:
         """What is free when the demand fits first, promises aside, and how many moments of release have passed then."""
-        free = self.free.copy()
-        if not moments or place(demand, free, candidates & ~closed_at(self.now_s)) is not None:
+        free, moments = self.free.copy(), releases.moments
+        if not moments or fits(demand, free, candidates & ~closed_at(self.now_s)):
             return free, 0
         low, high = 1, len(moments)
         while low < high:
             middle = min((low + high) // 2, 2 * low + 16)  # mostly it is among the first
             probe = free.copy()
-            for moment in moments[low - 1 : middle]:
-                self._give(probe, releases[moment])
-            if place(demand, probe, candidates & ~closed_at(moments[middle - 1])) is not None:
+            releases.give(probe, low - 1, middle)
+            if fits(demand, probe, candidates & ~closed_at(moments[middle - 1])):
                 high = middle
             else:
                 free, low = probe, middle + 1
-        self._give(free, releases[moments[low - 1]])
+        releases.give(free, low - 1, low)
         return free, low
 
     def _is_too_full(self, demand: Demand, free: Free, candidates: int, moment: int) -> bool:
@@ -212,39 +218,26 @@ class Timeline:
         left = free.cores_in(candidates & free.usable) - promised
         return left * free.layout.most_threads < demand.cpus
 
-    def _window(self, free: Free, start_s: int, end_s: int) -> tuple[Free, Free]:
-        """What promises leave at the start, and what they leave all the time until the end."""
-        met = [promise for promise in self.promises if promise.start_s < end_s and promise.end_s > start_s]
-        if not met:
-            return free, free
-        then = free.copy()
-        for promise in (each for each in met if each.start_s <= start_s):
-            then.take(promise.allocation)
-        window = then.copy()
-        for promise in (each for each in met if each.start_s > start_s):
-            window.take(promise.allocation, promise.spare)
-        return then, window
-
-    def _release_times(self) -> tuple[list[int], Releases]:
-        """The moments at which resources come back, in order, and what comes back at each."""
+    def _release_times(self) -> Releases:
         if self._releases is None:
-            self._releases = {}
-            for job in self.active:
-                end_s = job.expected_end_s(self.now_s) if job.pause.since_s else job.end_s
-                self._releases.setdefault(end_s if end_s > self.soon_s else self.soon_s, []).append(job)
+            self._releases = Releases(self._cluster, self.holders, self.now_s, self.soon_s)
             for end_s, allocation in self._started:
-                self._releases.setdefault(end_s, []).append(allocation)
-        return sorted(self._releases), self._releases
-
-    def _give(self, free: Free, released: list[Allocation | Job]) -> None:
-        for each in released:
-            if isinstance(each, Allocation):
-                free.give(each)
-            elif each.allocation is not None and each.allocation.is_idle and _goes_on(each):
-                free.give(Allocation(each.allocation.shares))
-            elif (held := held_by(self._cluster, each)) is not None:
-                free.give(held)
+                self._releases.add(end_s, allocation)
+        return self._releases
 
 
-def _goes_on(job: Job) -> bool:
-    return job.state is JobState.SUSPENDED and not job.pause.by_hand
+def _contests(job: Job) -> bool:
+    return bool(job.pause.since_s) and goes_on(job)
+
+
+def _window(free: Free, met: list[Promise], start_s: int) -> tuple[Free, Free]:
+    """What the promises that a run meets leave at its start, and what they leave all the time until its end."""
+    if not met:
+        return free, free
+    then = free.copy()
+    for promise in (each for each in met if each.start_s <= start_s):
+        then.take(promise.allocation)
+    window = then.copy()
+    for promise in (each for each in met if each.start_s > start_s):
+        window.take(promise.allocation, promise.spare)
+    return then, window

@@ -37,13 +37,8 @@ CHANGES: dict[str, tuple[tuple[str, str], ...]] = {
     "actors/queue_manager.py": (
         ("    order: tuple[int, ...] = ()\n", "    order: tuple[int, ...] = ()\n    sorted: int = 0\n"),
         ("    vsn = 1\n", "    vsn = 2\n"),
-        (
-            "    def handle_call(",
-            "    def code_change(self, old_vsn, state, extra):\n"
-            "        return State(state.cluster, state.now_s, state.order)\n\n"
-            "    def handle_call(",
-        ),
-        ("State(cluster, now_s, order)", "State(cluster, now_s, order, state.sorted + 1)"),
+        ("return State()\n", "return State(state.cluster, state.now_s, state.order)\n"),
+        ("State(cluster, now_s, order,", "State(cluster, now_s, order, state.sorted + 1,"),
     ),
     "actors/partition_manager.py": (
         ('return Ok({"changes": 0})', 'return Ok({"changed": 0})'),

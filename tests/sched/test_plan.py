@@ -296,5 +296,5 @@ def test_jobs_that_are_told_the_same_as_their_like_would_have_found_that_themsel
     state = sched_pass.with_everything(sched_pass.cluster(busy))
     order = queue_order(state, 0)
     quickly = plan(state, order, 0)
-    monkeypatch.setattr(Screen, "as_others", lambda *_: None)
+    monkeypatch.setattr(Screen, "may_go_by_its_line", lambda *_: False)
     assert plan(state, order, 0) == quickly

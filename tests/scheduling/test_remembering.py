@@ -1,16 +1,26 @@
 """What a pass keeps for the next saves time, and decides nothing."""
 
+from random import Random
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done
+from flurm.core.records.changes import changed_jobs
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job
 from flurm.sched import likeness
-from flurm.sched.plan import plan
-from flurm.sched.queue import queue_order
+from flurm.sched.plan import Pass, plan
+from flurm.sched.policies import Backfill
+from flurm.sched.queue import Queue, queue_order
+from flurm.sched.screening import Screen
+from tests.scheduling.chance import Story
 from tests.scheduling.site import ALICE, BOB, Site, spec_of
 from tests.scheduling.test_properties import seeded
+from tests.thorough import THOROUGH
 
 
 def update(site, command, name, **changes):
@@ -44,6 +54,63 @@ def test_a_pass_that_remembers_decides_as_one_from_nothing(events):
         stranger = snapshot.load(snapshot.dump(cluster))
         likeness.likenesses(waiting=0)
         assert plan(stranger, queue_order(stranger, now_s), now_s) == decided
+
+
+@pytest.mark.parametrize("seed", range(80 if THOROUGH else 4))
+def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed):
+    story = Story(seed)
+    site, policy, queue = story.site, story.policy(), Queue(story.site.cluster, story.site.now_s)
+    for _ in range(200):
+        for _ in range(story.draw.choice((0, 1, 1, 1, 3))):
+            story.happen()
+        cluster, now_s = site.cluster, site.now_s
+        queue = queue.following(cluster, now_s)
+        assert queue.order == queue_order(cluster, now_s)
+        decided, anew = (each.decide(cluster, queue.order, now_s) for each in (policy, story.policy()))
+        assert decided == anew and [*decided.verdicts] == [*anew.verdicts]
+        if story.draw.random() < 0.8:
+            site.do(decided.command(cluster, now_s))
+
+
+def counted(monkeypatch, owner, name):
+    calls, works = [], getattr(owner, name)
+    monkeypatch.setattr(owner, name, lambda *what: calls.append(what) or works(*what))
+    return calls
+
+
+def test_a_pass_looks_at_what_has_changed_and_not_at_the_queue(monkeypatch):
+    site, policy = Site("AccountingStorageEnforce=limits"), Backfill()
+    site.limit("arts", max_jobs=1)
+    his, hers = [site.submit(user=BOB) for _ in range(10)], [site.submit() for _ in range(100)]
+
+    def cycle():
+        for each in (passes, limits, tries):
+            each.clear()
+        decided = policy.decide(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
+        site.do(decided.command(site.cluster, site.now_s))
+        return len(passes), len(limits), len(tries)
+
+    passes, limits = counted(monkeypatch, Pass, "__init__"), counted(monkeypatch, Screen, "bar")
+    tries = counted(monkeypatch, Pass, "_find_a_place")
+    cycle(), cycle()
+    site.submit(), site.submit(requested_priority=0)
+    assert cycle() == (0, 0, 0)
+    site.do(c.BatchEnded(hers[0], site.job(hers[0]).batch_host, 0, now_s=site.now_s))
+    assert cycle() == (1, 0, 3) and site.states(hers[3], his[1]) == "RUNNING PENDING"
+    site.do(c.BatchEnded(his[0], site.job(his[0]).batch_host, 0, now_s=site.now_s))
+    assert cycle() == (1, 2, 3) and site.states(his[1]) == "RUNNING"
+
+
+def test_the_jobs_that_have_changed_are_found_in_tables_of_any_size():
+    draw, after = Random(1), Cluster()
+    for count in (1, 3, 40, 2000, 1, 5, 300, 0, 4000, 2):
+        before, ids = after, sorted(draw.sample(range(1, 5000), count))
+        jobs = before.jobs.mutate()
+        for job_id in ids:
+            if jobs.pop(job_id, None) is None or draw.random() < 0.3:
+                jobs[job_id] = Job(job_id, spec_of())
+        after = before.with_(jobs=jobs.finish())
+        assert changed_jobs(before, after) == changed_jobs(after, before) == ids
 
 
 def test_specs_are_let_go_when_their_jobs_have_left_the_queue():

@@ -29,7 +29,7 @@ CAUSES = {
     "answers of nodes": (node_manager.NodeManager, "_heard"),
     "registrations of nodes": (node_manager.NodeManager, "_registered"),
     "health checks of nodes": (node_manager, "health_checks"),
-    "the order of the queue": (queue_manager, "queue_order"),
+    "the order of the queue": (queue_manager.Queue, "_places_of"),
     "scheduling cycles": (scheduler_engine, "admitted"),
     "figures of nodes and jobs": (health_checker, "census"),
     "kept forms of jobs": (KeptForms, "sweep"),

@@ -3,7 +3,7 @@
 from signal import SIGCONT, SIGTERM
 
 from flurm.core.around import mail, programs
-from flurm.core.commands import ApplyPlan, Preemption, Start
+from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
 from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
@@ -75,13 +75,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
             effects.append(LaunchBatch(job.id))
         changed = True
     waiting = [
-        job.with_(
-            reason=outlook.reason,
-            reason_text=outlook.text,
-            start_s=outlook.start_s,
-            planned_nodes=outlook.nodes,
-            last_evaluated_s=command.now_s,
-        )
+        told(job, outlook, command.now_s)
         for outlook in command.outlooks
         if (job := cluster.jobs.get(outlook.job_id)) is not None and job.is_pending and job.priority
     ]
@@ -89,6 +83,17 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     if changed or waiting:
         cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=tuple(effects))
+
+
+def told(job: Job, outlook: Outlook, now_s: int) -> Job:
+    """The job with the outlook in its record."""
+    return job.with_(
+        reason=outlook.reason,
+        reason_text=outlook.text,
+        start_s=outlook.start_s,
+        planned_nodes=outlook.nodes,
+        last_evaluated_s=now_s,
+    )
 
 
 def _is_with_the_others(cluster: Cluster, job: Job, starts: tuple[Start, ...]) -> bool:

@@ -8,6 +8,7 @@ makes a job that fits nowhere cost a few integer operations.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from copy import copy
 from operator import attrgetter
 
 from flurm.core.places import devices
@@ -61,28 +62,44 @@ class Free:
         """What is free now on the nodes that may start jobs. The layout, if given, must be of this very state."""
         layout = layout or Layout(cluster)
         nodes = layout.nodes
-        cores = [
-            0 if node.exclusive_job else every & ~node.used_cores
-            for node, every in zip(nodes, layout.all_cores, strict=True)
-        ]
-        memory = [node.job_memory_mib - node.used.memory_mib for node in nodes]
+        cores = [_free_cores(node, every) for node, every in zip(nodes, layout.all_cores, strict=True)]
+        memory = [every - node.used.memory_mib for node, every in zip(nodes, layout.all_memory, strict=True)]
         usable = mask_of([node.index for node in nodes if node.is_schedulable])
-        counted = Shared()
-        for allocation in _that_count(cluster):
-            for share in allocation.shares:
-                counted.add(share.node, allocation.counted_in or "", share.cores)
-        free = cls(layout, cores, memory, usable, Shared(_that_share(cluster, nodes)), counted)
-        free.granted = {node.index: node.used_gres for node in nodes if node.used_gres}
-        for node in (each for each in nodes if (each.gres or each.found) and not each.has_its_devices):
-            free.grant(node.index, tuple(each.grant(each.count) for each in node.devices))
+        free = cls(layout, cores, memory, usable, _shared(cluster, nodes), _counted(cluster))
+        for node in [each for each in nodes if each.used_gres or each.gres or each.found]:
+            free._note_devices(node)
         return free
+
+    def following(self, cluster: Cluster, names: list[str]) -> Free | None:
+        """`Free.of` a state in which these nodes are not what they were; None where one is of another kind now."""
+        nodes = [cluster.nodes[name] for name in names]
+        if any(_KIND(node) != _KIND(self.layout.nodes[node.index]) for node in nodes):
+            return None
+        free = self.copy()
+        layout = free.layout = self.layout.with_nodes(nodes)
+        for node in nodes:
+            index = node.index
+            free.put(index, _free_cores(node, layout.all_cores[index]), layout.all_memory[index] - node.used.memory_mib)
+            free.usable = free.usable & ~(1 << index) | node.is_schedulable << index
+            free._note_devices(node)
+        if self.shared or any(node.shared_cores for node in nodes):
+            free.shared = _shared(cluster, layout.nodes)
+        free.counted = _counted(cluster)
+        return free
+
+    def _note_devices(self, node: Node) -> None:
+        self._with_gres.clear()
+        self.granted.pop(node.index, None)
+        if node.used_gres:
+            self.granted[node.index] = node.used_gres
+        if (node.gres or node.found) and not node.has_its_devices:
+            self.grant(node.index, tuple(each.grant(each.count) for each in node.devices))
 
     @classmethod
     def empty(cls, layout: Layout, usable: int | None = None) -> Free:
         """All configured nodes, idle; all of them up unless `usable` says which."""
-        memory = [node.job_memory_mib for node in layout.nodes]
         everything = (1 << len(layout.nodes)) - 1
-        return cls(layout, list(layout.all_cores), memory, everything if usable is None else usable)
+        return cls(layout, list(layout.all_cores), list(layout.all_memory), everything if usable is None else usable)
 
     def copy(self) -> Free:
         """An independent copy."""
@@ -222,7 +239,9 @@ class Layout:
     configuration is asked once per kind and not once per node.
     """
 
-    __slots__ = ("all_cores", "by_weight", "kind_of", "kinds", "most_cores", "most_threads", "nodes", "switches")
+    __slots__ = (
+        "all_cores", "all_memory", "by_weight", "kind_of", "kinds", "most_cores", "most_threads", "nodes", "switches",
+    )  # fmt: skip
 
     def __init__(self, cluster: Cluster) -> None:
         self.nodes: tuple[Node, ...] = tuple([cluster.nodes[name] for name in cluster.node_order])
@@ -235,29 +254,46 @@ class Layout:
         self.most_cores = max([node.cores for node, _ in self.kinds], default=0)
         self.most_threads = max([node.cpus_per_core for node, _ in self.kinds], default=1)
         self.kind_of = {index: kind for kind, indexes in enumerate(members.values()) for index in indexes}
-        cores = [node.job_cores for node, _ in self.kinds]
-        self.all_cores = tuple([cores[self.kind_of[index]] for index in range(len(self.nodes))])
+        kinds = [self.kind_of[index] for index in range(len(self.nodes))]
+        self.all_cores = tuple(map([node.job_cores for node, _ in self.kinds].__getitem__, kinds))
+        self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.kinds].__getitem__, kinds))
         masks: dict[int, int] = {}
         for node, mask in self.kinds:
             masks[node.weight] = masks.get(node.weight, 0) | mask
         self.by_weight = tuple([masks[weight] for weight in sorted(masks)])
+
+    def with_nodes(self, changed: list[Node]) -> Layout:
+        """With newer records of these nodes, which are of the same kinds as before."""
+        twin, nodes = copy(self), list(self.nodes)
+        for node in changed:
+            nodes[node.index] = node
+        twin.nodes, twin.kinds = tuple(nodes), tuple([(nodes[first.index], alike) for first, alike in self.kinds])
+        return twin
 
     def names_in(self, mask: int) -> list[str]:
         """The names of a mask's nodes, in index order."""
         return [self.nodes[index].name for index in bits_of(mask)]
 
 
-def _that_share(cluster: Cluster, nodes: tuple[Node, ...]) -> list[Allocation]:
+def _free_cores(node: Node, every: int) -> int:
+    return 0 if node.exclusive_job else every & ~node.used_cores
+
+
+def _shared(cluster: Cluster, nodes: tuple[Node, ...]) -> Shared:
     """What jobs hold that share their cores."""
     ids = {job_id for node in nodes if node.shared_cores for job_id in node.jobs}
-    return [held.in_use for job_id in sorted(ids) if (held := cluster.jobs[job_id].allocation) is not None]
+    return Shared([held.in_use for job_id in sorted(ids) if (held := cluster.jobs[job_id].allocation) is not None])
 
 
-def _that_count(cluster: Cluster) -> list[Allocation]:
+def _counted(cluster: Cluster) -> Shared:
     """What jobs hold of partitions with limits."""
     limited = {name for name, partition in cluster.partitions.items() if quota_of(partition) is not None}
-    jobs = [cluster.jobs[job_id] for job_id in cluster.active] if limited else []
-    return [held for job in jobs if job.partition in limited and (held := held_by(cluster, job)) is not None]
+    counted = Shared()
+    for job in map(cluster.jobs.__getitem__, cluster.active if limited else ()):
+        if job.partition in limited and (held := held_by(cluster, job)) is not None:
+            for share in held.shares:
+                counted.add(share.node, held.counted_in or "", share.cores)
+    return counted
 
 
 def mask_of(indexes: Iterable[int]) -> int:

@@ -1,12 +1,11 @@
 """What runs, by who pays for it. Counting is cheap; sizes in all TRES and minutes are worked out when asked for."""
 
 from collections import defaultdict
-from collections.abc import Iterable
-from functools import cached_property
 from operator import attrgetter
 from typing import NamedTuple
 
 from flurm.core.policy import tres, usage
+from flurm.core.policy.holders import Holders
 from flurm.core.policy.terms import terms_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
@@ -36,32 +35,41 @@ class Run(NamedTuple):
 
 
 class Running:
-    """The jobs of one payer."""
+    """The jobs of one payer; kept for as long as they stay the same."""
 
     def __init__(self, cluster: Cluster, now_s: int, jobs: list[Job]) -> None:
         self._cluster, self._now_s, self._jobs = cluster, now_s, jobs
-        self.terms = terms_of(cluster, jobs[0].spec, jobs[0].partition)
+        self.terms, self.first_id = terms_of(cluster, jobs[0].spec, jobs[0].partition), jobs[0].id
+        self._held = {WALL: len(jobs)}
+        self._runs: list[Run] | None = None
+
+    def go_on_with(self, cluster: Cluster, now_s: int) -> None:
+        """Another moment, and another state of the same accounts and partitions."""
+        self._cluster, self._now_s, self._runs = cluster, now_s, None
 
     def held(self, key: int) -> int:
         """Of a TRES."""
-        if key == WALL:
-            return len(self._jobs)
-        if key not in (CPU, MEMORY):
-            return sum(each.held(key) for each in self.runs)
+        if key not in self._held:
+            self._held[key] = self._count(key) if key in (CPU, MEMORY) else sum(each.held(key) for each in self.runs)
+        return self._held[key]
+
+    def _count(self, key: int) -> int:
         held = 0
         for job in self._jobs:
             for share in job.allocation.shares if job.allocation is not None else ():
                 held += share.held.cpus if key == CPU else share.held.memory_mib
         return held
 
-    @cached_property
+    @property
     def runs(self) -> list[Run]:
         """By their sizes."""
-        alike = defaultdict(list)
-        for job in self._jobs:
-            assert job.allocation is not None
-            alike[job.spec.licenses, *map(_HELD, job.allocation.shares)].append(job)
-        return [self._run_of(jobs) for jobs in alike.values()]
+        if self._runs is None:
+            alike = defaultdict(list)
+            for job in self._jobs:
+                assert job.allocation is not None
+                alike[job.spec.licenses, *map(_HELD, job.allocation.shares)].append(job)
+            self._runs = [self._run_of(jobs) for jobs in alike.values()]
+        return self._runs
 
     def _run_of(self, jobs: list[Job]) -> Run:
         first, now_s, nodes, left_s, unbilled_s = jobs[0], self._now_s, 0, 0, 0
@@ -75,11 +83,19 @@ class Running:
         return Run(amounts, len(jobs), nodes, left_s * factor, unbilled_s * factor)
 
 
-def running(cluster: Cluster, now_s: int, active: Iterable[Job]) -> list[Running]:
-    """Those of the active jobs that count for limits."""
-    by_payer = defaultdict(list)
-    for job in active:
-        if job.allocation is not None and not job.is_completing:
-            spec = job.spec
-            by_payer[spec.user_id, spec.account, spec.qos, job.partition].append(job)
-    return [Running(cluster, now_s, jobs) for jobs in by_payer.values()]
+def running(cluster: Cluster, now_s: int, holders: Holders) -> list[Running]:
+    """Those of the jobs that count for limits, in an order that their history has no say in: minutes are added up."""
+    known: dict[object, Running] = holders.notes(_payer)
+    for payer, jobs in holders.by(_payer).items():
+        if payer in known:
+            known[payer].go_on_with(cluster, now_s)
+        elif payer is not None:
+            known[payer] = Running(cluster, now_s, [jobs[job_id] for job_id in sorted(jobs)])
+    return sorted(known.values(), key=attrgetter("first_id"))
+
+
+def _payer(job: Job) -> object:
+    if job.allocation is None or job.is_completing:
+        return None
+    spec = job.spec
+    return spec.user_id, spec.user_name, spec.account, spec.qos, job.partition

@@ -7,12 +7,13 @@ from functools import cached_property
 import msgspec
 
 from flurm.core.policy import tres, usage
+from flurm.core.policy.holders import Holders
 from flurm.core.policy.limits import Bound, Group, Measure
 from flurm.core.policy.running import Run, Running, running
 from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Allocation, Job, JobSpec
+from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.registry import CPU, MEMORY, NODE
 
 
@@ -42,8 +43,8 @@ time does not, None where it is not as simple as that."""
 class Tally:
     """What runs in a cluster, and what a pass adds to it. Sums are made when they are asked for, and kept."""
 
-    def __init__(self, cluster: Cluster, now_s: int, active: list[Job] | None = None) -> None:
-        self._cluster, self._now_s, self._active = cluster, now_s, active
+    def __init__(self, cluster: Cluster, now_s: int, holders: Holders | None = None) -> None:
+        self._cluster, self._now_s, self._holders = cluster, now_s, holders
         self._is_safe = "safe" in cluster.accounting.enforced
         self._sums: dict[tuple[Group, int], tuple[int, int, int, float, float]] = {}
         self._held: dict[Group, dict[int, float]] = defaultdict(dict)
@@ -53,7 +54,7 @@ class Tally:
     @cached_property
     def _runs(self) -> dict[Group, list[Running | Run]]:
         found: dict[Group, list[Running | Run]] = defaultdict(list)
-        for each in running(self._cluster, self._now_s, self._active or self._cluster.active_jobs()):
+        for each in running(self._cluster, self._now_s, self._holders or Holders(self._cluster)):
             for group in each.terms.groups:
                 found[group].append(each)
         return found

@@ -1,0 +1,67 @@
+"""One pass after the other, each deciding as `flurm.sched.plan.plan` would, with less work.
+
+A pass has the `memory` of those before it. Where all that has happened since the last one is that jobs have joined the
+end of the queue, within the same second, there is not even a new pass: the last one walks on.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from operator import attrgetter, is_
+
+from flurm.core.jobs.plans import told
+from flurm.core.records.changes import changed_jobs
+from flurm.core.records.cluster import Cluster
+from flurm.sched.memory import Memory
+from flurm.sched.plan import Pass, Plan
+
+_BESIDE_JOBS = attrgetter("nodes", "reservations", "ranking", "usage", "qos_usage")
+
+
+class Planner:
+    """For one thread."""
+
+    def __init__(self) -> None:
+        self._last: Pass | None = None
+        self._order: tuple[int, ...] = ()
+
+    def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
+        """See `flurm.sched.plan.plan`."""
+        last, self._last = self._last, None  # one that fails leaves nothing half corrected
+        walked, order = self._order, tuple(order)
+        if last is None or not last.memory.can_follow(cluster, now_s):
+            scheduler, rest = Pass(Memory(cluster, now_s), depth), order
+        else:
+            changed = changed_jobs(last.cluster, cluster)
+            holds = (last.now_s, last.depth) == (now_s, depth) and _still_holds(last, cluster, changed)
+            memory, rest = last.memory, order[len(walked) :]
+            memory.follow(cluster, now_s, changed)
+            if holds and order[: len(walked)] == walked and _may_join(last, cluster, rest):
+                scheduler = last
+                for job_id in changed:
+                    scheduler.outlooks.pop(job_id, None)
+            else:
+                scheduler, rest = Pass(memory, depth), order
+        scheduler.walk(rest)
+        self._last, self._order = scheduler, order
+        return scheduler.result()
+
+
+def _still_holds(last: Pass, cluster: Cluster, changed: list[int]) -> bool:
+    """Whether all that a pass has looked at is as it was, but that jobs have been told what it found."""
+    is_same = all(map(is_, _BESIDE_JOBS(cluster), _BESIDE_JOBS(last.cluster)))
+    if not (is_same and last.memory.has_the_rules_of(cluster)):
+        return False
+    for job_id in changed:
+        before, job, outlook = last.cluster.jobs.get(job_id), cluster.jobs.get(job_id), last.outlooks.get(job_id)
+        if before and job and outlook and job == told(before, outlook, job.last_evaluated_s):
+            continue
+        is_known = job_id in last.admitted or job_id in last.cluster.active or job_id in cluster.active
+        if is_known or any(each.parts for each in (before, job) if each):
+            return False
+    return True
+
+
+def _may_join(last: Pass, cluster: Cluster, ids: tuple[int, ...]) -> bool:
+    """Not parts of heterogeneous jobs: the others may have been told that these are missing."""
+    return not any(job_id in last.admitted or (job_id in cluster.jobs and cluster.jobs[job_id].parts) for job_id in ids)
