@@ -8,7 +8,7 @@ Errors   for a plugin that fails or is late the next one plans (`Selection`); wh
          one cycle (`Failures`)
 
 A change plans at once; changes that arrive while a plan is on its way are gathered into the next one. The documented
-timer plans as well, because time itself lets jobs start.
+timer plans as well, because time itself lets jobs start. Jobs that stream into a full cluster are gathered a little.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
 from flurm.core.records.cluster import Cluster
-from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender
+from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
 from flurm.sched import reckoning
 from flurm.sched.admission import admitted, that_complete
@@ -47,8 +47,10 @@ BRIEF_S = 0.005
 REST_PER_CYCLE = 4.0
 """A cycle is followed by so many times its own length without one: planning takes a fifth of the time at most."""
 REST_UNASKED = 49.0
-"""The same for the timer's cycles, which nobody asked for: looking through a long queue of held jobs, again and again
-because one more of them came, would take a tenth of the time."""
+"""The same for the timer's cycles, which nobody asked for."""
+MAX_GATHERING_S = 0.1
+"""So it is, up to this long, after a cycle that has only told jobs why they wait, while no node has changed:
+or there would be a commit for every few submissions."""
 MAX_REST_S = 10.0
 RETRY_S = 0.02
 HAND_OVER_S = 15.0
@@ -103,6 +105,10 @@ class State(msgspec.Struct):
     """When the next cycle may begin at the earliest."""
     resume_unasked_s: float = 0.0
     """When the timer may begin one."""
+    gathers_until_s: float = 0.0
+    """When the next one may begin where no node has changed since `planned`."""
+    gathering: TimerRef | None = None
+    """Of the cycle that it is `waiting` for, if that was put off until then."""
     failing_since_s: float | None = None
     """When the first of those cycles failed that have failed since one succeeded."""
     stays_until_s: float = 0.0
@@ -150,7 +156,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
     def handle_info(self, message: Any, state: State) -> NoReply:
         match message:
             case "cycle":
-                state.waiting, state.again = False, state.proposing
+                state.waiting, state.gathering, state.again = False, None, state.proposing
                 if not state.proposing:
                     self._cycle(state)
             case "timer":
@@ -186,14 +192,19 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _cycle_soon(self, state: State) -> None:
         """Plan at once when the cluster is quiet; when cycles take long, leave the others most of the time."""
+        is_full = state.planned is not None and state.planned.nodes is self.system.env.published.cluster.nodes
+        gathers = is_full and state.gathers_until_s > state.resume_s
+        if state.gathering is not None and not gathers and self.cancel_timer(state.gathering) is not None:
+            state.waiting, state.gathering = False, None
         if state.waiting:
             return
         state.waiting = True
-        rest_s = state.resume_s - self.monotonic_s()
+        rest_s = (state.gathers_until_s if gathers else state.resume_s) - self.monotonic_s()
         if self.system.whereis(PLUGIN_SUP) is None:
             rest_s = RETRY_S
         if rest_s > 0:
-            self.send_after(rest_s, "cycle")
+            timer = self.send_after(rest_s, "cycle")
+            state.gathering = timer if gathers else None
         else:
             self.info(self.pid, "cycle")
 
@@ -232,6 +243,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if plan.considered or not may_start.order:
             self.system.env.published.verdicts = plan.verdicts
         plan = msgspec.structs.replace(plan, outlooks=(*plan.outlooks, *may_start.outlooks))
+        only_tells = plan.outlooks and not (plan.starts or plan.preemptions)
+        state.gathers_until_s = min(state.resume_unasked_s, began + MAX_GATHERING_S) if only_tells else 0.0
         if plan.is_news:
             now = plan.bounded()
             state.proposing, state.again = True, state.again or len(now.starts) < len(plan.starts)

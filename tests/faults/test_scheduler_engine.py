@@ -5,6 +5,7 @@ from __future__ import annotations
 import queue
 
 import pytest
+from immutables import Map
 
 from actors import messages as m
 from actors.scheduler_engine import SchedulerEngine
@@ -14,6 +15,7 @@ from flurm.core.commands import Outlook
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
+from flurm.core.records.nodes import Node
 from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Reply, Supervisor, System
 from flurm.raft.effects import RejectReason
 from flurm.sched.plan import Plan
@@ -196,6 +198,51 @@ def test_the_timer_does_not_look_through_a_long_queue_all_the_time():
         system.cast("flurm_scheduler_engine", m.Changed())
         assert planned(env, system), "who has a reason does not wait"
         system.clock_s += 0.6
+        assert planned(env, system)
+    finally:
+        system.stop()
+
+
+class Telling(Plugin):
+    def handle_call(self, request, sender, state):
+        self.system.clock_s += 100
+        self.system.env.asked.put("plan")
+        return super().handle_call(request, sender, state)
+
+
+def test_jobs_that_come_to_a_full_cluster_are_gathered_until_a_node_changes(monkeypatch):
+    monkeypatch.setattr("actors.scheduler_engine.MAX_GATHERING_S", 3600)
+    monkeypatch.setattr("actors.scheduler_engine.MAX_REST_S", 3600)
+    env = surroundings(
+        {"cluster": Cluster()},
+        config=Config(scheduler_plugin="flurm_sched_fifo", schedule_interval=3_600_000),
+        counters=Counters(),
+        scheduler_plugins={},
+        answers=[Done(), Done()],
+        asked=queue.Queue(),
+        seen=queue.Queue(),
+    )
+    system = ClockedSystem(env)
+    plugins = Supervisor(strategy=SIMPLE_ONE_FOR_ONE, children=(Child("plugin", Telling),))
+    children = (
+        Child("flurm_state_manager", StateManager),
+        Child("flurm_queue_manager", Queue),
+        Child("flurm_sched_plugin_sup", plugins),
+    )
+
+    def change(**what):
+        env.published.cluster = env.published.cluster.with_(**what)
+        system.cast("flurm_scheduler_engine", m.Changed())
+
+    try:
+        system.start(Supervisor(children=children))
+        system.start(Supervisor(children=(Child("flurm_scheduler_engine", SchedulerEngine),)), "scheduler")
+        assert planned(env, system)
+        system.clock_s += 500
+        change(next_job_id=2)
+        with pytest.raises(queue.Empty):
+            env.asked.get(timeout=0.2)
+        change(nodes=Map(n1=Node("n1", 0)))
         assert planned(env, system)
     finally:
         system.stop()
