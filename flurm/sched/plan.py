@@ -89,7 +89,11 @@ class Pass:
         return Plan(tuple(self.starts), outlooks, wake_s, self.considered, preemptions, {}, self.verdicts.copy())
 
     def walk(self, order: Iterable[int]) -> None:
-        """Through these jobs, which stand behind all that it has seen."""
+        """Through these jobs, which stand behind all that it has seen.
+
+        Most of a long queue stands in lines (`roster`), and is told what its like were: its payer's bar, or else what
+        has been settled for the line. Each would have found that itself in `try_to_start`.
+        """
         self.cluster, ids = self.memory.cluster, dict.fromkeys(order)
         screen, settled, verdicts = self._screen, self._settled, self.verdicts
         self.admitted |= ids

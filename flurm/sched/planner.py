@@ -28,21 +28,18 @@ class Planner:
     def plan(self, cluster: Cluster, order: Iterable[int], now_s: int, *, depth: int = 1) -> Plan:
         """See `flurm.sched.plan.plan`."""
         last, self._last = self._last, None  # one that fails leaves nothing half corrected
-        walked, order = self._order, tuple(order)
+        order = tuple(order)
         if last is None or not last.memory.can_follow(cluster, now_s):
-            scheduler, rest = Pass(Memory(cluster, now_s), depth), order
+            scheduler, seen = Pass(Memory(cluster, now_s), depth), 0
         else:
-            changed = changed_jobs(last.cluster, cluster)
-            holds = (last.now_s, last.depth) == (now_s, depth) and _still_holds(last, cluster, changed)
-            memory, rest = last.memory, order[len(walked) :]
-            memory.follow(cluster, now_s, changed)
-            if holds and order[: len(walked)] == walked and _may_join(last, cluster, rest):
-                scheduler = last
-                for job_id in changed:
-                    scheduler.outlooks.pop(job_id, None)
-            else:
-                scheduler, rest = Pass(memory, depth), order
-        scheduler.walk(rest)
+            changed, seen = changed_jobs(last.cluster, cluster), len(self._order)
+            is_the_same = (last.now_s, last.depth, self._order) == (now_s, depth, order[:seen])
+            walks_on = is_the_same and _still_holds(last, cluster, changed) and _may_join(last, cluster, order[seen:])
+            last.memory.follow(cluster, now_s, changed)
+            scheduler, seen = (last, seen) if walks_on else (Pass(last.memory, depth), 0)
+            for job_id in changed:
+                scheduler.outlooks.pop(job_id, None)  # it has been told
+        scheduler.walk(order[seen:])
         self._last, self._order = scheduler, order
         return scheduler.result()
 

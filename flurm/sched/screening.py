@@ -77,7 +77,7 @@ class Screen:
         return standing
 
     def may_go_by_its_line(self, entry: Entry) -> bool:
-        """Whether `bar` and `prepare_line` are for it, whose payer has no terms so far; if so, he has them now."""
+        """Whether `bar` and `prepare_line` can answer for it; then its payer is given his terms."""
         spec, payer = entry.job.spec, entry.payer
         partition = self._cluster.partitions.get(spec.partitions[0]) if self._has_lines else None
         if partition is None or partition.exclusive_user:
