@@ -97,9 +97,8 @@ class Pass:
         self.cluster, ids = self.memory.cluster, dict.fromkeys(order)
         screen, settled, verdicts = self._screen, self._settled, self.verdicts
         self.admitted |= ids
-        entries = self.memory.roster.of(ids, self.cluster, self.now_s)
-        self.considered += len(entries)
-        for entry in entries:
+        for entry in self.memory.roster.of([*ids], self.cluster, self.now_s):
+            self.considered += 1
             line, payer = entry.line, entry.payer
             if line and (payer.terms or screen.may_go_by_its_line(entry)):
                 barred = payer.bars[line] if line in payer.bars else screen.bar(entry)

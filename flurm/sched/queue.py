@@ -30,9 +30,9 @@ class Queue:
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self._cluster, self._now_s = cluster, now_s
         self._tiers, self._might = _tiers(cluster), _might(cluster)
-        jobs = [*map(cluster.jobs.__getitem__, sorted(cluster.pending))]  # mostly that is their order already
-        self._places = self._places_of(jobs)
-        self._begins = Begins(jobs if len(self._places) < len(jobs) else (), now_s)
+        ids = sorted(cluster.pending)  # mostly that is their order already
+        self._places = self._places_of(map(cluster.jobs.__getitem__, ids))
+        self._begins = Begins((cluster.jobs[job_id] for job_id in ids if job_id not in self._places), now_s)
         self._ids = sorted(self._places, key=self._places.__getitem__)
         self.order = tuple(self._ids)
 

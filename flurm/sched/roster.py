@@ -9,9 +9,8 @@ tried in every pass.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable, Iterator, Sequence
 from itertools import filterfalse
-from operator import attrgetter
 
 import msgspec
 
@@ -24,9 +23,10 @@ from flurm.sched.limits import Standing
 from flurm.sched.queue import is_ready
 from flurm.sched.verdict import Verdict
 
+AT_A_TIME = 256
+"""So many jobs stay in the processor's cache until they are looked at, and no other thread waits long meanwhile."""
 _CLOCK: Group = "clock", 0, None
 _HELD, _BY_THE_CLOCK = Measure.HELD, (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
-_SPEC = attrgetter("spec")
 
 
 class Payer(msgspec.Struct, gc=False, eq=False):
@@ -61,17 +61,23 @@ class Roster:
         self._watchers: dict[Group, set[Payer]] = defaultdict(set)
         self._taken: set[Group] = set()
 
-    def of(self, ids: Collection[int], cluster: Cluster, now_s: int) -> list[Entry]:
+    def of(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> Iterator[Entry]:
         """Those of the jobs that are ready."""
-        entries, payers = self.entries, self._payers
-        unknown = [*map(cluster.jobs.get, filterfalse(entries.__contains__, ids))]
-        jobs = [job for job in unknown if job is not None and is_ready(job, now_s)]
-        likes = [*map(likenesses(len(cluster.pending)).__getitem__, map(_SPEC, jobs))]
-        for job, like in zip(jobs, likes, strict=True):
-            line = like.line if job.array is None and not job.parts else NO_LINE
-            entries[job.id] = Entry(job.id, job, line, payers[like.payer])
-        self.made += len(jobs)
-        return [*filter(None, map(entries.get, ids))]
+        for first in range(0, len(ids), AT_A_TIME):
+            some = ids[first : first + AT_A_TIME]
+            if not all(found := [*map(self.entries.get, some)]):
+                self._enter([*filterfalse(self.entries.__contains__, some)], cluster, now_s)
+                found = [*map(self.entries.get, some)]
+            yield from filter(None, found)
+
+    def _enter(self, ids: list[int], cluster: Cluster, now_s: int) -> None:
+        entries, payers, known = self.entries, self._payers, likenesses(len(cluster.pending))
+        for job in [*map(cluster.jobs.get, ids)]:
+            if job is not None and is_ready(job, now_s):
+                like = known[job.spec]
+                line = like.line if job.array is None and not job.parts else NO_LINE
+                entries[job.id] = Entry(job.id, job, line, payers[like.payer])
+                self.made += 1
 
     def watch(self, payer: Payer, standing: Standing) -> None:
         """Have his bars forgotten when something changes that his limits count."""

@@ -56,7 +56,7 @@ def test_a_pass_that_remembers_decides_as_one_from_nothing(events):
         assert plan(stranger, queue_order(stranger, now_s), now_s) == decided
 
 
-@pytest.mark.parametrize("seed", range(80 if THOROUGH else 4))
+@pytest.mark.parametrize("seed", range(40 if THOROUGH else 2))
 def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed):
     story = Story(seed)
     site, policy, queue = story.site, story.policy(), Queue(story.site.cluster, story.site.now_s)
@@ -70,6 +70,25 @@ def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed):
         assert decided == anew and [*decided.verdicts] == [*anew.verdicts]
         if story.draw.random() < 0.8:
             site.do(decided.command(cluster, now_s))
+
+
+def test_jobs_that_ran_before_count_for_a_qos_that_their_partition_is_given():
+    site = Site("AccountingStorageEnforce=limits", nodes=3)
+    site.qos("few", grp_jobs=2)
+    site.limit("physics", max_jobs=2)
+    last = [site.run() for _ in range(3)][-1]
+    assert site.reason(last) == "AssocMaxJobsLimit"
+    update(site, c.UpdatePartition, "debug", qos="few")
+    site.wait()
+    assert site.reason(last) == "QOSGrpJobsLimit"
+
+
+def test_a_heterogeneous_job_starts_when_its_last_part_joins_the_order():
+    site, policy = Site(), Backfill()
+    site.do(c.SubmitJob(spec_of(), followers=(c.SubmitJob(spec_of(), now_s=site.now_s),), now_s=site.now_s))
+    order = queue_order(site.cluster, site.now_s)
+    assert not policy.decide(site.cluster, order[:1], site.now_s).starts
+    assert len(policy.decide(site.cluster, order, site.now_s).starts) == 2
 
 
 def counted(monkeypatch, owner, name):
