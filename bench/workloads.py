@@ -12,6 +12,7 @@ import math
 import sys
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
 from itertools import accumulate, islice
 from random import Random
 
@@ -68,21 +69,26 @@ def workload(model: Model, count: int) -> list[Past]:
     ]
 
 
-def served(jobs: list[Past], controller: str) -> list[Served]:
+def cluster_of(controller: str) -> Office:
+    """One that is ready for jobs."""
+    keeper = "flurmdbd" if controller == "slurmctld" else "embedded"
+    return Office(Cast(keeper, "sqlite", controller, "slurmd"), conf=CONF, nodes=NODES)
+
+
+def served(jobs: list[Past], office: Office) -> list[Served]:
     """As the controller tells it afterwards."""
     lines = [
         f"sleep $(({job.submit_s} > SECONDS ? {job.submit_s} - SECONDS : 0)); "
         f"sbatch -Q -p bench -o /dev/null -n {job.cpus} -t {-(-job.limit_s // 60)} --wrap 'exec sleep {job.run_s}'"
         for job in jobs
     ]
-    keeper = "flurmdbd" if controller == "slurmctld" else "embedded"
-    with Office(Cast(keeper, "sqlite", controller, "slurmd"), conf=CONF, nodes=NODES) as office:
-        office.write("/mnt/root/jobs", "\n".join([*lines, "while squeue -h | grep -q .; do sleep 2; done\n"]))
-        office.does("bash -e jobs", timeout_s=7200)
-        rows = office.does("SLURM_TIME_FORMAT=%s squeue -h -t all -S i -o '%V %e %T %r %i'").splitlines()
-        if failed := [row for row in rows if "COMPLETED" not in row]:
-            print(f"{controller}: {len(failed)} jobs did not complete: {failed[:5]}", file=sys.stderr, flush=True)
-        assert len(rows) == len(jobs), f"{controller} knows {len(rows)} jobs\n{office.logs()}"
+    controller = office.cast.controller
+    office.write("/mnt/root/jobs", "\n".join([*lines, "while squeue -h | grep -q .; do sleep 2; done\n"]))
+    office.does("bash -e jobs", timeout_s=7200)
+    rows = office.does("SLURM_TIME_FORMAT=%s squeue -h -t all -S i -o '%V %e %T %r %i'").splitlines()
+    if failed := [row for row in rows if "COMPLETED" not in row]:
+        print(f"{controller}: {len(failed)} jobs did not complete: {failed[:5]}", file=sys.stderr, flush=True)
+    assert len(rows) == len(jobs), f"{controller} knows {len(rows)} jobs\n{office.logs()}"
     times = ([*map(int, row.split()[:2])] for row in rows)
     return [
         Served("", job.cpus, submit_s, job.run_s, end_s) for job, (submit_s, end_s) in zip(jobs, times, strict=True)
@@ -93,10 +99,17 @@ def main(count: int = 500) -> None:
     """Print a line for each workload."""
     if reason := why_not("22.05"):
         sys.exit(reason)
-    with ThreadPoolExecutor(6) as pool:
-        runs = {
-            model.__name__: [pool.submit(served, workload(model, count), each) for each in ("slurmctld", "flurm")]
+    with ExitStack() as stack:
+        # One after the other: on a busy machine, six that start at once take longer than anybody waits for one.
+        clusters = {
+            model: [stack.enter_context(closing(cluster_of(each))) for each in ("slurmctld", "flurm")]
             for model in (feitelson, downey, lublin)
+        }
+        print("all clusters serve", file=sys.stderr, flush=True)
+        pool = stack.enter_context(ThreadPoolExecutor(6))
+        runs = {
+            model.__name__: [pool.submit(served, workload(model, count), each) for each in both]
+            for model, both in clusters.items()
         }
     print(f"{'slowdown: slurmctld':>32}{'flurm':>8}{'ratio':>7}{'utilisation: slurmctld':>26}{'flurm':>8}{'ratio':>7}")
     for name, both in runs.items():
