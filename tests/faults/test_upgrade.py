@@ -55,9 +55,9 @@ CHANGES: dict[str, tuple[tuple[str, str], ...]] = {
     ),
     "flurm/sched/policies.py": (
         (
-            "        return plan(cluster, order, now_s, depth=depth)\n",
+            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
             '        order = tuple(each for each in order if cluster.jobs[each].script.name != "later")\n'
-            "        return plan(cluster, order, now_s, depth=depth)\n",
+            "        return self._planner.plan(cluster, order, now_s, depth=depth)\n",
         ),
     ),
     "flurm/sched/explain.py": (("There is no job {job_id}.", "No job has the number {job_id}."),),
