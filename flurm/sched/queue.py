@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, insort
 from collections.abc import Iterable
+from itertools import filterfalse
 
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
@@ -15,6 +16,8 @@ from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 
 _Place = tuple[int, int, int, int]
+_ONE_BY_ONE = 100
+"""Jobs that are moved so; each may shift the whole queue."""
 _RESERVED = 1 << 29
 _PENDING, _NO_FLAGS = JobState.PENDING, JobFlag.NONE
 
@@ -48,8 +51,11 @@ class Queue:
         moved = [job_id for job_id in ids if places.get(job_id) != self._places.get(job_id)]
         if len(moved) > len(cluster.pending) // 4 + 100:
             return Queue(cluster, now_s)
-        for job_id in moved:
-            self._move(job_id, places.get(job_id))
+        if len(moved) > _ONE_BY_ONE:
+            self._move_all(moved, places)
+        else:
+            for job_id in moved:
+                self._move(job_id, places.get(job_id))
         if moved:
             self.order = tuple(self._ids)
         return self
@@ -66,6 +72,19 @@ class Queue:
                     rank = ranks[kind] = -tier - (_RESERVED if spec.reservation else 0)
                 places[job.id] = rank, -job.priority, job.submit_s, job.id
         return places
+
+    def _move_all(self, ids: list[int], places: dict[int, _Place]) -> None:
+        gone = {job_id for job_id in ids if self._places.pop(job_id, None) is not None}
+        come = sorted((job_id for job_id in ids if job_id in places), key=places.__getitem__)
+        self._places.update((job_id, places[job_id]) for job_id in come)
+        stay = [*filterfalse(gone.__contains__, self._ids)] if gone else self._ids
+        self._ids, start = [], 0
+        for job_id in come:
+            end = bisect_left(stay, places[job_id], start, key=self._places.__getitem__)
+            self._ids += stay[start:end]
+            self._ids.append(job_id)
+            start = end
+        self._ids += stay[start:]
 
     def _move(self, job_id: int, place: _Place | None) -> None:
         if job_id in self._places:
