@@ -101,7 +101,7 @@ def census(
     for rest in (cluster.jobs[each] for each in cluster.arrays if each in cluster.pending):
         if rest.array is not None and rest.array.waiting and not (hides and hides(rest)):
             pending += rest.array.waiting.bit_count() - 1
-    total, down = len(nodes), sum(1 for node in nodes if not node.is_up)
+    total, down = len(nodes), sum(1 for node in nodes if node.is_missed)
     return {
         "nodes": {"total": total, "up": total - down, "down": down},
         "jobs": {"running": running, "pending": pending},

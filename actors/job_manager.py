@@ -140,6 +140,8 @@ class JobManager(GenServer[ControllerEnvironment]):
             self._follow_programs()
         with self._failures.of("triggers for controllers"):
             self._tell_of_controller()
+        if self._cluster().settings.power is not None:
+            self._execute(c.LookAtPower(now_s=int(self.now_s()), is_new_leader=True))
         with self._failures.of("times of jobs"):
             self._look_at_the_clock(int(self.now_s()), state)
 

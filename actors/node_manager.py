@@ -230,7 +230,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.cast(CONSENSUS, m.propose(command))
         if sent.done:
             return
-        if not sent.reached and not state.failures.get(name):
+        if not sent.reached and name not in state.failures:
             log.info("node did not answer", node=name, reason=sent.error)
         if sent.task.kind in (agent.Kind.PING, agent.Kind.REGISTER):
             if not sent.reached:
@@ -247,8 +247,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def _silent(self, name: str, state: State) -> None:
         """Count a heartbeat that was not answered: first the node is marked, then it is down."""
-        failures = state.failures[name] = state.failures.get(name, 0) + 1
         node = self._cluster().nodes.get(name)
+        if node is not None and (node.sleep or node.is_off):  # one that is powering up has ResumeTimeout
+            state.failures[name] = 0
+            return
+        failures = state.failures[name] = state.failures.get(name, 0) + 1
         if node is None or node.state is NodeState.DOWN:
             return
         down = failures >= self.system.env.config.beats_until_down
@@ -311,4 +314,4 @@ def _devices_are_untold(node: Node) -> bool:
 
 
 def _is_watched(node: Node) -> bool:
-    return node.state is not NodeState.FUTURE and not node.flags & NodeFlag.POWERED_DOWN
+    return node.state is not NodeState.FUTURE and not node.flags & (NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN)

@@ -55,6 +55,9 @@ PARTS = {
         "node node_daemon slurm/test_real_slurmd.py slurm/test_real_slurmd_faults.py slurm/test_node_programs.py"
         " slurm/test_sackd.py slurm/test_dynamic_nodes.py faults/test_dynamic_nodes.py",
     ),
+    "power": Part(
+        "nodes that are powered up and down: 100 of them beside slurmctld, in simulation, as containers", 2, "power"
+    ),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
         13,

@@ -267,7 +267,7 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 
 
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
-    if node.facts is None or node.state is not NodeState.IDLE:
+    if node.facts is None or node.state is not NodeState.IDLE or node.sleep:
         return (yield from _register(task, attempt, cluster, node, env))
     said = (yield from _call(node, MessageType.REQUEST_PING, None, env)).body
     load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None

@@ -130,7 +130,7 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
     node, job = cluster.nodes.get(task.node), cluster.jobs.get(task.job_id)
     if task.kind is Kind.LOOK_FOR_SUBMITTER:
         return job is not None and allocators.is_unused(cluster, job)
-    if node is None:
+    if node is None or node.is_off or (node.sleep and task.kind not in (Kind.PING, Kind.REGISTER)):
         return False
     match task.kind:
         case Kind.PROLOG:

@@ -4,18 +4,21 @@ A daemon with threads had better not fork, and a program must not outlive the co
 process does nothing but fork, wait and kill. It reads one JSON object a line:
 
     {"run": 7, "argv": [...], "env": {...}, "names": {"VAR": ["user" | "group", number]},
-     "uid": null | number, "login": false, "limit_s": 0}        begin a program
-    {"end": 7}                                                 kill it; nothing is said of it any more
+     "files": {"VAR": "text"}, "uid": null | number, "login": false, "limit_s": 0}     begin a program
+    {"end": 7}                                              kill it; nothing is said of it any more
 
 and writes one for each program that has ended by itself, or could not begin:
 
     {"run": 7, "status": 256, "error": null, "output": "the first of what it printed"}
 
 `names` are variables that hold the name of a user or group; looking it up may take long where there is a directory
-server, which holds up nobody but programs. `login` gives the program its user's HOME, USER, LOGNAME and SHELL and a
-PATH. A keeper that is not root runs what is not `login` as itself, whatever `uid` says. A program is the leader of a
-session of its own, has nothing open but /dev/null and a pipe for what it prints, and is killed with its group when
-its time is up, when it is told so, and when the controller is gone: when the input ends.
+server, which holds up nobody but programs. `files` are variables that name a file with that text, which is the
+program's for as long as it runs.
+
+`login` gives the program its user's HOME, USER, LOGNAME and SHELL and a PATH. A keeper that is not root runs what is
+not `login` as itself, whatever `uid` says. A program is the leader of a session of its own, has nothing open but
+/dev/null and a pipe for what it prints, and is killed with its group when its time is up, when it is told so, and when
+the controller is gone: when the input ends.
 Standard library only; started without site packages.
 """
 
@@ -30,7 +33,10 @@ import selectors
 import signal
 import subprocess
 import sys
+import tempfile
 import time
+from contextlib import ExitStack, suppress
+from pathlib import Path
 from typing import Any
 
 MOST_OUTPUT = 2000
@@ -43,8 +49,9 @@ _libc = ctypes.CDLL(None)
 class Running:
     """A program that has begun."""
 
-    def __init__(self, number: int, process: subprocess.Popen[bytes], until_s: float) -> None:
+    def __init__(self, number: int, process: subprocess.Popen[bytes], until_s: float, files: ExitStack) -> None:
         self.number = number
+        self.files = files
         self.process = process
         self.until_s = until_s
         self.output = b""
@@ -91,6 +98,7 @@ class Keeper:
         finally:
             for running in list(self._running.values()):
                 running.kill()
+                running.files.close()
 
     def _look_for_ends(self) -> None:
         os.read(self._signals, 1 << 16)
@@ -123,12 +131,14 @@ class Keeper:
     def _begin(self, order: dict[str, Any]) -> None:
         number = order["run"]
         try:
-            process = _started(order)
+            with ExitStack() as so_far:
+                process = _started(order, so_far)
+                files = so_far.pop_all()
         except (OSError, subprocess.SubprocessError, KeyError, ValueError) as error:
             _say(number, 0, f"cannot run {order['argv'][0]}: {error}", b"")
             return
         until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
-        running = Running(number, process, until_s)
+        running = Running(number, process, until_s, files)
         self._running[number] = running
         assert process.stdout is not None
         os.set_blocking(process.stdout.fileno(), False)
@@ -168,9 +178,10 @@ class Keeper:
         if running.process.stdout.fileno() in self._selector.get_map():
             self._selector.unregister(running.process.stdout.fileno())
         running.process.stdout.close()
+        running.files.close()
 
 
-def _started(order: dict[str, Any]) -> subprocess.Popen[bytes]:
+def _started(order: dict[str, Any], files: ExitStack) -> subprocess.Popen[bytes]:
     environment = dict(order["env"])
     for variable, (kind, number) in order["names"].items():
         environment[variable] = _name(kind, number)
@@ -186,10 +197,27 @@ def _started(order: dict[str, Any]) -> subprocess.Popen[bytes]:
         entry = pwd.getpwuid(uid)
         groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
         become = {"user": uid, "group": entry.pw_gid, "extra_groups": groups}
+    for variable, text in order.get("files", {}).items():
+        environment[variable] = _written(text, become.get("user", -1), files)
     return subprocess.Popen(
         order["argv"], env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         start_new_session=True, umask=0o022, preexec_fn=_die_with_me, **become,
     )  # fmt: skip
+
+
+def _written(text: str, uid: int, files: ExitStack) -> str:
+    """The path of a new file that only this user may read."""
+    descriptor, path = tempfile.mkstemp(prefix="flurm-program-")
+    files.callback(_remove, path)
+    with open(descriptor, "w", encoding="utf-8") as file:
+        file.write(text)
+        os.fchown(descriptor, uid, -1)
+    return path
+
+
+def _remove(path: str) -> None:
+    with suppress(OSError):  # the program may have
+        Path(path).unlink()
 
 
 def _die_with_me() -> None:

@@ -27,6 +27,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.power import IS_OFF
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import (
@@ -69,6 +70,10 @@ _NODE_ORDERS = {
     NodeStateFlag.DRAIN: "drain",
     NodeStateFlag.FAIL: "fail",
     NodeStateFlag.NO_RESPOND: "no_respond",
+    NodeStateFlag.POWER_DOWN: "power_down",
+    NodeStateFlag.POWER_DOWN | NodeStateFlag.POWER_DRAIN: "power_down_asap",
+    NodeStateFlag.POWER_DOWN | NodeStateFlag.POWERED_DOWN: "power_down_force",
+    NodeStateFlag.POWER_UP: "power_up",
     NodeStateFlag.REBOOT_CANCEL: "cancel_reboot",
     NodeStateFlag.RESUME: "resume",
     NodeStateFlag.UNDRAIN: "undrain",
@@ -84,6 +89,8 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
         state = _NODE_ORDERS.get(record.node_state)  # type: ignore[call-overload]
         if state is None:
             return Rejected(Refusal.INVALID_NODE_STATE)
+        if state.startswith("power_") and context.cluster.settings.power is None:
+            return Rejected(Refusal.INVALID_NODE_STATE, IS_OFF)
     if not has_active_features(record, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
     command = UpdateNode(
@@ -228,6 +235,7 @@ _PARTITION_FLAGS = {
     "requires_reservation": (PartitionFlag.REQ_RESV, PartitionFlag.REQ_RESV_CLR),
     "least_loaded": (PartitionFlag.LLN, PartitionFlag.LLN_CLR),
     "exclusive_user": (PartitionFlag.EXCLUSIVE_USER, PartitionFlag.EXC_USER_CLR),
+    "powers_down_on_idle": (PartitionFlag.PDOI, PartitionFlag.PDOI_CLR),
 }
 
 

@@ -12,6 +12,7 @@ from flurm import __version__
 from flurm.bridge import users
 from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
 from flurm.config.accounting import accounting_of
+from flurm.config.power import power_saving_of
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import scheduling_of
 from flurm.core.commands import Configure
@@ -56,6 +57,11 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
     """The command that makes a cluster what the configuration says."""
     settings = _settings(config)
     nodes = tuple(node_of(each, index, now_s) for index, each in enumerate(config.nodes))
+    if settings.power is not None:
+        nodes = tuple(
+            node.with_(flags=NodeFlag.CLOUD) if each.state.upper() == "CLOUD" else node
+            for node, each in zip(nodes, config.nodes, strict=True)
+        )
     partitions = tuple(_partition(each) for each in config.partitions)
     return Configure(
         now_s=now_s,
@@ -110,16 +116,19 @@ def _settings(config: Config) -> Settings:
         prolog_limit_s=config.prolog_limit_s,
         epilog_limit_s=config.epilog_limit_s,
         mail_program=config.mail_prog or DEFAULT_MAIL_PROGRAM,
-        resume_timeout_s=config.resume_timeout or 60,
+        resume_timeout_s=config.resume_timeout or _LONGEST_S,
         reboot_program=config.reboot_program if config.reboot_from_controller else None,
         user_triggers=config.allow_user_triggers,
         cpus_per_gpu=config.def_cpu_per_gpu,
         memory_per_gpu_mib=config.def_mem_per_gpu,
         selection=tuple(word for word in SELECTION if word in config.select_type_parameters.lower()),
         jobs_may_spare_cores=config.allow_spec_resources_usage,
+        power=power_saving_of(config),
     )
 
 
+_LONGEST_S = 0xFFFF
+"""What ResumeTimeout=INFINITE comes to."""
 DEFAULT_MAIL_PROGRAM = "/bin/mail"
 """/usr/bin/mail where this one is not; who runs it looks."""
 
@@ -212,6 +221,10 @@ def _partition(partition: PartitionConfig) -> Partition:
         billing_weights=partition.tres_billing_weights,
         cpus_per_gpu=partition.def_cpu_per_gpu or 0,
         memory_per_gpu_mib=partition.def_mem_per_gpu or 0,
+        suspend_time_s=partition.suspend_time,
+        suspend_timeout_s=partition.suspend_timeout,
+        resume_timeout_s=partition.resume_timeout,
+        powers_down_on_idle=partition.power_down_on_idle,
         **same,
     )
 

@@ -11,6 +11,7 @@ from flurm.bridge import config_files as files
 from flurm.bridge import rights
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
+from flurm.bridge.nodes.power_saving import config_in_force
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import config as show_config
 from flurm.bridge.shown import licenses as show_licenses
@@ -85,7 +86,7 @@ def build_info(request: wire.LastUpdate, context: Context) -> Answer:
     if is_unchanged(request.last_update, context.started_s):
         return NO_CHANGE
     shown = show_config.build_info(
-        context.config,
+        config_in_force(context),
         context.version,
         context.now_s,
         started_s=context.started_s,

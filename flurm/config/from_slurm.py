@@ -23,7 +23,7 @@ from flurm.config.slurmconf.keys import Key
 from flurm.config.slurmconf.kinds import port_range
 from flurm.config.topology import switches_beside
 from flurm.config.values import Parser, port, strings
-from protocol.hostlist import expand, in_order
+from protocol.hostlist import expand, fold, in_order
 
 _PER_HOST = ("hostname", "address", "bcast_address", "port")
 _NODE = {each.target: each.parse for each in settings.NODE}
@@ -69,9 +69,13 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
         plugin = last["TopologyPlugin"].value if "TopologyPlugin" in last else None
         found["switches"] = switches_beside(conf.path, plugin, [each.name for each in site_nodes], warnings)
     found["cgroup"] = settings_beside(conf.path, warnings)
+    texts = raw(conf)
+    if "SuspendExcNodes" in last and conf.records["NodeSet"]:
+        with faults:
+            texts["SuspendExcNodes"] = _without_sets(last["SuspendExcNodes"], _node_sets(conf, site_nodes, Faults(())))
     faults.raise_all()
     found = {name: value for name, value in found.items() if name not in SiteSettings.__struct_fields__}
-    found |= {"slurm_conf": conf.path, "slurm": raw(conf)}
+    found |= {"slurm_conf": conf.path, "slurm": texts}
     return Site(found, controllers, site_nodes, site_partitions)
 
 
@@ -309,6 +313,18 @@ def _node_sets(conf: Parsed, known: tuple[NodeConfig, ...], faults: Faults) -> d
                 members += _checked(named, _expanded(named), known)
         found[record.name.value] = members
     return found
+
+
+def _without_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:
+    """Return SuspendExcNodes with the nodes of the sets that it names."""
+    words: list[str] = []
+    for word in strings(setting.value):
+        name, colon, count = word.partition(":")
+        lists = strings(fold(sets[name])) if name in sets else (name,)
+        if colon and len(lists) > 1:
+            raise setting.wrong(f"expected a count behind nodes that one list with brackets names, {name} has several")
+        words += [each + colon + count for each in lists]
+    return ",".join(words)
 
 
 def _members(

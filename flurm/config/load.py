@@ -14,6 +14,7 @@ import msgspec
 
 import flurm.config.from_slurm as from_slurm
 import flurm.config.nodes as nodes
+import flurm.config.power as power
 import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
 from flurm.config.errors import nearest
@@ -75,6 +76,7 @@ class _Loader:
         config = Config(**base)
         config = self._with_members(config, site, "embedded_node" in given)
         self._check(config)
+        power.check(config, self.warnings)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _site(self) -> "from_slurm.Site | None":

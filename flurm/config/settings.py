@@ -209,7 +209,7 @@ PARTITION = (
     Key("root_only", v.flag),
     Key("select_type_parameters", v.text),
     Key("state", v.one_of("UP", "DOWN", "DRAIN", "INACTIVE")),
-    Key("suspend_time", v.seconds),
+    Key("suspend_time", v.seconds_or_never),
     Key("suspend_timeout", v.seconds),
     Key("topology", v.name),
     Key("tres_billing_weights", v.text),

@@ -103,6 +103,17 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     scron_enable: bool = False
     scron_explicit_scancel: bool = False
 
+    resume_program: str | None = None
+    resume_fail_program: str | None = None
+    resume_rate: int = 300
+    suspend_program: str | None = None
+    suspend_rate: int = 60
+    suspend_time: int | None = None
+    suspend_timeout: int = 30
+    cloud_dns: bool = False
+    cloud_reg_addrs: bool = False
+    idle_on_node_suspend: bool = False
+    keep_power_save_settings: bool = False
     suspend_exc_nodes: tuple[str, ...] = ()
     suspend_exc_parts: tuple[str, ...] = ()
     suspend_exc_states: tuple[str, ...] = ()

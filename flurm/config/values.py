@@ -115,6 +115,12 @@ def over_time_limit(value: object) -> int:
     return 65535 if found is None else found
 
 
+def seconds_or_never(value: object) -> int:
+    """A span in seconds where leaving it out means something else; 2**32 - 1 where unlimited, as Slurm has it."""
+    found = seconds(value)
+    return 0xFFFFFFFF if found is None else min(found, 0xFFFFFFFF)
+
+
 def seconds(value: object) -> int | None:
     """A span in seconds: a number or Slurm's text; None where unlimited."""
     if is_unlimited(value):

@@ -35,6 +35,7 @@ from flurm.core.jobs import (
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
+from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome
 from flurm.core.policy import priority, usage
 from flurm.core.records.cluster import Cluster
@@ -99,6 +100,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RebootNodes: reboots.request,
     c.LookAtReboots: reboots.look,
     c.RebootTold: reboots.told,
+    c.LookAtPower: power.look,
+    c.KeepPowered: power.keep,
     c.CloseQueue: submission.close_queue,
     c.OpenQueue: submission.open_queue,
     c.Configure: configuration.configure,

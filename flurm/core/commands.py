@@ -403,6 +403,8 @@ class RegisterNode(Command, frozen=True):
     joins: Node | None = None
     """Where the daemon wants to be a node without being configured (`slurmd -Z`): what it says it is."""
     found: Devices | None = None
+    reached_at: tuple[str, str] | None = None
+    """Address and host name of a CLOUD node that is wherever it has been started."""
 
 
 class NodesResponded(Command, frozen=True):
@@ -566,6 +568,22 @@ class RebootTold(Command, frozen=True):
     """Which reboot it was told of."""
 
 
+class LookAtPower(Command, frozen=True):
+    """Power nodes up and down, give up those that did not come, let jobs go on whose nodes have. Reply: Done."""
+
+    is_new_leader: bool = False
+    """Nothing of that: nodes that are powering up have their time anew."""
+
+
+class KeepPowered(Command, frozen=True):
+    """An administrator says what is not to be powered down. Reply: Done or Rejected."""
+
+    user_id: int
+    what: str
+    """One of "nodes", "partitions" or "states"."""
+    words: tuple[str, ...] = ()
+
+
 class CloseQueue(Command, frozen=True):
     """Take no new jobs until OpenQueue; what waits and runs goes on. Reply: Done or Rejected."""
 
@@ -623,7 +641,7 @@ AnyCommand = (
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin
     | ProgramDone | RemindJobs | SetTrigger | ClearTriggers | ControllerEvent | RunTriggers
-    | RebootNodes | LookAtReboots | RebootTold
+    | RebootNodes | LookAtReboots | RebootTold | LookAtPower | KeepPowered
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
     | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
     | SetCrontab | Recur

@@ -13,6 +13,7 @@ from flurm.core.effects import Effect, PingNodes, ScheduleSoon
 from flurm.core.jobs import lifecycle
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import is_dynamic, members, renumbered
+from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import expand
 from flurm.core.policy.priority import lined_up
@@ -24,8 +25,9 @@ from flurm.core.records.registry import with_site, with_tres
 from flurm.core.records.tables import put, recounted
 from flurm.core.records.triggers import TriggerKind
 
+_PLACE = ("hostname", "address")
 _CONFIGURED = (
-    "hostname", "address", "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
+    "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
     "real_memory_mib", "tmp_disk_mib", "weight", "features", "gres", "system_cores", "system_memory_mib",
 )  # fmt: skip
 
@@ -35,6 +37,7 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     fresh = not cluster.nodes and not cluster.jobs
     changed = _of_cluster(command.fingerprint) != _of_cluster(cluster.fingerprint) or not command.keep_changes
     cluster, effects = _drop_nodes(cluster, command)
+    saving = cluster.settings.power
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
         cluster = lined_up(cluster)
     cluster = cluster.with_(
@@ -57,13 +60,14 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         cluster = cluster.with_(partitions=Map())
     for partition in command.partitions:
         cluster = _put_partition(cluster, partition)
+    cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s)
     cluster, failed = _fail_displaced(cluster, command.now_s)
     cluster = cluster.with_(
         nodes_changed_s=command.now_s, partitions_changed_s=command.now_s, jobs_changed_s=command.now_s
     )
     cluster = note(cluster, TriggerKind.RECONFIG)
     pings = PingNodes(tuple(node.name for node in command.nodes))
-    return Outcome(cluster, effects=(*effects, *failed, pings, ScheduleSoon()))
+    return Outcome(cluster, effects=(*effects, *unpowered, *failed, pings, ScheduleSoon()))
 
 
 def _of_cluster(fingerprint: str) -> str:
@@ -143,7 +147,9 @@ def _put_configured(cluster: Cluster, node: Node, changed: bool) -> Cluster:
         flags = known.flags & ~NodeFlag.DYNAMIC_NORM
         known, changed = known.with_(flags=flags, declared=None, partitions=()), True
     if changed:
-        known = known.with_(**{name: getattr(node, name) for name in _CONFIGURED})
+        # Where a CLOUD node is, its daemon or ResumeProgram may have said.
+        stays = node.flags & NodeFlag.CLOUD and (known.has_told_address or node.address == node.name)
+        known = known.with_(**{name: getattr(node, name) for name in _CONFIGURED + (() if stays else _PLACE)})
     return cluster.with_(nodes=cluster.nodes.set(node.name, known))
 
 

@@ -53,6 +53,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
   (`flurm.core.nodes.registration`);
+- several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);

@@ -107,7 +107,7 @@ def _partitions(context: Context) -> Iterator[Metric]:
 def _nodes(nodes: list[Node]) -> Iterator[Metric]:
     idle = allocated = down = 0
     for node in nodes:
-        if not node.is_up:
+        if node.is_missed:
             down += 1
         elif node.shown_state in (NodeState.ALLOCATED, NodeState.MIXED):
             allocated += 1

@@ -167,7 +167,7 @@ _FILES = {
     ("hardware", "nodes", "cpus_efctv"), ("hardware", "nodes", "tres_fmt_str"),
     ("hardware", "partitions", "tres_fmt_str"),
     ("gpu", "nodes", "tres_fmt_str"), ("gpu", "partitions", "tres_fmt_str"),
-    ("cloud", "nodes", "node_state"), ("control-machine", "nodes", "node_state"),
+    ("control-machine", "nodes", "node_state"),
     ("memory-limits", "partitions", "max_mem_per_cpu"),
 }  # fmt: skip
 KNOWN_OF_FILES = {

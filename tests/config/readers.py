@@ -16,7 +16,18 @@ from pathlib import Path
 from tests.config.core_rules import ROOT, unruled
 
 CONFIG = ROOT / "flurm/config"
-ACTING = ("accounting", "addresses", "auth", "configless", "drop_in", "membership", "munge_key", "nodes", "scheduling")
+ACTING = (
+    "accounting",
+    "addresses",
+    "auth",
+    "configless",
+    "drop_in",
+    "membership",
+    "munge_key",
+    "nodes",
+    "power",
+    "scheduling",
+)
 """Modules of flurm.config that do something by a setting."""
 PARTS = ("NodeConfig", "PartitionConfig")
 RECORDS = ("Config", "SlurmdConfig", *PARTS)

@@ -193,7 +193,7 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder) / "slurm.conf"
         path.write_text(
-            "KilWait=3\nPrEpPlugins=/x.sh\nPrivateData=none\nSlurmdDebug=info\nPartitionName=a SuspendTime=9\n"
+            "KilWait=3\nPrEpPlugins=/x.sh\nPrivateData=none\nSlurmdDebug=info\nPartitionName=a Topology=t\n"
         )
         (path.parent / "cgroup.conf").write_text("ConstrainCore=yes\n")
         done = CliRunner().invoke(command, [str(path)])
@@ -201,7 +201,7 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
     assert done.exit_code == 1
     assert "2 wrong:\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
     assert "slurm.conf:2: PrEpPlugins = '/x.sh': no program is run at that moment yet" in told
-    assert "slurm.conf:5: PartitionName SuspendTime = '9'" in told and "PrivateData" not in told
+    assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
 
 
 def test_check_config_is_content_with_a_good_file():

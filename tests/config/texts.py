@@ -80,7 +80,7 @@ KNOWN = {
 }  # fmt: skip
 """Why lines differ in any file, with patterns of them; docs/slurm-conf.md says the same."""
 KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {
-    "cloud": {"nothing is powered down or up": (r"State=", "ReconfigFlags")},
+    "cloud": {"every release is shown the flags of all": ("ReconfigFlags",)},
     "flags": {"jobs cannot ask for frequencies": ("CpuFreq",)},
     "gpu": {"billing weights are shown, nothing is billed": ("billing=",)},
     "hardware": {"cores and memory of the system are not set aside, CPUs not bound": (

@@ -68,6 +68,13 @@ def test_an_exit_code_a_signal_and_what_was_printed_are_told(keeper, told):
     assert told.get(timeout=PATIENCE_S) == Ended(2, int(signal.SIGTERM))
 
 
+def test_a_file_is_the_programs_own_for_as_long_as_it_runs(keeper, told):
+    uid = 65534 if os.geteuid() == 0 else os.geteuid()
+    keeper.begin(shell(1, 'cat "$F"; stat -c " %a %u %n" "$F"') | {"files": {"F": "text"}, "uid": uid})
+    *seen, path = told.get(timeout=PATIENCE_S).output.split()
+    assert seen == ["text", "600", str(uid)] and not Path(path).exists()
+
+
 def test_a_program_that_is_not_there_is_told_of_and_the_next_one_runs(keeper, told):
     keeper.begin(order(1, "/nonexistent/program"))
     first = told.get(timeout=PATIENCE_S)

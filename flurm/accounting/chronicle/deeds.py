@@ -23,7 +23,7 @@ ACTIONS: dict[type, str] = {
     c.CreateJoinToken: "create token", c.RevokeJoinToken: "revoke token", c.CloseQueue: "drain cluster",
     c.OpenQueue: "resume cluster", c.Ordered: "order", c.Configure: "configure", c.SuspendJob: "suspend job",
     c.Reserve: "update reservation", c.Unreserve: "delete reservation", c.SetUsage: "set usage",
-    c.SetCrontab: "set crontab", c.EndLogin: "log out",
+    c.SetCrontab: "set crontab", c.EndLogin: "log out", c.KeepPowered: "keep powered",
 }  # fmt: skip
 _TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
 _NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", *_TARGETS}

@@ -10,7 +10,16 @@ from flurm.accounting.reports import Report
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown import jobs as shown
 from flurm.bridge.shown.resources import Sizes
-from flurm.core.commands import AnyCommand, BatchEnded, KillJob, KillJobs, NodesMissing, RegisterNode, UpdateNode
+from flurm.core.commands import (
+    AnyCommand,
+    BatchEnded,
+    KillJob,
+    KillJobs,
+    LookAtPower,
+    NodesMissing,
+    RegisterNode,
+    UpdateNode,
+)
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
@@ -59,14 +68,15 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if was is not None:
         if was.state.is_finished and job.state.is_finished:
             return
-        if _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies):
+        is_as_before = _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies)
+        if is_as_before and not (was.awaits_nodes and was.start_s != job.start_s):
             return
         if runs(was) and was.state is not job.state and JobState.SUSPENDED in (was.state, job.state):
             yield Dbd.DBD_JOB_SUSPEND, _pause(was, command.now_s, cluster)
             if runs(job):
                 return
         if runs(was) and was.queued_s != job.queued_s:
-            has_lost_a_node = isinstance(command, NodesMissing | RegisterNode | UpdateNode)
+            has_lost_a_node = isinstance(command, LookAtPower | NodesMissing | RegisterNode | UpdateNode)
             how = (
                 JobStateFlag.RESIZING if runs(job) else JobState.NODE_FAIL if has_lost_a_node else JobStateFlag.REQUEUE
             )

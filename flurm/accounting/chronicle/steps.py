@@ -32,7 +32,7 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     command, after = change.command, change.outcome.cluster
     if job.script.digest is not None:
         yield from _of_script(was, job, change)
-    if after.accounting.has_extern_steps and runs(was) != runs(job):
+    if after.accounting.has_extern_steps and _is_on(was) != _is_on(job):
         yield _of_extern(job, change)
     then, now = (
         {step.id: step for step in each.steps.get(job.id, NO_STEPS).running} for each in (change.before, after)
@@ -47,9 +47,14 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
         yield from (_end(job, step, command.now_s, is_told=True) for step in late)
 
 
+def _is_on(job: Job | None) -> bool:
+    """Whether it runs, on nodes that are there."""
+    return job is not None and runs(job) and not job.awaits_nodes
+
+
 def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH, (), job.start_s)
-    if runs(job) and not runs(was) and job.allocation is not None:
+    if _is_on(job) and not _is_on(was) and job.allocation is not None:
         host = after.nodes[job.node_names[0]]
         shares = tuple(
             StepShare(host.name, s.cores, s.held, 1, s.gres) for s in job.allocation.shares if s.node == host.index
@@ -57,7 +62,7 @@ def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
         yield _start(after, job, step.with_(shares=shares))
     elif isinstance(command, BatchEnded) and command.job_id == job.id and not command.slurm_rc:
         yield _end(job, step.with_(exit_status=command.exit_status, used=command.used), command.now_s, is_told=True)
-    elif runs(was) and not runs(job):
+    elif _is_on(was) and not runs(job):
         yield _end(job, step, command.now_s, is_told=False)
 
 

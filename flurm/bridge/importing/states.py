@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
+from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import (
@@ -32,7 +32,10 @@ from protocol.versions import Version
 __all__ = ["changed_partition", "is_dynamic", "joined", "node_of", "uncarried_flags"]
 
 _BASE = 0xF
-_CARRIED = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.NO_RESPOND | NodeFlag.INVALID_REG | NodeFlag.DYNAMIC_NORM
+_CARRIED = (
+    NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.NO_RESPOND | NodeFlag.INVALID_REG | NodeFlag.DYNAMIC_NORM
+    | NodeFlag.POWERED_DOWN
+)  # fmt: skip
 _PASSING = NodeStateFlag.COMPLETING | NodeStateFlag.PLANNED | NodeStateFlag.CLOUD | NodeStateFlag.RES
 """Flags that come from elsewhere: jobs, plans, the configuration, reservations."""
 _RELEASE = re.compile(r"(\d+)\.(\d+)")
@@ -46,6 +49,7 @@ def node_of(info: NodeInfo, node: Node) -> Node:
     changed = node.with_(
         state=state,
         flags=flags,
+        sleep=Sleep.AWAKE,  # the first round of power saving goes by the flags
         reason=info.reason or None,
         reason_s=info.reason_time,
         reason_uid=info.reason_uid if info.reason else 0xFFFFFFFE,
@@ -111,7 +115,7 @@ def _releases() -> Iterator[tuple[int, tuple[int, int]]]:
 
 
 def uncarried_flags(info: NodeInfo) -> list[str]:
-    """What goes on with the node that FLURM does not take over: power saving, reboots, maintenance."""
+    """What goes on with the node that FLURM does not take over: powering up or down, reboots, maintenance."""
     left = info.node_state & ~_BASE & ~int(_CARRIED) & ~int(_PASSING)
     return [str(flag.name) for flag in NodeStateFlag if left & flag]
 

@@ -2,41 +2,46 @@
 
 The environment of PrologSlurmctld, EpilogSlurmctld and MailProg is the job's, in Slurm's variables, and nothing else
 (slurm.conf(5), Prolog and Epilog Scripts); it is what slurmctld 22.05 was seen to set, and three that 24.11 has beside
-that (start, end, sharing). A trigger's program has its user's.
+that (start, end, sharing). A trigger's program has its user's; those of power saving have the controller's PATH.
 """
 
 from __future__ import annotations
 
+import os
 import shlex
 from pathlib import Path
 from typing import Any
 
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
+from flurm.bridge.nodes.power_saving import resume_file, sharing_word
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
-from flurm.core.around.programs import MAIL, TRIGGER
+from flurm.core.around.programs import MAIL, POWER, RESUME, TRIGGER
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
-from protocol.hostlist import fold
+from protocol.hostlist import expand, fold
 
 __all__ = ["order_of"]
 
 _OTHER_MAIL_PROGRAM = "/usr/bin/mail"
-_SHARING = {0: "NO", 1: "YES", 2: "USER"}
 
 
 def order_of(run: ProgramRun, place: int, cluster: Cluster, config: Config) -> dict[str, Any]:
     """The order to the keeper (actors.programs.keeper) for the `place`-th program of a run."""
     environment, names = _of_job(run.job, cluster) if run.job is not None else ({}, {})
     environment |= dict(run.variables)
-    if run.kind == TRIGGER and config.slurm_conf:
+    if run.kind in (TRIGGER, *POWER) and config.slurm_conf:
         environment["SLURM_CONF"] = config.slurm_conf
+    if run.kind in POWER:
+        run = run.with_(arguments=(fold(expand(run.arguments[0])),))  # in the brackets that Slurm would write
+        environment["PATH"] = os.environ.get("PATH", os.defpath)
     return {
         "run": run.id,
         "argv": [_as_c_reads(word) for word in (*_program(run, place), *run.arguments)],
         "env": {name: _as_c_reads(value) for name, value in environment.items()},
         "names": names,
+        "files": {"SLURM_RESUME_FILE": resume_file(cluster, run.arguments[0])} if run.kind == RESUME else {},
         "uid": cluster.settings.slurm_user_id if run.user_id is None else run.user_id,
         "login": run.kind == TRIGGER,
         "limit_s": run.limit_s,
@@ -75,7 +80,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_LICENSES": spec.licenses,
         "SLURM_JOB_NAME": script.name,
         "SLURM_JOB_NODELIST": fold(job.node_names) if job.node_names else "(null)",
-        "SLURM_JOB_OVERSUBSCRIBE": "OK" if spec.exclusive is None else _SHARING.get(spec.exclusive, "OK"),
+        "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job),
         "SLURM_JOB_PARTITION": job.partition,
         "SLURM_JOB_QOS": spec.qos,
         "SLURM_JOB_RESTART_COUNT": job.restarts,

@@ -55,7 +55,7 @@ class HealthChecks(NamedTuple):
         return names[(first + count - 1) % len(names)]
 
     def _wants(self, node: Node) -> bool:
-        if node.facts is None or node.flags & NodeFlag.NO_RESPOND or node.state is NodeState.FUTURE:
+        if node.facts is None or node.flags & NodeFlag.NO_RESPOND or node.state is NodeState.FUTURE or node.is_off:
             return False
         return "any" in self.states or bool(self.states & _states_of(node))
 

@@ -80,12 +80,24 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             since_s=said_s - context.config.batch_start_timeout,
             startup=bool(record.flags & RegistrationFlag.RESP),
             joins=_joins(name, record, context),
+            reached_at=_reached_at(name, record, context),
             drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
             found=node_gres.found_in(record.gres_info, context.version)
             if context.cluster.machine_version >= 2
             else None,
         )
     )
+
+
+def _reached_at(name: str, record: wire.NodeRegistration, context: Context) -> tuple[str, str] | None:
+    """Where a CLOUD node has come from, if the site wants that, or has neither an address for it nor DNS."""
+    node, config = context.cluster.nodes.get(name), context.config
+    if context.cluster.settings.power is None or node is None or not node.flags & NodeFlag.CLOUD:
+        return None
+    is_unknown = (node.has_told_address or node.address == name) and not config.cloud_dns
+    if not context.peer[0] or not (config.cloud_reg_addrs or is_unknown):
+        return None
+    return context.peer[0], record.hostname or name
 
 
 def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:

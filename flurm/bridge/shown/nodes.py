@@ -38,6 +38,8 @@ class Load(NamedTuple):
 Loads = Callable[[str], Load | None]
 
 _NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
+_MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD
+_SHOWN_FLAGS = ~int(NodeFlag.POWER_DRAIN)
 _NO_CLUSTER = Cluster()
 _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
 _UNKNOWN_LOAD = Load(NO_VAL, NO_VAL64)
@@ -117,8 +119,10 @@ def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = fro
 
 
 def aliases(cluster: Cluster, job: Job) -> str | None:
-    """`name:[address]:host` of those of a job's nodes that are in no slurm.conf."""
-    nodes = (e for e in map(cluster.nodes.get, job.node_names) if e is not None and e.flags & NodeFlag.DYNAMIC_NORM)
+    """`name:[address]:host` of those of a job's nodes whose places are in no slurm.conf; "TBD" until they are there."""
+    nodes = [e for e in map(cluster.nodes.get, job.node_names) if e is not None and e.flags & _MOVABLE]
+    if nodes and job.awaits_nodes:
+        return "TBD"
     return ",".join(f"{e.name}:[{e.address or e.hostname or e.name}]:{e.hostname or e.name}" for e in nodes) or None
 
 
@@ -127,7 +131,7 @@ def state_word(node: Node) -> int:
     base = node.shown_state
     if base is NodeState.MIXED:
         base = NodeState.ALLOCATED
-    return int(base) | int(node.flags)
+    return int(base) | int(node.flags) & _SHOWN_FLAGS
 
 
 def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Cluster = _NO_CLUSTER) -> NodeInfo:

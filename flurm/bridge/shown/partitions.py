@@ -67,9 +67,9 @@ def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
         priority_job_factor=partition.priority_job_factor,
         priority_tier=partition.priority_tier,
         state_up=int(partition.state),
-        resume_timeout=NO_VAL16,
-        suspend_timeout=NO_VAL16,
-        suspend_time=NO_VAL,
+        resume_timeout=NO_VAL16 if partition.resume_timeout_s is None else min(partition.resume_timeout_s, 0xFFFF),
+        suspend_timeout=NO_VAL16 if partition.suspend_timeout_s is None else min(partition.suspend_timeout_s, 0xFFFF),
+        suspend_time=NO_VAL if partition.suspend_time_s is None else partition.suspend_time_s,
         allow_accounts=partition.allow_accounts,
         allow_groups=partition.allow_groups,
         allow_alloc_nodes=partition.allow_alloc_nodes,
@@ -105,6 +105,7 @@ def _flags(partition: Partition) -> int:
         (PartitionFlag.REQ_RESV, partition.requires_reservation),
         (PartitionFlag.LLN, partition.least_loaded),
         (PartitionFlag.EXCLUSIVE_USER, partition.exclusive_user),
+        (PartitionFlag.PDOI, partition.powers_down_on_idle),
     ):
         if is_set:
             flags |= flag

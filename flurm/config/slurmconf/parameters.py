@@ -84,9 +84,12 @@ PARAMETERS = (
     *_all("PreemptParameters", "strict_order", State.ACCEPTED, _IN_ORDER),
     *_all("SchedulerParameters", "preempt_strict_order", State.ACCEPTED, _IN_ORDER),
     *_all("PrivateData", "accounts events jobs nodes partitions reservations usage users"),
-    *_all("PrivateData", "cloud", State.ACCEPTED, "there is nothing of the kind to see yet"),
+    *_all("PrivateData", "cloud", State.ACCEPTED, "nodes that are powered down are always shown"),
     *_all("PrologFlags", "Alloc Serial X11"),
     *_all("PrologFlags", "Contain DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
+    *_all("ReconfigFlags", "KeepNodeStateFuture KeepPartInfo KeepPartState", State.ACCEPTED,
+          "FLURM has the like built in"),
+    Parameter("ReconfigFlags", "KeepPowerSaveSettings", FLAG, "keep_power_save_settings"),
     *(Parameter("SchedulerParameters", name, FLAG, name)
       for name in ("assoc_limit_stop", "preempt_youngest_first")),
     *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
@@ -104,6 +107,10 @@ PARAMETERS = (
     Parameter("ScronParameters", "enable", FLAG, "scron_enable"),
     Parameter("ScronParameters", "explicit_scancel", FLAG, "scron_explicit_scancel"),
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
+    *(Parameter("SlurmctldParameters", name, FLAG, name)
+      for name in ("cloud_dns", "cloud_reg_addrs", "idle_on_node_suspend")),
+    *_all("SlurmctldParameters", "power_save_interval power_save_min_interval", State.ACCEPTED,
+          "nodes are looked at every second"),
     Parameter("SlurmctldParameters", "enable_configless", FLAG, "enable_configless"),
     Parameter("SlurmctldParameters", "enable_stepmgr", FLAG, "enable_stepmgr"),
     Parameter("SlurmctldParameters", "preempt_send_user_signal", FLAG, "preempt_send_user_signal"),

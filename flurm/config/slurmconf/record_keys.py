@@ -94,11 +94,11 @@ PARTITION_NAME = RecordKind("PartitionName", (
     _acts("DefMemPerGPU", TEXT, sets="def_mem_per_gpu"),
     _shown("ExclusiveTopo", YES_NO, sets="exclusive_topo", since="23.11"),
     _acts("MaxCPUsPerSocket", TEXT, sets="max_cpus_per_socket", since="23.11"),
-    _shown("PowerDownOnIdle", YES_NO, sets="power_down_on_idle", since="23.11"),
-    _shown("ResumeTimeout", U16, sets="resume_timeout"),
+    _acts("PowerDownOnIdle", YES_NO, sets="power_down_on_idle", since="23.11"),
+    _acts("ResumeTimeout", U16, sets="resume_timeout"),
     _shown("SelectTypeParameters", TEXT, sets="select_type_parameters"),
-    _shown("SuspendTime", TEXT, sets="suspend_time"),
-    _shown("SuspendTimeout", U16, sets="suspend_timeout"),
+    _acts("SuspendTime", TEXT, sets="suspend_time"),
+    _acts("SuspendTimeout", U16, sets="suspend_timeout"),
     _shown("Topology", TEXT, sets="topology", since="25.05"),
 ), has_defaults=True)  # fmt: skip
 

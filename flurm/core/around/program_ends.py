@@ -8,7 +8,7 @@ from flurm.core.jobs import lifecycle, step_ends, warning
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.jobs import ProgramRun
+from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.tables import put
 
 
@@ -36,9 +36,16 @@ def _prolog_done(cluster: Cluster, run: ProgramRun, command: ProgramDone) -> Out
         if job.may_begin_anew:
             return lifecycle.requeue(cluster, job, command.now_s, reason=Reason.NONE)
         return lifecycle.finish(cluster, job, "cancel", command.now_s)
+    return launched_if_ready(cluster, job, command.now_s)
+
+
+def launched_if_ready(cluster: Cluster, job: Job, now_s: int) -> Outcome:
+    """A job is CONFIGURING until PrologSlurmctld is done and its nodes are there, whichever comes last."""
+    if job.prolog_run or job.awaits_nodes:
+        return Outcome(put(cluster, job))
     job = job.with_(flags=job.flags & ~JobFlag.CONFIGURING, launch="wanted")
-    cluster = put(cluster, job).with_(jobs_changed_s=command.now_s)
-    cluster, calls = step_ends.call_after_prolog(cluster, job.id, command.now_s)
+    cluster = put(cluster, job).with_(jobs_changed_s=now_s)
+    cluster, calls = step_ends.call_after_prolog(cluster, job.id, now_s)
     return Outcome(cluster, effects=(LaunchBatch(job.id), *calls))
 
 

@@ -17,11 +17,14 @@ from flurm.core.records.statuses import exit_parts
 
 PROLOG, EPILOG, MAIL, TRIGGER, REBOOT = "prolog", "epilog", "mail", "trigger", "reboot"
 RESERVATION = "reservation"
+POWER = RESUME, SUSPEND, RESUME_FAIL = "resume", "suspend", "resume_fail"
 
 MOST_WAITING = 10_000
 """Mails and triggers beyond so many unfinished programs are dropped; what a job waits for never is."""
 MOST_MAILS_OF_ONE_USER = 1000
 """Further ones are dropped, or one user's jobs would take the mails of all others and the administrators' triggers."""
+
+_NOT_CONFIGURING = ~(JobFlag.CONFIGURING | JobFlag.POWER_UP_NODE)
 
 Variables = tuple[tuple[str, str], ...]
 
@@ -67,7 +70,7 @@ def before_start(cluster: Cluster, job: Job, now_s: int) -> tuple[Cluster, Job]:
 def after_end(cluster: Cluster, job: Job, now_s: int) -> tuple[Cluster, Job]:
     """A job that leaves its resources: a PrologSlurmctld that still runs is killed, EpilogSlurmctld begins."""
     cluster = forget(forget(cluster, job.prolog_run), job.epilog_run)
-    job = job.with_(flags=job.flags & ~JobFlag.CONFIGURING, prolog_run=0, epilog_run=0)
+    job = job.with_(flags=job.flags & _NOT_CONFIGURING, prolog_run=0, epilog_run=0)
     settings = cluster.settings
     if not settings.epilog_slurmctld:
         return cluster, job

@@ -11,8 +11,10 @@ from flurm.core.jobs import step_times, warning
 from flurm.core.jobs.defaults import least_minutes
 from flurm.core.jobs.lifecycle import is_woken
 from flurm.core.nodes import reboots
+from flurm.core.nodes.power import rounds as power
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 
 MOST_PURGED = 10_000
@@ -34,6 +36,7 @@ class Due(NamedTuple):
     steps: tuple[tuple[int, int], ...] = ()
     purged_s: int = 0
     """When all jobs that had ended were last looked at."""
+    power: bool = False
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
@@ -51,6 +54,8 @@ class Due(NamedTuple):
             yield c.RunTriggers(now_s=now_s)
         if self.reboots:
             yield c.LookAtReboots(now_s=now_s)
+        if self.power:
+            yield c.LookAtPower(now_s=now_s)
         if self.wake:
             yield c.Wake(now_s=now_s)
 
@@ -63,7 +68,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     reminders: list[int] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
-        if job.state is not JobState.RUNNING:
+        if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
             continue
         partition = cluster.partitions.get(job.partition)
         over = settings.over_time_limit_min
@@ -90,7 +95,13 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     return Due(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
         triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
+        power.due(cluster, now_s),
     )  # fmt: skip
+
+
+def _stands_still(job: Job, now_s: int) -> bool:
+    """While a job waits for its nodes only its deadline comes nearer."""
+    return job.awaits_nodes and not 0 < job.spec.deadline_s <= now_s
 
 
 def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:

@@ -126,7 +126,7 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    if job.batch_host != command.node and job.node_names:
+    if (job.batch_host != command.node and job.node_names) or job.awaits_nodes:
         return rejected(cluster, Refusal.ALREADY_DONE)  # of a run that the node has lost; it need not ask again
     if job.state.is_finished or job.flags & JobFlag.COMPLETING:
         if job.flags & JobFlag.COMPLETING and job.state in _ENDED_FROM_OUTSIDE and not job.exit_status:

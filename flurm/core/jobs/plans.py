@@ -8,6 +8,7 @@ from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
 from flurm.core.jobs.defaults import time_limit_at, time_limit_of
 from flurm.core.jobs.lifecycle import evict, next_state
+from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
 from flurm.core.places.placement import check_still_free
 from flurm.core.policy import precedence, priority
@@ -146,6 +147,7 @@ def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluste
         preempted_s=0,
         run_queued_s=job.queued_s,
     )
+    cluster, started = await_nodes(cluster, started)
     cluster, started = programs.before_start(cluster, started, now_s)
     cluster = occupy(put(cluster, started), started, now_s)
     return mail.began(cluster, started, now_s), started

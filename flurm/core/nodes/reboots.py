@@ -17,12 +17,12 @@ from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import Node, Reboot
+from flurm.core.records.nodes import NOBODY, Node, Reboot
 from flurm.core.records.tables import put_node
 
 LIMIT_S = 300
 _FLAGS = NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED
-_NOBODY = 0xFFFFFFFE
+_UNPOWERED = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
 
 
 def request(cluster: Cluster, command: RebootNodes) -> Outcome:
@@ -34,7 +34,7 @@ def request(cluster: Cluster, command: RebootNodes) -> Outcome:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
     for name in names:
         node = cluster.nodes[name]
-        if node.reboot is None and node.state is not NodeState.FUTURE and not node.flags & NodeFlag.POWERED_DOWN:
+        if node.reboot is None and node.state is not NodeState.FUTURE and not node.flags & _UNPOWERED:
             cluster = put_node(cluster, _requested(node, command))
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
@@ -60,7 +60,7 @@ def cancel(node: Node) -> Node | None:
     node = node.with_(flags=node.flags & ~dropped, reboot=None)
     if node.flags & NodeFlag.DRAIN or node.state is NodeState.DOWN:
         return node
-    return node.with_(reason=None, reason_s=0, reason_uid=_NOBODY)
+    return node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
 
 
 def dropped(node: Node) -> Node:
@@ -168,4 +168,4 @@ def come_back(node: Node, now_s: int) -> Node:
     if reboot.asap or reboot.next_state == "resume":
         node = node.with_(flags=node.flags & ~NodeFlag.DRAIN)
     node = node.with_(state=NodeState.IDLE)
-    return node if node.flags & NodeFlag.DRAIN else node.with_(reason=None, reason_s=0, reason_uid=_NOBODY)
+    return node if node.flags & NodeFlag.DRAIN else node.with_(reason=None, reason_s=0, reason_uid=NOBODY)

@@ -18,8 +18,10 @@ from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import equipment, reboots
 from flurm.core.nodes.numbering import with_members
+from flurm.core.nodes.power import jobs as power_jobs
+from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import known_nodes
+from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
@@ -31,6 +33,7 @@ from flurm.core.records.triggers import TriggerKind
 NOT_RESPONDING = "Not responding"
 _ASK_AGAIN_S = 60
 """A node is asked again within this time, whatever its clock says."""
+_RESUMABLE = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWER_DOWN | NodeFlag.POWERING_DOWN
 _LOST_REASONS = (NOT_RESPONDING, "Node unexpectedly rebooted")
 
 
@@ -38,15 +41,20 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     """A node daemon has told who it is: the node is up if it has what was configured.
 
     A node that was set down and still runs jobs that it lost stays down until it is clean of them: a job that was put
-    back in the queue must not meet its former self there.
+    back in the queue must not meet its former self there. One that is powering down is not listened to.
     """
+    if command.name in cluster.nodes and cluster.nodes[command.name].flags & NodeFlag.POWERING_DOWN:
+        return Outcome(cluster)
     joined = dynamic_nodes.join(cluster, command.joins, command.now_s) if command.joins is not None else cluster
     node = joined.nodes.get(command.name) if joined is not None else None
     if joined is None or node is None:
         return rejected(cluster, Refusal.NO_SUCH_NODE)
     before, cluster = cluster.nodes.get(command.name), joined
     node = node.with_(facts=command.facts, flags=node.flags & ~(NodeFlag.NO_RESPOND | NodeFlag.POWERED_DOWN))
-    fault, drain_reason = _fault(node, command), command.drain_reason
+    has_come, node = bool(node.sleep), power.awake(node, command.now_s)
+    if command.reached_at is not None:
+        node = node.with_(address=command.reached_at[0], hostname=command.reached_at[1], has_told_address=True)
+    fault, drain_reason = _fault(node.with_(used_gres=()) if has_come else node, command), command.drain_reason
     if fault is None and command.found not in (None, node.found) and (command.found or node.found or node.gres):
         drain_reason = drain_reason or equipment.loss(node, command.found or ())
         node, cluster = node.with_(found=command.found), cluster.with_(shape_version=cluster.shape_version + 1)
@@ -70,11 +78,31 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not lost:
         return Outcome(cluster)
     cluster = put_node(cluster, node).with_(nodes_changed_s=command.now_s)
-    cluster, effects = _reconcile(cluster, node, command)
+    cluster, unserved = _take_in(cluster, node, command) if has_come else (cluster, ())
+    cluster, effects = _reconcile(cluster, cluster.nodes[node.name], command)
     for step in lost:
         ended = steps.ended(cluster, step)
         cluster, effects = ended.cluster, (*effects, *ended.effects)
-    return Outcome(cluster, effects=(*effects, ScheduleSoon()))
+    return Outcome(cluster, effects=(*unserved, *effects, ScheduleSoon()))
+
+
+def _take_in(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:
+    """A node that was powered down has come. Jobs that have waited for it lose it where it is not what they were
+    promised, or still has an earlier run of theirs."""
+    if node.flags & NodeFlag.INVALID_REG:
+        return clear(cluster, node.name, node.jobs, command.now_s)
+    cluster, short = power_jobs.with_real_devices(cluster, node)
+    unserved = tuple(job_id for job_id in node.jobs if job_id in short or job_id in command.jobs)
+    return clear(cluster, node.name, unserved, command.now_s)
+
+
+def clear(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """These jobs lose a node that stays in service: they are requeued, where that may be, or fail."""
+    effects: list[Effect] = []
+    for job in (cluster.jobs[job_id] for job_id in job_ids if not cluster.jobs[job_id].is_completing):
+        cluster, _, more = _lose(cluster, job, cluster.nodes[name], now_s)
+        effects += (*allocators.told(job, News.NODE_LOST, name), *more)
+    return cluster, tuple(effects)
 
 
 def _fault(node: Node, command: RegisterNode) -> str | None:
@@ -159,7 +187,7 @@ def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
     effects: list[Effect] = []
     for name in command.names:
         node = cluster.nodes.get(name)
-        if node is None or node.state is NodeState.DOWN:
+        if node is None or node.state is NodeState.DOWN or node.sleep or node.is_off:
             continue
         node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         cluster = put_node(cluster, node)
@@ -216,10 +244,13 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         return rejected(cluster, Refusal.INVALID_NODE_NAME)
     effects: list[Effect] = []
     reply: Reply = Done()
-    for name in names:
+    own = _each_its_own(command.changes, len(names)) if cluster.machine_version >= 2 else {}
+    if own is None:
+        return rejected(cluster, Refusal.INVALID_NODE_NAME, "expected one address or host name for each node")
+    for place, name in enumerate(names):
         node = cluster.nodes[name]
         if command.changes:
-            node = node.with_(**_converted(command.changes))
+            node = node.with_(**_converted(command.changes) | {field: each[place] for field, each in own.items()})
         if command.reason is not None:
             node = node.with_(reason=command.reason or None, reason_s=command.now_s, reason_uid=command.user_id)
         cluster = put_node(cluster, node)
@@ -239,6 +270,16 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), reply, (*effects, ScheduleSoon()))
 
 
+def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]] | None:
+    """Addresses and host names that are given as lists; None where such a list is not as long as that of the nodes."""
+    try:
+        lists = {field: expand(str(text)) for field, text in changes.items() if field in ("address", "hostname")}
+    except BadNodeList:
+        return None
+    own = {field: each for field, each in lists.items() if len(each) > 1}
+    return own if all(len(each) == count for each in own.values()) else None
+
+
 def _converted(changes: dict[str, object]) -> dict[str, object]:
     return {name: tuple(value) if isinstance(value, list) else value for name, value in changes.items()}
 
@@ -246,9 +287,9 @@ def _converted(changes: dict[str, object]) -> dict[str, object]:
 def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Cluster, tuple[Effect, ...]] | Refusal:
     match command.state:
         case "drain":
-            node = node.with_(flags=node.flags | NodeFlag.DRAIN)
+            node = node.with_(flags=node.flags & ~NodeFlag.POWER_DRAIN | NodeFlag.DRAIN)
         case "undrain":
-            node = node.with_(flags=node.flags & ~NodeFlag.DRAIN)
+            node = node.with_(flags=node.flags & ~(NodeFlag.DRAIN | NodeFlag.POWER_DRAIN))
         case "fail":
             node = node.with_(flags=node.flags | NodeFlag.FAIL)
         case "cancel_reboot":
@@ -257,16 +298,19 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
                 return Refusal.INVALID_NODE_STATE
             node = cancelled
         case "resume" | "idle":
-            if node.state is NodeState.IDLE and not node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL):
+            if node.state is NodeState.IDLE and not node.flags & _RESUMABLE:
                 is_asked_for = command.state == "idle" and cluster.machine_version >= 2
                 return (cluster, ()) if is_asked_for else Refusal.INVALID_NODE_STATE
-            node = _resumed(reboots.dropped(node))
+            node = _resumed(power.resumed(reboots.dropped(node)))
             if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
                 node = node.with_(state=NodeState.UNKNOWN)
         case "no_respond":
             node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         case "down":
             return set_down(cluster, reboots.dropped(node), None, command.user_id, command.now_s)
+        case str(order) if order in power.ORDERS and cluster.settings.power and node.state is not NodeState.FUTURE:
+            cluster = put_node(cluster, power.ordered(node if order == "power_up" else reboots.dropped(node), order))
+            return clear(cluster, node.name, node.jobs if order == "power_down_force" else (), command.now_s)
         case _:
             return Refusal.INVALID_NODE_STATE
     stays_down = node.state is NodeState.DOWN and cluster.machine_version >= 2

@@ -259,7 +259,8 @@ class Layout:
         self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.kinds].__getitem__, kinds))
         masks: dict[int, int] = {}
         for node, mask in self.kinds:
-            masks[node.weight] = masks.get(node.weight, 0) | mask
+            weight = node.sleep << 32 | node.weight  # what has to be powered up comes after the heaviest that is there
+            masks[weight] = masks.get(weight, 0) | mask
         self.by_weight = tuple([masks[weight] for weight in sorted(masks)])
 
     def with_nodes(self, changed: list[Node]) -> Layout:
@@ -309,7 +310,7 @@ def mask_of(indexes: Iterable[int]) -> int:
 
 _KIND = attrgetter(
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib", "weight",
-    "features", "active_features", "gres", "found", "system_cores", "system_memory_mib",
+    "features", "active_features", "gres", "found", "system_cores", "system_memory_mib", "sleep",
 )  # fmt: skip
 
 

@@ -17,6 +17,7 @@ from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
+from flurm.core.records.power import Begun, PowerSaving
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import FIRST, Registry
 from flurm.core.records.reservations import Reservation
@@ -72,7 +73,7 @@ class Settings(Record, frozen=True):
     epilog_limit_s: int = 0
     mail_program: str | None = None
     resume_timeout_s: int = 60
-    """A node that was told to reboot must be back after so long."""
+    """A node that was told to reboot, or is powered up, must be there after so long."""
     reboot_program: str | None = None
     """Where reboots are the controller's task (SlurmctldParameters=reboot_from_controller): what it runs for them."""
     user_triggers: bool = False
@@ -82,6 +83,7 @@ class Settings(Record, frozen=True):
     selection: tuple[str, ...] = ()
     """Words of SelectTypeParameters that say how cores are handed out; see flurm.core.places.demand."""
     jobs_may_spare_cores: bool = False
+    power: PowerSaving | None = None
 
 
 class Accounting(Record, frozen=True):
@@ -196,6 +198,9 @@ class Cluster(Record, frozen=True):
     """What has happened since triggers were looked at last; only where there are any."""
     rebooting: Index[Map[str, int]] = Map()
     """Nodes with a reboot before them or under way."""
+    resumed: Begun = ()
+    suspended: Begun = ()
+    """What counts against ResumeRate and SuspendRate."""
     accounting: Accounting = Accounting()
     own_registry: Registry = FIRST
     copied_registry: Registry = Registry()

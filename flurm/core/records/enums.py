@@ -39,6 +39,7 @@ class JobFlag(IntFlag):
     SPECIAL_EXIT = 0x1000
     CONFIGURING = 0x4000
     COMPLETING = 0x8000
+    POWER_UP_NODE = 0x40000
     RESV_DEL_HOLD = 0x200000
     SIGNALING = 0x400000
 
@@ -65,12 +66,25 @@ class NodeFlag(IntFlag):
     NO_RESPOND = 0x800
     POWERED_DOWN = 0x1000
     FAIL = 0x2000
+    POWERING_UP = 0x4000
     MAINT = 0x8000
     REBOOT_REQUESTED = 0x10000
+    POWERING_DOWN = 0x40000
     REBOOT_ISSUED = 0x100000
     PLANNED = 0x200000
     INVALID_REG = 0x400000
+    POWER_DOWN = 0x800000
+    POWER_UP = 0x1000000
+    POWER_DRAIN = 0x2000000
     DYNAMIC_NORM = 0x4000000
+
+
+class Sleep(IntEnum):
+    """How far a node is from being there that comes when jobs want it; they take the nearest ones."""
+
+    AWAKE = 0
+    WAKING = 1
+    ASLEEP = 2
 
 
 class PartitionState(IntFlag):

@@ -302,8 +302,8 @@ class Job(Record, frozen=True):
     node_names: tuple[str, ...] = ()
     """Names of the allocation's nodes, kept when the job has ended."""
     launch: str | None = None
-    """None, "prolog" (once PrologSlurmctld is done), "wanted" (to be sent to the batch host) or "sent" (the node has
-    accepted it)."""
+    """None, "prolog" (once PrologSlurmctld is done and its nodes are there), "wanted" (to be sent to the batch host)
+    or "sent" (the node has accepted it)."""
     completing: Mask = EMPTY
     """Nodes that have not yet said that nothing of the job is left."""
     kill_requested_s: int = 0
@@ -388,6 +388,11 @@ class Job(Record, frozen=True):
         return self.launch not in ("prolog", "wanted")
 
     @property
+    def awaits_nodes(self) -> bool:
+        """Whether it has nodes that had to be powered up, and has not gone on since."""
+        return self.launch == "prolog" and bool(self.flags & JobFlag.POWER_UP_NODE)
+
+    @property
     def recurs(self) -> bool:
         """Whether it is an entry of a crontab, and in force."""
         return self.spec.cronspec is not None and self.state is not JobState.CANCELLED
@@ -407,7 +412,7 @@ class ProgramRun(Record, frozen=True):
 
     id: int
     kind: str
-    """prolog, epilog, mail, trigger, reboot or reservation."""
+    """prolog, epilog, mail, trigger, reboot, reservation, resume, suspend or resume_fail."""
     programs: tuple[str, ...]
     """Run one after the other until one fails; that of a trigger is a command line, the others are paths."""
     decided_s: int = 0

@@ -1,12 +1,15 @@
 """What a node, a partition and a switch are. See `flurm.core.records.cluster`."""
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
-from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
+from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
 from flurm.core.records.gres import Devices, Grants, declared, in_service
 from flurm.core.records.record import UNLIMITED, Record
 from flurm.core.records.resources import NOTHING, Resources
 
-_AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN
+NOBODY = 0xFFFFFFFE
+"""In the place of the user who has given a reason."""
+_AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
+_UNFIT = int(NodeFlag.DRAIN | NodeFlag.FAIL)
 
 
 class NodeFacts(Record, frozen=True):
@@ -73,7 +76,7 @@ class Node(Record, frozen=True):
     flags: NodeFlag = NodeFlag.NONE
     reason: str | None = None
     reason_s: int = 0
-    reason_uid: int = 0xFFFFFFFE
+    reason_uid: int = NOBODY
     facts: NodeFacts | None = None
     last_busy_s: int = 0
     used_cores: Mask = EMPTY
@@ -97,6 +100,12 @@ class Node(Record, frozen=True):
     system_cores: Mask = EMPTY
     system_memory_mib: int = 0
     """These are no job's."""
+    sleep: Sleep = Sleep.AWAKE
+    power_s: int = 0
+    power_run: int = 0
+    """When it last began to power up or down, and the number of the program for that (flurm.core.nodes.power)."""
+    has_told_address: bool = False
+    """Its address is where its daemon has registered from, and goes when it is powered down."""
 
     def __post_init__(self) -> None:
         if type(self.system_cores) is not Mask:
@@ -140,8 +149,8 @@ class Node(Record, frozen=True):
 
     @property
     def has_its_devices(self) -> bool:
-        """Whether its daemon has told of them, and has not said otherwise since."""
-        return self.found is not None and not (self.flags and self.flags & NodeFlag.INVALID_REG)
+        """Whether its daemon has told of them, and has not said otherwise since; or cannot before it has a job."""
+        return (self.found is not None or bool(self.sleep)) and not (self.flags and self.flags & NodeFlag.INVALID_REG)
 
     @property
     def total(self) -> Resources:
@@ -154,8 +163,20 @@ class Node(Record, frozen=True):
         return self.state is NodeState.IDLE and not (self.flags and self.flags & _AWAY)
 
     @property
+    def is_off(self) -> bool:
+        """Whether power saving has taken it away, or is doing so: nothing is sent to it."""
+        return self.sleep is Sleep.ASLEEP or bool(self.flags and self.flags & NodeFlag.POWERING_DOWN)
+
+    @property
+    def is_missed(self) -> bool:
+        """Whether it is not up, and not just because no job has needed it."""
+        return not self.is_up and not (self.state is NodeState.IDLE and (self.sleep or self.is_off))
+
+    @property
     def is_schedulable(self) -> bool:
-        """Whether new jobs may start on it."""
+        """Whether new jobs may start on it, if need be once it has been powered up."""
+        if self.sleep:
+            return self.state is NodeState.IDLE and not int(self.flags) & _UNFIT
         return self.is_up and not (self.flags and self.flags & NodeFlag.DRAIN) and not self.lost
 
     @property
@@ -214,6 +235,11 @@ class Partition(Record, frozen=True):
     cpus_per_gpu: int = 0
     memory_per_gpu_mib: int = 0
     """For jobs that do not say; 0: as the settings have it."""
+    suspend_time_s: int | None = None
+    suspend_timeout_s: int | None = None
+    resume_timeout_s: int | None = None
+    """None: as the settings have it."""
+    powers_down_on_idle: bool = False
 
     def __post_init__(self) -> None:
         if type(self.node_mask) is not Mask:

@@ -78,7 +78,7 @@ def view(visit: Visit) -> dict[str, Any]:
 
 def _group(node: Node) -> str:
     if not node.is_schedulable:
-        return "drained" if node.is_up else "down"
+        return "down" if node.is_missed else "drained"
     return {NodeState.ALLOCATED: "allocated", NodeState.MIXED: "mixed"}.get(node.shown_state, "idle")
 
 

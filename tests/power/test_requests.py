@@ -1,0 +1,84 @@
+"""What daemons and administrators send under power saving, and what history and health make of it."""
+
+from __future__ import annotations
+
+import dataclasses
+
+import pytest
+
+from actors.health_checker import census
+from flurm.bridge.nodes.power_saving import config_in_force
+from flurm.core import commands as c
+from flurm.core.effects import Rejected
+from flurm.core.records.enums import Refusal
+from flurm.core.records.power import IS_OFF, PowerSaving
+from protocol import messages as wire
+from protocol.constants import MessageType, NodeStateFlag
+from protocol.field_constants import UpdateMode
+from tests.accounting.ledger import ANN, Ledger
+from tests.bridge.sent import ALICE, ROOT, ask, context
+from tests.power.site import SAVING, Cloud
+
+
+def at(site, uid=ROOT):
+    return dataclasses.replace(context(uid), cluster=site.cluster, config=site.config, peer=("10.0.0.7", 4000))
+
+
+@pytest.mark.keys("SlurmctldParameters.cloud_reg_addrs", "SlurmctldParameters.cloud_dns")
+@pytest.mark.parametrize(
+    ("address", "parameter", "up", "down"),
+    [
+        ("", "", "10.0.0.7", "far"),
+        ("", "cloud_dns", "far", "far"),
+        ("NodeAddr=10.9.9.9", "", "10.9.9.9", "10.9.9.9"),
+        ("NodeAddr=10.9.9.9", "cloud_reg_addrs", "10.0.0.7", "far"),
+    ],
+)
+def test_where_a_cloud_node_is_reached(address, parameter, up, down):
+    lines = (f"NodeName=far State=CLOUD {address}", parameter and f"SlurmctldParameters={parameter}")
+    site = Cloud(*lines)
+    record = wire.NodeRegistration(node_name="far", hostname="vm", cpus=1, real_memory=1)
+    site.do(ask(MessageType.MESSAGE_NODE_REGISTRATION_STATUS, record, at(site)).command.with_(now_s=site.now_s))
+    site.configure(*SAVING, *lines, "MinJobAge=5")
+    assert site.node("far").address == up
+    site.after(100), site.after(30)
+    assert site.node("far").address == down
+
+
+def test_a_node_is_taken_out_of_what_is_excluded_for_all_controllers():
+    site = Cloud("SuspendExcNodes=n[1-2],c[1-4]:2")
+    record = wire.SuspendExcUpdate("n2", int(UpdateMode.REMOVE))
+    assert ask(MessageType.REQUEST_SET_SUSPEND_EXC_NODES, record, at(site, ALICE)) == Rejected(Refusal.PERMISSION)
+    site.do(ask(MessageType.REQUEST_SET_SUSPEND_EXC_NODES, record, at(site)).command)
+    assert config_in_force(at(site)).suspend_exc_nodes == ("n1", "c[1-4]:2")
+    assert site.after(100) == ["/down n2"]
+
+
+def test_without_power_saving_an_administrator_is_told_what_it_takes():
+    record = wire.NodeUpdate(node_names="n1", node_state=int(NodeStateFlag.POWER_DOWN))
+    assert ask(MessageType.REQUEST_UPDATE_NODE, record, context(ROOT)) == Rejected(Refusal.INVALID_NODE_STATE, IS_OFF)
+
+
+def test_a_node_is_down_for_the_health_of_the_cluster_only_if_it_has_not_come():
+    site = Cloud()
+    site.order("c1", "power_up"), site.order("n1", "power_down"), site.after()
+    assert census(site.cluster)["nodes"]["down"] == 0
+    site.after(61)
+    assert census(site.cluster)["nodes"]["down"] == 1
+
+
+def test_the_history_does_not_count_the_wait_for_nodes(tmp_path):
+    ledger = Ledger(tmp_path)
+    ledger.cluster = ledger.cluster.with_(settings=ledger.cluster.settings.with_(power=PowerSaving("/up", "/down")))
+    ledger.do(c.UpdateNode(now_s=1000, user_id=ROOT, names="n1", state="power_down"))
+    ledger.do(c.LookAtPower(now_s=1000)), ledger.do(c.ProgramDone(now_s=1000, id=1))
+    ledger.do(c.LookAtPower(now_s=1030))
+    ledger.now_s = 1030
+    job = ledger.submit(user=ANN, required_nodes="n1", digest="script")
+    ledger.schedule(), ledger.do(c.LookAtPower(now_s=1030))
+    ledger.now_s = 1080
+    ledger.register("n1"), ledger.do(c.LookAtPower(now_s=1080))
+    ledger.now_s = 1085
+    ledger.end(job)
+    (told,) = ledger.sacct()
+    assert (told.elapsed, [step.elapsed for step in told.steps]) == (5, [5])

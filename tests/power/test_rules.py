@@ -1,0 +1,323 @@
+"""The rules of power saving: who is powered up and down when, and what becomes of jobs meanwhile."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+
+from flurm.bridge.jobs.programs import order_of
+from flurm.bridge.shown.nodes import aliases
+from flurm.config.errors import ConfigError
+from flurm.core import commands as c
+from flurm.core import snapshot
+from flurm.core.effects import Done, LaunchBatch
+from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Refusal
+from flurm.core.records.gres import Device
+from flurm.core.records.nodes import Node
+from flurm.core.records.power import IS_OFF
+from flurm.core.records.reservations import Reservation
+from flurm.core.records.tables import put
+from tests.core.site import configured
+from tests.core.world import ALICE, ROOT, code
+from tests.power.site import SAVING, Cloud
+
+KEPT = "SuspendExcNodes=n[1-2]"
+
+
+def is_configuring(site, job):
+    return bool(site.job(job).flags & JobFlag.CONFIGURING)
+
+
+@pytest.mark.keys("ResumeProgram", "SuspendProgram", "SuspendTime", "SuspendTimeout")
+def test_nodes_come_for_a_job_and_go_after_it():
+    site = Cloud(KEPT, "SuspendTimeout=20")
+    job = site.place("c[1-2]")
+    assert site.effects == () and site.after() == ["/up c[1-2]"] and site.shown("c1", "c3") == "mix# idle~"
+    site.comes("c1")
+    assert site.after(5) == [] and is_configuring(site, job)
+    site.comes("c2")
+    site.after(5)
+    assert LaunchBatch(job) in site.effects and not is_configuring(site, job)
+    site.end(job)
+    assert (site.after(99), site.after(1), site.shown("c1")) == ([], ["/down c[1-2]"], "idle%")
+    waiting = site.submit(required_nodes="c1")
+    site.comes("c1")
+    assert (site.after(19), site.schedule(), site.shown("c1")) == ([], [], "idle%")
+    assert (site.after(1), site.schedule(), site.after()) == ([], [waiting], ["/up c1"])
+
+
+def test_the_time_of_a_job_begins_when_its_nodes_are_there():
+    site = Cloud(KEPT, "ResumeTimeout=600")
+    job = site.place("c1", time_limit_min=1)
+    site.after()
+    site.after(300)
+    site.comes("c1")
+    site.after()
+    assert (site.state(job), site.job(job).start_s, site.job(job).end_s) == (JobState.RUNNING, 1300, 1360)
+
+
+@pytest.mark.parametrize("node_first", [True, False])
+def test_a_job_waits_for_both_its_nodes_and_its_prolog(node_first):
+    site = Cloud("PrologSlurmctld=/before")
+    job = site.place("c1")
+    site.after()
+    events = [lambda: site.comes("c1"), lambda: site.do(c.ProgramDone(now_s=1000, id=site.job(job).prolog_run))]
+    for event in events if node_first else events[::-1]:
+        assert is_configuring(site, job)
+        event()
+        site.after()
+    assert site.job(job).launch == "wanted"
+
+
+def test_nodes_that_are_there_come_first_whatever_their_weight_then_those_on_their_way():
+    site = Cloud()
+    site.do(c.UpdateNode(now_s=1000, user_id=ROOT, names="n[1-2]", changes={"weight": 99}))
+    site.order("c3", "power_up")
+    assert site.after() == ["/up c3"]
+    job = site.submit(min_nodes=3)
+    assert site.schedule() == [job] and site.nodes_of(job) == ["c3", "n1", "n2"]
+
+
+@pytest.mark.keys("ResumeFailProgram")
+def test_half_of_the_nodes_come_and_the_job_goes_on_with_others():
+    site = Cloud(KEPT)
+    job = site.submit(partition="cloud", min_nodes=2)
+    site.schedule(), site.after(), site.comes("c1")
+    assert (site.after(60), site.after(1)) == ([], ["/fail c2"])
+    assert (site.shown("c2"), site.node("c2").reason) == ("down~", "ResumeTimeout reached")
+    site.clean(job)
+    assert site.schedule() == [job] and site.nodes_of(job) == ["c1", "c3"]
+
+
+def test_a_job_that_may_not_be_requeued_fails_and_a_program_that_hangs_is_ended():
+    site = Cloud(KEPT)
+    job = site.place("c[1-2]", requeue=False)
+    assert site.after(ending=False) == ["/up c[1-2]"]
+    site.after(61)
+    assert site.state(job) is JobState.NODE_FAIL and not site.cluster.active and not site.cluster.programs
+
+
+def test_a_node_that_comes_too_late_stays_down_and_is_powered_down_again():
+    site = Cloud(KEPT)
+    site.order("c1", "power_up"), site.after(), site.after(61), site.comes("c1")
+    assert (site.shown("c1"), site.after(100)) == ("down", ["/down c1"])
+    assert site.order("c1", "resume") == Done() and site.shown("c1") == "idle~"
+
+
+def test_a_resume_program_may_say_that_a_node_will_not_come():
+    site = Cloud(KEPT)
+    job = site.place("c1")
+    site.after(), site.order("c1", "down", reason="no capacity")
+    assert site.state(job) is JobState.PENDING
+    assert (site.after(61), site.shown("c1"), site.node("c1").reason) == (["/fail c1"], "down~", "no capacity")
+
+
+def test_a_cancelled_job_does_not_wait_for_nodes_that_are_not_there():
+    site = Cloud(KEPT)
+    job = site.place("c1")
+    site.after(), site.kill(job), site.after()
+    assert not site.cluster.active and site.shown("c1") == "idle#"
+
+
+def test_silence_is_nothing_against_a_node_that_is_not_there():
+    site = Cloud(KEPT)
+    site.place("c1"), site.after()
+    site.do(c.NodesMissing(now_s=1000, names=("c1", "c2"), down=True))
+    assert site.shown("c1", "c2") == "mix# idle~"
+
+
+@pytest.mark.parametrize("how", ["too small", "with an earlier run"])
+def test_a_job_does_not_start_on_a_node_that_comes_unfit(how):
+    site = Cloud(KEPT)
+    job = site.place("c1")
+    site.after()
+    site.do(c.BatchEnded(now_s=1000, job_id=job, node="c1", exit_status=9))
+    site.comes("c1", **({"cpus": 1} if how == "too small" else {"jobs": (job,)}))
+    assert (site.state(job), site.job(job).restarts) == (JobState.PENDING, 1)
+
+
+def test_cards_are_promised_by_number_and_named_when_the_node_comes():
+    site = Cloud(KEPT, "GresTypes=gpu", "NodeName=g CPUs=2 RealMemory=1000 Gres=gpu:3 State=CLOUD")
+    jobs = [site.place("g", tres_per_node=f"gres:gpu:{count}") for count in (1, 2)]
+    site.after()
+    site.comes("g", found=tuple(Device("gpu", index, "a100") for index in range(3)))
+    assert [[each.index for each in site.job(job).allocation.shares[0].gres] for job in jobs] == [[0], [1, 2]]
+    site.after()
+    for job in jobs:
+        site.end(job)
+    assert site.node("g").used_gres == ()
+
+
+@pytest.mark.keys("ResumeRate", "SuspendRate")
+def test_at_most_so_many_a_minute_and_the_oldest_job_first():
+    site = Cloud("ResumeRate=3", "SuspendRate=1", "ResumeTimeout=500")
+    site.place("c[3-4]"), site.place("c[1-2]")
+    assert (site.after(), site.after(59), site.after(1)) == (["/up c[1,3-4]"], [], ["/up c2"])
+    assert (site.after(40), site.after(59), site.after(1)) == (["/down n1"], [], ["/down n2"])
+
+
+@pytest.mark.keys("SuspendExcNodes", "SuspendExcParts", "SuspendExcStates")
+@pytest.mark.parametrize(
+    ("lines", "going"),
+    [
+        ((), "c[1-3],n[1-2]"),
+        (("SuspendExcNodes=n1,c[1-4]:1",), "c[2-3],n2"),
+        (("NodeSet=own Nodes=n[1-2]", "SuspendExcNodes=own"), "c[1-3]"),
+        (("SuspendExcParts=cloud",), "n[1-2]"),
+        (("SuspendExcStates=drain",), "c[1-2],n[1-2]"),
+        (("SuspendExcStates=CLOUD",), "n[1-2]"),
+    ],
+)
+def test_what_is_excluded_stays(lines, going):
+    site = Cloud(*lines)
+    site.comes("c1"), site.comes("c2"), site.comes("c3"), site.order("c3", "drain", reason="fan")
+    assert site.after(100) == [f"/down {going}"]
+    assert site.after(1000) == []
+
+
+def test_nodes_that_are_reserved_or_planned_for_a_job_may_be_excluded():
+    site = Cloud("SuspendExcStates=RESERVED,PLANNED")
+    site.comes("c1")
+    waiting = site.job(site.submit()).with_(planned_nodes=site.cluster.mask_of(["n2"]))
+    reservation = Reservation(id=1, name="r", start_s=0, end_s=9999, nodes=("n1",), has_begun=True)
+    site.cluster = put(site.cluster, waiting).with_(reservations=site.cluster.reservations.set("r", reservation))
+    assert site.after(100) == ["/down c1"]
+
+
+def test_an_order_to_power_down_can_be_taken_back_and_leaves_another_drain_alone():
+    site = Cloud(KEPT)
+    site.order("n2", "drain", reason="fan"), site.order("n[1-2]", "power_down_asap"), site.order("n[1-2]", "power_up")
+    assert (site.after(), site.shown("n1", "n2")) == ([], "idle drain")
+
+
+@pytest.mark.keys("ReconfigFlags.KeepPowerSaveSettings")
+@pytest.mark.parametrize(("flags", "going"), [("", "n[1-2]"), ("ReconfigFlags=KeepPowerSaveSettings", "n2")])
+def test_administrators_alone_change_what_is_excluded_until_the_next_configuration(flags, going):
+    site = Cloud(flags)
+    keep = c.KeepPowered(now_s=1000, user_id=ROOT, what="nodes", words=("n1",))
+    assert code(site.do(keep.with_(user_id=ALICE))) is Refusal.PERMISSION
+    assert code(site.do(keep.with_(words=("n1:x",)))) is Refusal.INVALID_NODE_NAME
+    assert code(site.do(keep.with_(what="states"))) is Refusal.INVALID_NODE_STATE
+    assert site.do(keep) == Done()
+    site.configure(*SAVING, flags)
+    assert site.after(100) == [f"/down {going}"]
+
+
+@pytest.mark.keys("PartitionName.SuspendTime", "PartitionName.SuspendTimeout", "PartitionName.ResumeTimeout")
+def test_a_node_has_the_longest_times_of_its_partitions():
+    site = Cloud(
+        "PartitionName=a Nodes=n[1-2],c1 SuspendTime=10 SuspendTimeout=5 ResumeTimeout=7",
+        "PartitionName=b Nodes=n2 SuspendTime=INFINITE",
+    )
+    site.order("c1", "power_up"), site.after()
+    assert (site.after(8), site.after(2), site.after(5)) == (["/fail c1"], ["/down n1"], [])
+    assert (site.after(10_000), site.shown("n1", "n2")) == ([], "idle~ idle")
+
+
+@pytest.mark.keys("PartitionName.PowerDownOnIdle")
+def test_a_partition_may_have_its_nodes_go_after_each_job():
+    site = Cloud("PartitionName=once Nodes=n1 PowerDownOnIdle=YES")
+    job = site.start(partition="once")
+    assert site.after() == []
+    site.end(job)
+    assert site.after() == ["/down n1"]
+
+
+@pytest.mark.keys("SlurmctldParameters.idle_on_node_suspend")
+@pytest.mark.parametrize(
+    ("line", "then"), [("", "down% drain%"), ("SlurmctldParameters=idle_on_node_suspend", "idle% idle%")]
+)
+def test_powering_down_may_mend_nodes(line, then):
+    site = Cloud(line)
+    site.order("n1", "down", reason="x"), site.order("n2", "drain", reason="x"), site.after(100)
+    assert site.shown("n1", "n2") == then
+
+
+@pytest.mark.parametrize(
+    ("order", "shown", "takes_more", "job_is"),
+    [
+        ("power_down", "mix!", True, JobState.RUNNING),
+        ("power_down_asap", "drng!", False, JobState.RUNNING),
+        ("power_down_force", "drng!", False, JobState.PENDING),
+    ],
+)
+def test_an_administrator_powers_down_a_busy_node_though_it_is_excluded(order, shown, takes_more, job_is):
+    site = Cloud(KEPT)
+    job = site.start(required_nodes="n1")
+    assert code(site.order("n1", order, user=ALICE)) is Refusal.USER_ID_MISSING
+    site.order("n1", order)
+    assert (site.shown("n1"), site.node("n1").is_schedulable, site.state(job)) == (shown, takes_more, job_is)
+    assert site.after() == []
+    site.end(job)
+    assert (site.after(), site.after(30), site.shown("n1")) == (["/down n1"], [], "idle~")
+
+
+def test_one_program_at_a_time_is_run_for_a_node():
+    site = Cloud(KEPT, "ResumeTimeout=500")
+    site.place("c1"), site.after(ending=False), site.order("c1", "power_down_force")
+    assert site.after(10) == []
+    site.do(c.ProgramDone(now_s=site.now_s, id=site.node("c1").power_run))
+    assert (site.after(ending=False), site.after(100), site.shown("c1")) == (["/down c1"], [], "idle%")
+    assert site.cluster.programs[site.node("c1").power_run].limit_s == 500
+
+
+def test_a_new_leader_goes_on_from_a_snapshot_and_gives_nodes_their_time_again():
+    site = Cloud(KEPT, "ResumeRate=1")
+    site.place("c[1-2]"), site.after(ending=False)
+    assert snapshot.load(snapshot.dump(site.cluster)) == site.cluster
+    site.now_s += 50
+    site.do(c.LookAtPower(now_s=site.now_s, is_new_leader=True))
+    assert (site.after(9), site.after(51), site.after(1)) == ([], ["/up c2"], ["/fail c1"])
+
+
+def test_no_job_waits_for_a_node_once_power_saving_is_taken_away():
+    site = Cloud()
+    job = site.place("n1,c1")
+    site.after(), site.configure(), site.clean(job)
+    assert site.state(job) is JobState.PENDING and site.schedule() == [] and site.shown("c1") == "idle~"
+    assert code(site.order("c1", "power_up")) is Refusal.INVALID_NODE_STATE
+    site.comes("c1")
+    assert site.schedule() == [job] and not is_configuring(site, job)
+
+
+def test_a_node_that_is_created_as_a_cloud_node_comes_on_demand():
+    site = Cloud("MaxNodeCount=10")
+    flags = NodeFlag.CLOUD | NodeFlag.POWERED_DOWN
+    node = Node("d", 0, cpus=2, real_memory_mib=1000, state=NodeState.IDLE, flags=flags, declared="created")
+    site.do(c.CreateNodes(now_s=1000, user_id=ROOT, nodes=(node,))), site.after()
+    job = site.place("d")
+    assert site.after() == ["/up d"]
+    site.comes("d", joins=node.with_(address="10.0.0.9")), site.after()
+    assert aliases(site.cluster, site.job(job)) == "d:[10.0.0.9]:d" and not is_configuring(site, job)
+
+
+def test_a_resume_program_may_tell_the_addresses_of_all_its_nodes_at_once():
+    site = Cloud()
+    told = c.UpdateNode(now_s=1000, user_id=ROOT, names="c[1-2]", changes={"address": "10.0.0.7,fd00::9"})
+    assert code(site.do(told.with_(names="c[1-3]"))) is Refusal.INVALID_NODE_NAME
+    site.do(told)
+    assert (site.node("c1").address, site.node("c2").address) == ("10.0.0.7", "fd00::9")
+
+
+def test_the_resume_program_is_told_for_which_jobs():
+    site = Cloud()
+    job = site.place("n1,c1")
+    site.after(ending=False)
+    (run,) = site.cluster.programs.values()
+    told = json.loads(order_of(run, 0, site.cluster, site.config)["files"]["SLURM_RESUME_FILE"])
+    assert [(each["job_id"], each["nodes_resume"]) for each in told["jobs"]] == [(job, "c1")]
+    assert told["all_nodes_resume"] == "c1" and aliases(site.cluster, site.job(job)) == "TBD"
+
+
+@pytest.mark.parametrize("missing", ["ResumeProgram", "SuspendProgram", "SuspendTime"])
+def test_half_a_configuration_saves_no_power_and_says_so(missing):
+    site = Cloud()
+    site.configure(*(line for line in SAVING if not line.startswith(missing)))
+    assert site.cluster.settings.power is None and IS_OFF in site.config.warnings
+
+
+@pytest.mark.parametrize("line", ["SuspendExcNodes=n[1-2]:many", "SuspendExcNodes=n[1-", "SuspendExcStates=BUSY"])
+def test_exclusions_that_make_no_sense_are_refused(line):
+    with pytest.raises(ConfigError, match=line.partition("=")[0]):
+        configured(*SAVING, line)
