@@ -11,8 +11,10 @@ from typing import Any
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.gres import COUNTED
 from flurm.otp.errors import Crash
 from flurm.raft.records import Role
+from flurm.simulation.tree import cloud
 from flurm.simulation.tree.clients import Op
 from flurm.storage.errors import CorruptFile
 
@@ -109,7 +111,8 @@ class Watch:
             if sum(share.held.cpus for share in shares) > node.cpus:
                 self.violated(f"{node.name} is over-allocated: {shares}")
             cards = [grant.index for share in shares for grant in share.gres]
-            if len(cards) > len(set(cards)):
+            named = [index for index in cards if index != COUNTED]  # a node that has never come has them by number
+            if len(named) > len(set(named)) or sum(g.count for share in shares for g in share.gres) > node.cpus:
                 self.violated(f"two jobs have the same GPU of {node.name}")
             cores = 0
             for share in shares:
@@ -154,7 +157,7 @@ class Watch:
         cluster = self.states.get(self.highest)
         job = cluster.jobs.get(key[0]) if cluster is not None else None
         if job is not None and job.restarts == key[1] and job.launch == "prolog":
-            self.violated(f"job {key[0]} started on {node.name} before its prolog was done")
+            self.violated(f"job {key[0]} started on {node.name} before its prolog was done and its nodes were there")
         if key in self.starts:
             self.violated(f"job {key[0]} (restart {key[1]}) started on {node.name}, before on {self.starts[key]}")
         self.starts[key] = node.name
@@ -206,6 +209,8 @@ class Watch:
             self.violated("controllers end in different states")
         cluster: Cluster = up[0].published.cluster
         self._check_jobs(cluster)
+        if self._world.plan.on_demand and (left := cloud.left_on(self._world, cluster)):
+            self.violated(f"nodes that nobody needs are not powered down: {left}")
 
     def _check_jobs(self, cluster: Cluster) -> None:
         lost = [job_id for job_id in self.acknowledged if job_id not in cluster.jobs]

@@ -76,6 +76,7 @@ class SimNode:
         self.scheduler = world.scheduler
         self.jobs: dict[int, Job] = {}
         self.is_up = False
+        self.is_switched_off = False
         self.boots = 0
         self._order = list(world.controllers)
         self._reset()
@@ -96,7 +97,7 @@ class SimNode:
 
     def start(self) -> None:
         """The daemon begins and takes up what the spool holds."""
-        if self.is_up:
+        if self.is_up or self.is_switched_off:
             return
         self.is_up = True
         self.boots += 1

@@ -47,6 +47,8 @@ class Plan(msgspec.Struct, frozen=True):
     """Whether the site has programs that the controller runs around jobs."""
     steps: bool = False
     """Whether there are users who run steps in the jobs."""
+    on_demand: bool = False
+    """Whether nodes are there only while jobs need them."""
 
     def encode(self) -> str:
         """As JSON."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from actors.programs.runner import Ended, Tell
+from flurm.simulation.tree import cloud
 
 TAKES_S = (0.01, 4.0)
 FAILS = 0.05
@@ -25,13 +26,15 @@ class SimKeeper:
         run: int = order["run"]
         self._running.add(run)
         if self._system is not None:
-            self._system.beside(lambda: self._work(run))
+            self._system.beside(lambda: self._work(run, order["argv"]))
 
-    def _work(self, run: int) -> None:
+    def _work(self, run: int, words: list[str]) -> None:
         scheduler = self._controller.scheduler
         self._system.env.clock.sleep(scheduler.random.uniform(*TAKES_S))
         failed = scheduler.random.random() < FAILS and scheduler.now_s < self._controller.world.plan.seconds
         if run in self._running and self._controller.system is self._system:
+            if words[0] in cloud.PROGRAMS and not cloud.carry_out(self._controller, *words):
+                return
             self._running.discard(run)
             self._tell(Ended(run, 256 if failed else 0))
 

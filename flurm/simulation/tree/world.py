@@ -23,7 +23,7 @@ import structlog
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
 from flurm.otp.runtime.sim import Scheduler
 from flurm.raft.events import Campaign, TransferLeadership
-from flurm.simulation.tree import linear
+from flurm.simulation.tree import cloud, linear
 from flurm.simulation.tree.clients import Client, Op
 from flurm.simulation.tree.controller import Controller
 from flurm.simulation.tree.invariants import Watch
@@ -139,6 +139,7 @@ class World:
         self.controllers: dict[str, Controller] = {}
         for name in names:
             config = _config(name, names, plan.seed, programs=plan.programs and recorder is None)
+            config = cloud.on_demand(config) if plan.on_demand else config
             self.controllers[name] = Controller(config, self.network, directory / name, self)
         self.nodes = {f"n{number}": SimNode(f"n{number}", CPUS, self) for number in range(1, NODES + 1)}
         self.clients = [Client(f"u{number}", self) for number in range(1, CLIENTS + 1)]
@@ -160,6 +161,7 @@ class World:
             controller.clock.rate = 1 + self.scheduler.random.uniform(-1e-3, 1e-3)
             controller.start()
         for node in self.nodes.values():
+            node.is_switched_off = self.plan.on_demand
             node.start()
         for fault in self.plan.faults:
             self.scheduler.alarm(fault.at_s, partial(self._begin, fault))
@@ -204,6 +206,8 @@ class World:
         ):
             return False
         cluster = up[0].published.cluster
+        if self.plan.on_demand and cloud.left_on(self, cluster):
+            return False
         waits = [cluster.jobs[job_id] for job_id in cluster.pending]
         return not cluster.active and all(job.priority == 0 for job in waits)
 
