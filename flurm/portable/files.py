@@ -10,7 +10,7 @@ import stat
 from pathlib import Path
 from typing import BinaryIO
 
-from flurm.portable import IS_LINUX
+from flurm.portable import IS_LINUX, newer_calls
 
 __all__ = [
     "HOLD",
@@ -67,7 +67,7 @@ def uncache(file: int) -> None:
 def nameless() -> BinaryIO:
     """An empty file without a name, unbuffered, to hand to another process."""
     if IS_LINUX:
-        return open(os.memfd_create("block"), "r+b", buffering=0)
+        return open(newer_calls.memfd_create("block"), "r+b", buffering=0)
     import tempfile
 
     return tempfile.TemporaryFile("r+b", buffering=0)

@@ -9,11 +9,11 @@ import threading
 import time
 from typing import Any, Protocol
 
-from flurm.portable import IS_LINUX, processes
+from flurm.portable import IS_LINUX, newer_calls, processes
 
 __all__ = ["FOR_ONE", "ONCE", "Bell", "Poller", "end_of", "own_end", "poller"]
 
-FOR_ONE = select.EPOLLIN | select.EPOLLEXCLUSIVE if IS_LINUX else 0
+FOR_ONE = select.EPOLLIN | newer_calls.EPOLLEXCLUSIVE if IS_LINUX else 0
 """Watches a file that other threads watch too; on Linux only one of them is woken."""
 ONCE = select.EPOLLIN | select.EPOLLONESHOT if IS_LINUX else 1
 """Watches a file until it is ready, and again after `modify`."""
@@ -119,7 +119,7 @@ class _ByPoll:
 def end_of(pid: int) -> int:
     """A file that is ready once a process has ended, which is not reaped by that. Raises ProcessLookupError."""
     if IS_LINUX:
-        return os.pidfd_open(pid)
+        return newer_calls.pidfd_open(pid)
     from flurm.threads import helper
 
     first = processes.facts_of(pid)
@@ -138,7 +138,7 @@ def end_of(pid: int) -> int:
 def own_end() -> int:
     """A file for another process, ready once this one has ended; off Linux, with all that it starts from now on."""
     if IS_LINUX:
-        return os.pidfd_open(os.getpid())
+        return newer_calls.pidfd_open(os.getpid())
     reader, writer = os.pipe()
     os.set_inheritable(writer, True)
     return reader

@@ -5,10 +5,10 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
-import signal
 from collections.abc import Callable
 from pathlib import Path
 
+from flurm.portable import newer_calls
 from flurm.portable.files import content
 from flurm.portable.processes.records import Facts, Use
 
@@ -54,13 +54,13 @@ def signal_one(pid: int, signum: int, is_meant: Callable[[], bool]) -> bool:
     Raises PermissionError.
     """
     try:
-        handle = os.pidfd_open(pid)
+        handle = newer_calls.pidfd_open(pid)
     except (ProcessLookupError, ValueError):
         return False
     try:
         if not is_meant():
             return False
-        signal.pidfd_send_signal(handle, signum)
+        newer_calls.pidfd_send_signal(handle, signum)
     except ProcessLookupError:
         return False
     finally:
