@@ -9,7 +9,7 @@ from collections.abc import Iterable
 
 import click
 
-__all__ = ["tell_of_fault", "with_suggestion"]
+__all__ = ["fault_in_words", "tell_of_fault", "with_suggestion"]
 
 _UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
 _ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
@@ -49,5 +49,10 @@ def tell_of_fault(error: Exception) -> None:
     except OSError:
         where = traceback.extract_tb(error.__traceback__)[-1]
         report = f"Please report it: it was in line {where.lineno} of {where.filename}"
-    what = " ".join(str(error).split())[:300]
-    click.echo(f"Error: a fault in FLURM itself{f' ({what})' if what else ''}. {report}", err=True)
+    click.echo(f"Error: {fault_in_words(str(error), report)}", err=True)
+
+
+def fault_in_words(message: str, report: str) -> str:
+    """One line, of what an exception says and how to report it."""
+    what = " ".join(message.split())[:300]
+    return f"a fault in FLURM itself{f' ({what})' if what else ''}. {report}"

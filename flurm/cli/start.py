@@ -16,6 +16,7 @@ import click
 from flurm import client_conf
 from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config
 from flurm.cli.main import config_option
+from flurm.cli.mistakes import fault_in_words
 from flurm.cli.status import page_of
 from flurm.cli.waiting import what_for
 from flurm.config import Config
@@ -29,6 +30,7 @@ POLL_S = 0.05
 LAST_LINES = 15
 TELLS = "Error: "
 """So begins what a command says when it fails."""
+TRACEBACK = "Traceback (most recent call last):"
 
 
 @click.command(name="start")
@@ -82,6 +84,8 @@ class _Child:
         told = next((number for number, line in enumerate(lines) if line.startswith(TELLS)), None)
         if told is not None:
             return "\n".join(lines[told:]).removeprefix(TELLS)
+        if TRACEBACK in lines:
+            return fault_in_words(lines[-1].partition(": ")[2], f"Please report it, with {self._log_path}")
         return (
             "\n".join(["", *lines[-LAST_LINES:]])
             if lines

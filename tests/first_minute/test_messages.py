@@ -91,6 +91,15 @@ def test_a_fault_of_flurms_own_is_a_line_and_a_private_file(flurm, monkeypatch, 
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
+def test_so_is_one_that_ends_the_controller_as_it_starts(flurm, monkeypatch, tmp_path):
+    (tmp_path / "pykka.py").write_text("raise AttributeError('no such thing')")
+    monkeypatch.setenv("PYTHONPATH", str(tmp_path))
+    log = tmp_path / "log/flurm.log"
+    said = f"a fault in FLURM itself (no such thing). Please report it, with {log}"
+    assert flurm("start") == (1, "", f"Error: the controller did not start: {said}\n")
+    assert "AttributeError: no such thing" in log.read_text()
+
+
 def test_no_line_of_help_is_cut_short(flurm, monkeypatch):
     monkeypatch.setenv("COLUMNS", "80")
     waiting = [()]
