@@ -11,10 +11,11 @@ from pathlib import Path
 
 import pytest
 
-from flurm.cli.doctor import clocks, machine, names, place
+from flurm.cli.doctor import clocks, cluster, machine, names, place
 from flurm.config import load
 from tests.application.controllers import write_config
 from tests.ports import free_ports
+from tests.thorough import thorough_only
 
 ADDRESSES = {"n1": "192.0.2.1"}
 
@@ -67,6 +68,16 @@ def test_before_the_first_start_nothing_fails_and_nothing_is_made(flurm, tmp_pat
 def test_a_running_controller_holds_its_ports_and_answers(doctor, served):
     assert "held by the running controller" in doctor("ports", "ok", "--config", served)
     assert "answers" in doctor("cluster", "ok", "--config", served)
+
+
+@thorough_only
+def test_right_after_a_start_the_controllers_own_node_is_waited_for(doctor, flurm, monkeypatch):
+    monkeypatch.setattr(cluster, "OWN_NODE_S", 100)
+    assert flurm("start").status == 0
+    try:
+        assert "1 node in service" in doctor("cluster", "ok")
+    finally:
+        flurm("stop")
 
 
 def test_nodes_that_do_not_answer_are_named(doctor, served):

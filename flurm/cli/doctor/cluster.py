@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterator
 
 from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
@@ -15,6 +16,8 @@ from flurm.console.visible import visible
 from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.errno import Errno
 
+OWN_NODE_S = 5.0
+"""So long the node that a controller has brought along may take to register after `flurm start`."""
 _FIREWALL = "start it there, or open that port in the firewalls between"
 
 
@@ -36,7 +39,7 @@ def check(place: Place) -> Iterator[Finding]:
     if place.status is not None and place.status["status"] != "healthy":
         yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
     if place.controller is not None and place.is_served:
-        yield _nodes(place.controller)
+        yield _nodes(place.controller, OWN_NODE_S if place.status and place.config.embedded_node else 0)
 
 
 def _controller(answer: Answer, others_serve: bool) -> Finding:
@@ -51,9 +54,14 @@ def _controller(answer: Answer, others_serve: bool) -> Finding:
     return say(f"the controller at {answer.where} says: {answer.refusal}", "`flurm status` there tells why")
 
 
-def _nodes(controller: Controller) -> Finding:
+def _nodes(controller: Controller, patience_s: float) -> Finding:
+    deadline_s = time.monotonic() + patience_s
     try:
-        nodes = [each for each in load_nodes(controller) if each.name]
+        while nodes := [each for each in load_nodes(controller) if each.name]:
+            is_known = any(each.node_state & NODE_STATE_BASE != NodeState.UNKNOWN for each in nodes)
+            if is_known or time.monotonic() >= deadline_s:
+                break
+            time.sleep(0.1)
     except Refused as refusal:
         return note(f"the nodes are not shown: {refusal}", "ask as an operator")
     away = [
