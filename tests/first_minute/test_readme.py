@@ -1,29 +1,43 @@
-"""README's first screen, typed as it stands there by an ordinary user on a bare Debian; `make demo`; `uv tool`."""
+"""README's first screen, typed as it stands there by an ordinary user on bare systems; `make demo`; `uv tool`."""
 
 from __future__ import annotations
 
+import contextlib
 import os
+import platform
 import re
 import shutil
 import subprocess
 import sys
+import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from playwright.sync_api import expect
 
 from tests.application.controllers import write_config
+from tests.conda import needs_micromamba
 from tests.first_minute import roots
 from tests.thorough import thorough_only
+from tests.web.browser import PATIENCE_MS, chromium
 
 ROOT = Path(__file__).parents[2]
 SCREEN = 30
+BESIDE = """#!/bin/sh
+for word; do case $word in --user-data-dir=*) export HOME=${{word#*=}}; chown {uid} "$HOME" ;; esac; done
+exec nsenter --net={network} --setuid {uid} --setgid {uid} {chromium} "$@"
+"""
 pytestmark = pytest.mark.timeout(1500)
+needs_roots = pytest.mark.skipif(roots.why_not() is not None, reason=str(roots.why_not()))
 
 
-def first_screen() -> list[str]:
-    """The lines of the first block of commands."""
+def first_screen() -> tuple[list[str], list[str]]:
+    """The lines of the first block of commands: those that install, and the others."""
     top = "\n".join((ROOT / "README.md").read_text().splitlines()[:SCREEN])
-    return re.findall(r"```sh\n(.*?)```", top, re.S)[0].splitlines()
+    lines = re.findall(r"```sh\n(.*?)```", top, re.S)[0].splitlines()
+    count = 1 + next(number for number, line in enumerate(lines) if line.startswith("pipx install"))
+    return lines[:count], lines[count:]
 
 
 @pytest.fixture
@@ -39,23 +53,63 @@ def typed(line: str, folder: Path, **variables: object) -> str:
     return done.stdout
 
 
+@pytest.fixture
+def place(tmp_path):
+    """For a system, which is large."""
+    yield tmp_path / "system"
+    shutil.rmtree(tmp_path / "system", ignore_errors=True)
+
+
+@contextlib.contextmanager
+def browser_beside(shell: roots.Shell) -> Iterator:
+    """This machine's Chromium, as the shell's user and on its network."""
+    with tempfile.TemporaryDirectory() as folder, pytest.MonkeyPatch.context() as patch:
+        if real := shutil.which("chromium"):
+            Path(folder, "chromium").write_text(BESIDE.format(network=shell.network, uid=roots.UID, chromium=real))
+            Path(folder, "chromium").chmod(0o755)
+            patch.setenv("PATH", folder, prepend=os.pathsep)
+        with chromium() as browser:
+            yield browser
+
+
+def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[str]) -> None:
+    (address,) = re.findall(r"http://localhost\S+", "\n".join(then))
+    with machine.shell() as shell:
+        shell.types(*installing)
+    with machine.shell(offline=True) as shell:  # the usual ports may be taken on this machine
+        printed = shell.types(*then)
+        assert f"page: {address}\n" in printed
+        assert printed.endswith("\nHello FLURM\n")
+        with browser_beside(shell) as browser:
+            page = browser.new_page()
+            page.set_default_timeout(PATIENCE_MS)
+            page.goto(address)
+            page.get_by_role("link", name="Just ended").click()
+            page.get_by_role("link", name="1", exact=True).click()
+            expect(page.locator("#state")).to_have_text("completed")
+            page.get_by_role("link", name="Log in").first.click()
+            page.get_by_role("button", name=f"Go on as {roots.USER}").click()
+            expect(page.locator("#tail")).to_have_text("Hello FLURM")
+        assert "All is well." in shell.types("flurm doctor")
+        assert shell.types("flurm man-pages").endswith("/.local/share/man/man1\n")
+        assert shell.types("cd /; ! python3 -c 'import flurm' 2> /dev/null || exit 1", "flurm stop") == "stopped\n"
+
+
 @thorough_only
-@pytest.mark.skipif(roots.why_not() is not None, reason=str(roots.why_not()))
-@pytest.mark.parametrize("suite", ["bookworm", "trixie"])
-def test_the_first_screen_ends_with_a_jobs_output_and_the_page(suite, checkout, tmp_path):
-    lines = first_screen()
-    count = 1 + next(number for number, line in enumerate(lines) if line.startswith("pipx install"))
-    (page,) = re.findall(r"http://localhost\S+", "\n".join(lines))
-    fetch = f"python3 -c 'import urllib.request as web; print(web.urlopen(\"{page}\").read().decode())'"
-    machine = roots.Machine(suite, tmp_path / "machine", checkout)
-    machine.types(lines[:count])
-    then = [fetch, "flurm doctor", "flurm man-pages", "cd /; ! python3 -c 'import flurm' || exit 1", "flurm stop"]
-    printed = machine.types([*lines[count:], *then], offline=True)  # the usual ports may be taken on this machine
-    assert f"page: {page}\n" in printed
-    assert re.search(r"^Hello FLURM\n<!doctype html>", printed, re.I | re.M)
-    assert "All is well." in printed
-    assert printed.endswith("/.local/share/man/man1\nstopped\n")
-    shutil.rmtree(tmp_path / "machine")
+@needs_roots
+@pytest.mark.parametrize("suite", ["bookworm", "trixie", "sid"])
+def test_the_first_screen_ends_with_a_jobs_output_and_the_page(suite, checkout, place):
+    follow_the_readme(roots.Machine(roots.debian(suite), place, checkout), *first_screen())
+
+
+@thorough_only
+@needs_roots
+@needs_micromamba
+@pytest.mark.skipif(platform.machine() != "x86_64", reason="that C library is fetched for x86_64")
+def test_so_it_does_by_rockys_line_on_the_c_library_of_almalinux(checkout, place):
+    (line,) = re.findall(r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/install.md").read_text(), re.M)
+    machine = roots.Machine(roots.like_almalinux(place / "bare"), place, checkout)
+    follow_the_readme(machine, [line], first_screen()[1])
 
 
 @thorough_only
@@ -69,7 +123,7 @@ def test_the_demonstration_tells_how_far_it_is_and_installs_no_tools_of_develope
 
 @thorough_only
 def test_uv_installs_it_too(checkout, tmp_path):
-    (line,) = set(re.findall(r"`(uv tool install .*?)`", (ROOT / "docs/install.md").read_text()))
+    (line,) = set(re.findall(r"\| `(uv tool install .*?)`", (ROOT / "docs/install.md").read_text()))
     typed(f"{sys.executable} -m pip install -q --target {tmp_path}/uv uv", tmp_path)
     printed = typed(
         f"{line}; cd {tmp_path}; flurm start; trap 'flurm stop' EXIT; flurm run echo Hello FLURM",
