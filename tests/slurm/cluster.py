@@ -52,6 +52,10 @@ class Cluster:
         """Run a shell command of `user` with the clients of this release on the path."""
         return self.sandbox.run(command, user=user, foreign=self.foreign, timeout_s=timeout_s)
 
+    def aside(self, command: str) -> Outcome:
+        """Run one of root that is not what a test looks at: with Slurm's own clients, whichever the users have."""
+        return self.sandbox.run(command, foreign=self.foreign, timeout_s=60)
+
     def await_idle(self, deadline_s: float = 30) -> None:
         """Wait until all nodes are idle."""
         give_up = time.monotonic() + deadline_s

@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import re
 import time
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -144,7 +145,7 @@ def run(story: Story, cluster: Cluster) -> list[Step]:
             _play_line(play, lines)
     finally:
         if "fresh" not in story.options:
-            cluster.client(_CLEAN_UP)
+            cluster.aside(_CLEAN_UP)
     return play.steps()
 
 
@@ -172,7 +173,8 @@ def _play_line(play: _Play, lines: list[str]) -> None:
         job, state, *reason = play.expand(line).split()[1:]
         _wait_for_job(play, job, state, reason[0] if reason else None)
     elif found := _UNTIL.fullmatch(line):
-        _poll(play, found["user"], play.expand(found["command"]), lambda seen: found["text"] in seen, line)
+        command = play.expand(found["command"])
+        _poll(play, lambda: play.cluster.client(command, found["user"]), lambda seen: found["text"] in seen, line)
     elif line.startswith("hide "):
         play.hidden.append(line.removeprefix("hide "))
     else:
@@ -186,18 +188,19 @@ def _wait_for_job(play: _Play, job: str, state: str, reason: str | None) -> None
         records = seen.splitlines()
         return bool(records) and all(f"{record} ".startswith(f"{wanted} ") for record in records)
 
-    _poll(play, "root", f"squeue -h -r -t all -j {job} -o '%T %r' || true", reached, f"wait {job} {wanted}")
+    command = f"squeue -h -r -t all -j {job} -o '%T %r' || true"
+    _poll(play, lambda: play.cluster.aside(command), reached, f"wait {job} {wanted}")
 
 
-def _poll(play: _Play, user: str, command: str, reached, line: str) -> None:  # type: ignore[no-untyped-def]
-    give_up = time.monotonic() + WAIT_S
+def _poll(play: _Play, look: Callable[[], Outcome], reached: Callable[[str], bool], line: str) -> None:
+    began_s = time.monotonic()
     while True:
-        outcome = play.cluster.client(command, user)
+        outcome = look()
         if reached(outcome.stdout):
             return
-        if time.monotonic() > give_up:
+        if (waited_s := time.monotonic() - began_s) > WAIT_S:
             raise StoryStuck(_told(play, f"{line}: last seen {outcome.stdout.strip()!r} {outcome.stderr.strip()!r}"))
-        time.sleep(0.03)
+        time.sleep(min(0.03 + waited_s / 20, 0.25))  # each look starts programs
 
 
 def _told(play: _Play, what: str) -> str:

@@ -38,6 +38,8 @@ class FakeCluster:
         self.typed.append(f"{user}: {command}")
         return Outcome(self.answers.get(command, ""), "", 0)
 
+    aside = client
+
 
 def only(text: str) -> Story:
     (story,) = parse(text, "area")
