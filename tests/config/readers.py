@@ -53,11 +53,13 @@ def reads() -> frozenset[Read]:
     return frozenset(found - unruled())
 
 
-def reads_of(path: Path) -> set[Read]:
+@functools.cache
+def reads_of(path: Path) -> frozenset[Read]:
     """Every attribute of a record that a module reads."""
     tree = ast.parse(path.read_text())
     functions = [each for each in ast.walk(tree) if isinstance(each, ast.FunctionDef)]
-    return set(_inside(tree, {}, {each.name: found for each in functions if (found := _record_in(each.returns))}))
+    makers = {each.name: found for each in functions if (found := _record_in(each.returns))}
+    return frozenset(_inside(tree, {}, makers))
 
 
 def _properties() -> Iterator[tuple[Read, set[Read]]]:
