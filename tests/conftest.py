@@ -13,7 +13,7 @@ import structlog
 from hypothesis import settings
 
 from flurm.console.log_levels import LEVELS
-from tests.thorough import part_of
+from tests.thorough import THOROUGH, part_of
 
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
@@ -22,6 +22,16 @@ settings.load_profile("flurm")
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     """Fail the collection of a test that belongs to no part."""
     part_of(metafunc.definition.path)
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> object:
+    """In full, some files take too long for one worker."""
+    if THOROUGH and config.getvalue("dist") == "loadscope":
+        from tests.long_ones import LongOnesFirst
+
+        return LongOnesFirst(config, log)
+    return None
 
 
 def pytest_collection_finish() -> None:

@@ -5,9 +5,11 @@ from __future__ import annotations
 import shutil
 import subprocess
 import sys
+from unittest import mock
 
 import pytest
 
+from tests.long_ones import PORTIONS, LongOnesFirst
 from tests.thorough import PARTS, TESTS, files_of, part_of
 
 
@@ -29,6 +31,25 @@ def test_what_the_parts_name_is_there_and_each_has_tests():
     named = [TESTS / place for part in PARTS.values() for place in part.places.split()]
     assert [place for place in named if not place.exists()] == []
     assert [name for name in PARTS if not files_of(name)] == []
+
+
+def test_long_files_are_dealt_out_first_and_in_turns_and_others_whole():
+    assert [name for name in PORTIONS if not (TESTS / name).exists()] == []
+    seeds, stories, others = (
+        [f"tests/{file}::test[{number}]" for number in range(count)]
+        for file, count in (("sim/test_tree.py", 3), ("client/test_goldens.py", 31), ("core/test_jobs.py", 40))
+    )
+    tests, worker = [*stories, *others, *seeds], mock.Mock(shutting_down=False)
+    dealer = LongOnesFirst(mock.Mock(getvalue={"tx": ["popen"]}.get))
+    dealer.add_node(worker)
+    dealer.add_node_collection(worker, tests)
+    dealer.schedule()
+    dealt = []
+    for (portion,), _ in worker.send_runtest_some.call_args_list:  # it grows meanwhile
+        dealt.append([tests[each] for each in portion])
+        for each in portion:
+            dealer.mark_test_complete(worker, each)
+    assert dealt == [seeds[:1], stories[:30], seeds[1:2], stories[30:], seeds[2:], others]
 
 
 def test_the_nearest_folder_decides():

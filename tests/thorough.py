@@ -121,14 +121,14 @@ PARTS = {
     ),
     "otp": Part("the process runtime beside OTP's cases and a model of supervision", 6, "otp"),
 }
+_OWNERS = {TESTS / place: name for name, part in PARTS.items() for place in part.places.split()}
 
 
 def part_of(file: Path) -> str:
     """The part that names this file, or the nearest folder around it. Raises LookupError where none does."""
-    owners = {TESTS / place: name for name, part in PARTS.items() for place in part.places.split()}
     for place in (file, *file.parents):
-        if place in owners:
-            return owners[place]
+        if place in _OWNERS:
+            return _OWNERS[place]
     raise LookupError(f"{file.relative_to(TESTS.parent)} belongs to no part: add it to PARTS in tests/thorough.py")
 
 

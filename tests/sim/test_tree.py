@@ -9,13 +9,14 @@ from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from tests.thorough import THOROUGH
 
-SEEDS, MINUTES = (50, 5) if THOROUGH else (2, 1)
+ROUNDS, SEEDS, MINUTES = (10, 5, 5) if THOROUGH else (1, 2, 1)
 
 
 @pytest.mark.timeout(3600 if THOROUGH else 300)
-def test_what_must_hold_holds_whatever_goes_wrong():
+@pytest.mark.parametrize("first", range(1, 1 + ROUNDS * SEEDS, SEEDS))
+def test_what_must_hold_holds_whatever_goes_wrong(first):
     """In a process of its own, whose strings hash alike every time: a seed that fails here fails everywhere."""
-    wanted = ["simulate", "--seeds", str(SEEDS), "--minutes", str(MINUTES)]
+    wanted = ["simulate", "--seed", str(first), "--seeds", str(SEEDS), "--minutes", str(MINUTES)]
     done = subprocess.run([sys.executable, "-m", "flurm.cli.main", *wanted], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"{SEEDS} runs, 0 failed" in done.stdout
