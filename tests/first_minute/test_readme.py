@@ -42,7 +42,9 @@ def first_screen() -> tuple[list[str], list[str]]:
 
 @pytest.fixture
 def checkout(tmp_path):
-    left_out = shutil.ignore_patterns(".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "tests")
+    left_out = shutil.ignore_patterns(
+        ".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "*.so", "tests"
+    )
     return shutil.copytree(ROOT, tmp_path / "checkout", ignore=left_out)
 
 
@@ -72,7 +74,8 @@ def browser_beside(shell: roots.Shell) -> Iterator:
             yield browser
 
 
-def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[str]) -> None:
+def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[str]) -> str:
+    """Gives what `flurm status` says at the end."""
     (address,) = re.findall(r"http://localhost\S+", "\n".join(then))
     with machine.shell() as shell:
         shell.types(*installing)
@@ -92,24 +95,27 @@ def follow_the_readme(machine: roots.Machine, installing: list[str], then: list[
             expect(page.locator("#tail")).to_have_text("Hello FLURM")
         assert "All is well." in shell.types("flurm doctor")
         assert shell.types("flurm man-pages").endswith("/.local/share/man/man1\n")
+        status = shell.types("flurm status")
         assert shell.types("cd /; ! python3 -c 'import flurm' 2> /dev/null || exit 1", "flurm stop") == "stopped\n"
+    return status
 
 
 @thorough_only
 @needs_roots
 @pytest.mark.parametrize("suite", ["bookworm", "trixie", "sid"])
 def test_the_first_screen_ends_with_a_jobs_output_and_the_page(suite, checkout, place):
-    follow_the_readme(roots.Machine(roots.debian(suite), place, checkout), *first_screen())
+    machine = roots.Machine(roots.debian(suite), place, checkout)
+    assert "\nnative core in use\n" in follow_the_readme(machine, *first_screen())
 
 
 @thorough_only
 @needs_roots
 @needs_micromamba
 @pytest.mark.skipif(platform.machine() != "x86_64", reason="that C library is fetched for x86_64")
-def test_so_it_does_by_rockys_line_on_the_c_library_of_almalinux(checkout, place):
+def test_so_it_does_by_rockys_line_without_a_compiler_on_the_c_library_of_almalinux(checkout, place):
     (line,) = re.findall(r"^\| Rocky.*`(pipx install .*?)`", (ROOT / "docs/install.md").read_text(), re.M)
     machine = roots.Machine(roots.like_almalinux(place / "bare"), place, checkout)
-    follow_the_readme(machine, [line], first_screen()[1])
+    assert "\nnative core not built" in follow_the_readme(machine, [line], first_screen()[1])
 
 
 @thorough_only
