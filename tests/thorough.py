@@ -89,7 +89,7 @@ PARTS = {
     ),
     "first": Part(
         "the first minute: installing on bare roots, doctor, a Mac's ways, messages, manual and completion",
-        3,
+        5,
         "first_minute",
     ),
     "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 3, "rest"),
