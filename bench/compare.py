@@ -136,9 +136,10 @@ class Comparison:
         if not self.sizes.judged or Flurm not in self.kinds:
             return
         self.progress("scheduling pass")
-        took_ms = statistics.median(measures.scheduling_passes(self.sizes.repeats))
-        what = f"scheduling pass, {sched_pass.PENDING:,} pending x {sched_pass.NODES:,} nodes"
-        self._row(what, "ms", {OURS: took_ms}, at_most(50, "ms"))
+        for scale, most_ms in ((1, 50), (10, 1000)):
+            took_ms = statistics.median(measures.scheduling_passes(self.sizes.repeats, scale))
+            what = f"scheduling pass, {scale * sched_pass.PENDING:,} pending x {scale * sched_pass.NODES:,} nodes"
+            self._row(what, "ms", {OURS: took_ms}, at_most(most_ms, "ms"))
 
     def stock(self, side: Side) -> None:
         """What a site sees that tunes nothing; short jobs would take minutes."""

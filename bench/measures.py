@@ -149,9 +149,9 @@ def alternating(sides: list[Side], repeats: int, measure: Callable[[Side], float
     return {name: statistics.median(values) for name, values in seen.items()}
 
 
-def scheduling_passes(repeats: int) -> list[float]:
+def scheduling_passes(repeats: int, scale: int = 1) -> list[float]:
     """Milliseconds of whole passes over a full queue of a busy cluster, with ordering the queue."""
-    state = sched_pass.cluster(busy=True)
+    state = sched_pass.cluster(busy=True, scale=scale)
     took_ms = []
     for _ in range(repeats):
         begun_s = time.perf_counter()
