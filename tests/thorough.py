@@ -15,7 +15,8 @@ from pathlib import Path
 
 import pytest
 
-THOROUGH = bool(os.environ.get("FLURM_THOROUGH"))
+VARIABLE = "FLURM_THOROUGH"
+THOROUGH = bool(os.environ.get(VARIABLE))
 """Whether tests take all the time that they need."""
 thorough_only = pytest.mark.skipif(not THOROUGH, reason="takes long: `make thorough` runs it")
 
@@ -151,7 +152,7 @@ def main(name: str = "", *words: str) -> None:
         print(f"no part is called {name!r}; there are\n{listed()}", file=sys.stderr)
         sys.exit(2)
     pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", *words]
-    os.execve(sys.executable, [*pytest_words, *(files_of(name) if name else [])], os.environ | {"FLURM_THOROUGH": "1"})
+    os.execve(sys.executable, [*pytest_words, *(files_of(name) if name else [])], os.environ | {VARIABLE: "1"})
 
 
 if __name__ == "__main__":

@@ -82,7 +82,17 @@ def built(tmp_path_factory):
     """The wheel is built of the sdist."""
     place = tmp_path_factory.mktemp("dist")
     done(sys.executable, "-m", "build", "--outdir", place, TODAY)
-    return {"wheel": next(place.glob("*.whl")), "sdist": next(place.glob("*.tar.gz")), "git": f"git+{TODAY.as_uri()}"}
+    return {"wheel": next(place.glob("*.whl")), "sdist": next(place.glob("*.tar.gz")), "git": repository(place)}
+
+
+def repository(place):
+    """One with the last commit's files. Asked by pip for a part of a shallow checkout, git 2.39 forks without end."""
+    copy = place / "repository"
+    done("git", "init", "-q", copy)
+    done("sh", "-ec", 'git archive HEAD | tar -x -C "$0"', copy, cwd=TODAY)
+    done("git", "add", "-A", cwd=copy)
+    done("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-qm", "Copy", cwd=copy)
+    return f"git+{copy.as_uri()}"
 
 
 @pytest.fixture(scope="module")

@@ -25,6 +25,7 @@ IS_POSSIBLE = sys.platform == "linux" and shutil.which("gcc") is not None
 def run(place: Path, seconds: int, planted: tuple[str, str] = ("", "")) -> subprocess.CompletedProcess[str]:
     """Build in a directory, with a piece of the C replaced where one is `planted`, and fuzz."""
     from protocol.native import build
+    from tests import thorough
 
     for source in build.HERE.glob("*.[ch]"):
         (place / source.name).write_text(source.read_text().replace(*planted))
@@ -33,7 +34,7 @@ def run(place: Path, seconds: int, planted: tuple[str, str] = ("", "")) -> subpr
     library = subprocess.check_output(["gcc", "-print-file-name=libasan.so"], text=True).strip()
     options = "detect_leaks=0:malloc_context_size=0:quarantine_size_mb=16"
     variables = {"LD_PRELOAD": library, "ASAN_OPTIONS": options, "PYTHONMALLOC": "malloc", "FLURM_NATIVE": "1"}
-    variables |= {"FLURM_THOROUGH": "", "PYCRYPTODOME_DISABLE_DEEPBIND": "1"}  # ASan refuses to load it otherwise
+    variables |= {thorough.VARIABLE: "", "PYCRYPTODOME_DISABLE_DEEPBIND": "1"}  # ASan refuses to load it otherwise
     command = [*_at_fixed_addresses(), "env", *map("=".join, variables.items()), sys.executable, "-m", __spec__.name]
     root = Path(__file__).parents[2]
     return subprocess.run([*command, str(seconds), built], cwd=root, capture_output=True, text=True, check=False)
