@@ -46,6 +46,7 @@ from flurm.node.spec import (
 from flurm.node.srun_plan import make_srun_plan
 from flurm.node.srun_spec import SrunSpec
 from flurm.node.zygote_process import ZygoteProcess
+from flurm.portable import IS_LINUX
 from flurm.portable.sockets import NO_SIGNAL, connect_in
 from flurm.threads import helper
 
@@ -296,7 +297,14 @@ class Launcher:
     def _follow(self, key: StepKey, channel: socket.socket, attempts: int = 1, uid: int | None = None) -> None:
         step = _Step(key, channel, attempts, uid)
         self._steps[key] = step
-        self._selector.register(channel, selectors.EVENT_READ, step)  # epoll and kqueue take that while they wait
+        self._selector.register(channel, selectors.EVENT_READ, step)
+        self._look_anew()
+
+    def _look_anew(self) -> None:
+        """Has the listening thread take in what it is to watch; epoll does while it waits."""
+        if not IS_LINUX:
+            with contextlib.suppress(OSError):
+                self._waker.send(b"\0", socket.MSG_DONTWAIT)
 
     def _command(self, job_id: int, command: dict[str, Any], of: Which = _any_step) -> bool:
         """Gives each manager of a job an order. One that is busy gets it later, and holds up nobody meanwhile."""
@@ -326,13 +334,15 @@ class Launcher:
             finally:
                 events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
                 self._selector.modify(step.channel, events, step)
+                self._look_anew()
             return True
 
     def _listen(self) -> None:
         while not self._stopping:
             for ready, events in self._selector.select():
                 if ready.data is None:
-                    return
+                    self._wakeup.recv(4096)
+                    continue
                 try:
                     if events & selectors.EVENT_WRITE:
                         self._send(ready.data)
