@@ -17,8 +17,11 @@ import pytest
 import yaml
 from grafana_foundation_sdk.models import dashboard, prometheus
 
+from flurm.bridge.context import Context
 from flurm.core.records.enums import NodeState
 from flurm.web import metrics
+from flurm.web.viewer import Viewer
+from protocol.versions import NEWEST
 from tests.application.controllers import running, until
 from tests.application.test_controller import get
 from tests.application.test_private import PRIVATE, controller  # noqa: F401
@@ -68,7 +71,8 @@ def test_what_jobs_hold_is_told_of_the_nodes_that_are_up_and_nobody_misses_a_fut
     world = World(nodes=3, cpus=4)
     world.start(min_cpus=3)
     cluster = world.cluster.with_(nodes=world.cluster.nodes.set("n3", world.node("n3").with_(state=NodeState.FUTURE)))
-    told = {each.name: each.samples[0].value for each in (*metrics._nodes(cluster), *metrics._resources(cluster))}
+    nodes = Viewer(None, 0).nodes(Context(cluster, NEWEST, 0, 0, 0))
+    told = {each.name: each.samples[0].value for each in (*metrics._nodes(nodes), *metrics._resources(nodes))}
     assert [told[f"flurm_{what}_cpus"] for what in ("usable", "allocated")] == [8, 3]
     assert [told[f"flurm_{what}_memory_bytes"] >> 20 for what in ("usable", "allocated")] == [2000, 300]
     assert [told[f"flurm_nodes_{what}"] for what in ("total", "idle", "allocated", "down")] == [2, 1, 1, 0]

@@ -339,10 +339,10 @@ def test_500_idle_connections_do_not_stop_service_and_beyond_the_limit_the_oldes
 
         connections += [idle.enter_context(connect(crowded)) for _ in range(MOST - 500 + 20)]
         crowded.await_that("20 are displaced", lambda: figures.gained() == {"displaced": 20})
-        crowded.client.ping()
         closed = [number for number, connection in enumerate(connections) if not is_open(connection)]
         assert len(closed) == 20
         assert max(closed) < 200, "who came first waited longest, give or take those that were served at the same time"
+        crowded.client.ping()
         assert is_open(connections[-1])
 
 

@@ -8,7 +8,7 @@ from tests.thorough import THOROUGH
 
 SEEDS = 200
 SECONDS = 90.0
-QUICK = (mutants.elects_anybody, mutants.applies_differently_on_followers)
+QUICK = (mutants.does_not_sync, mutants.applies_differently_on_followers)
 TRIED = mutants.ALL if THOROUGH else QUICK
 
 
