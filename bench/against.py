@@ -21,7 +21,6 @@ from bench.differences import Differences
 from bench.load import BenchError, build
 from bench.members import Members
 from bench.sides import Flurm
-from flurm.accounting.outbox import LOT
 
 WARMING = measures.FULL.warming
 _PASSES = "from bench import measures; print(*measures.scheduling_passes(3))"
@@ -84,8 +83,8 @@ def one_controller(given: Given) -> Iterator[Figure]:
 def memory(given: Given) -> Iterator[Figure]:
     """What each further job costs a controller that has opened its database and filled its buffers."""
     with Flurm(given.directory, given.load, given.code) as side:
-        side.load("submit", WARMING, measures.SUBMIT_THREADS)
-        queued = measures.fill([side], 2 * LOT, 1)[side.name]
+        measures.warm([side], WARMING)
+        queued = measures.fill([side], measures.FULL.jobs, 1)[side.name]
         yield Figure(f"memory per pending job, beyond {WARMING:,}", "KiB", queued.kib_per_job)
 
 

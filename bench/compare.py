@@ -92,7 +92,7 @@ class Comparison:
     def _submissions(self) -> None:
         jobs, turns = self.sizes.jobs, self.sizes.repeats
         self.progress(f"{self.sizes.warming} held jobs, then {jobs} more")
-        measures.fill(self.sides, self.sizes.warming, 1)
+        measures.warm(self.sides, self.sizes.warming)
         queued = measures.fill(self.sides, jobs, turns)
         alone = functools.partial(measures.submissions, count=jobs // 10, threads=1)
         self._row("submit, held jobs, 1 client", "/s", measures.alternating(self.sides, turns, alone), times(1.2))

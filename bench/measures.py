@@ -8,7 +8,7 @@ pings       slurm_ping by 16 threads of one process.
 submissions slurm_submit_batch_job of held jobs by 1 and 8 threads of one process. FLURM has each on disk before it
             answers; slurmctld writes its state some seconds later.
 pass        one whole scheduling pass in this process, by bench/sched_pass.py's cluster.
-memory      what the controller's resident memory grew by, per job beyond the first 8,000.
+memory      what the controller's resident memory grew by, per job beyond the first 12,000.
 listing     slurm_load_jobs of every record with details: the first after the submissions, each time on new
             clusters, and later ones.
 """
@@ -55,8 +55,8 @@ class Sizes:
     short_jobs: int = 200
     pings: int = 8_000
     jobs: int = 10_000
-    warming: int = 8_000
-    """Jobs after which a controller has opened its database and filled its buffers."""
+    warming: int = 12_000
+    """Jobs after which a controller has opened its database, taken a snapshot and filled its ring of spans."""
     listings: int = 7
     steps: int = 100
     output_mb: int = 200
@@ -117,6 +117,13 @@ class Queued:
 
     per_second: tuple[float, ...]
     kib_per_job: float
+
+
+def warm(sides: list[Side], jobs: int) -> None:
+    """Submit held jobs, and give the controllers the time to do what those have left to do."""
+    for side in sides:
+        submissions(side, jobs, SUBMIT_THREADS)
+    time.sleep(jobs / 4000)
 
 
 def fill(sides: list[Side], jobs: int, parts: int) -> dict[str, Queued]:

@@ -183,12 +183,12 @@ class Members(Side):
 
     def _await_answer(self) -> None:
         """Wait until clients are answered. One that comes too early sleeps a second, so none is asked before."""
-        self.await_that("all serve", lambda: self._all_say("clients are served"))
+        self.await_that("all serve", lambda: self._all_say("clients are served", "FLURM serves"))  # 0.1.0: the latter
         self.await_that("all answer", self._all_up)
 
-    def _all_say(self, words: str) -> bool:
+    def _all_say(self, *one_of: str) -> bool:
         logs = [Path(f"{self.directory}/{name}.out.log") for name in self.names]
-        return all(log.exists() and words in log.read_text() for log in logs)
+        return all(log.exists() and any(each in log.read_text() for each in one_of) for log in logs)
 
     def _all_up(self) -> bool:
         return self.run("scontrol ping").stdout.count("UP") == len(self.names)
