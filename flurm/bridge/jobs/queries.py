@@ -53,6 +53,9 @@ def _listing(context: Context, show_flags: int, user_id: int | None = None) -> A
     """All jobs, or one user's, that whoever asks is listed."""
     show_flags = rights.shown(context, show_flags)
     if rights.hides(context, PrivateData.JOBS):
+        if _coordinates(context):
+            jobs = rights.listed_jobs(context, View(user_id).jobs(context.cluster), show_flags)
+            return _jobs(context, list(jobs), show_flags)
         if user_id not in (None, context.uid):
             return _jobs(context, [], show_flags)
         user_id = context.uid
@@ -62,6 +65,12 @@ def _listing(context: Context, show_flags: int, user_id: int | None = None) -> A
         context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
     )
     return MessageType.RESPONSE_JOB_INFO, body
+
+
+def _coordinates(context: Context) -> bool:
+    """Whether whoever asks looks after some account."""
+    user = context.cluster.registry.user_with(context.uid)
+    return user is not None and bool(user.coordinates)
 
 
 def _has_no_news(context: Context, last_update_s: int) -> bool:
@@ -132,7 +141,10 @@ def _job_seen(context: Context, job_id: int) -> Job | None:
 
 def _all_jobs(context: Context) -> list[Job]:
     """All jobs that PrivateData does not keep from whoever asks."""
-    return View(context.uid if rights.hides(context, PrivateData.JOBS) else None).jobs(context.cluster)
+    if not rights.hides(context, PrivateData.JOBS):
+        return View().jobs(context.cluster)
+    jobs = View(None if _coordinates(context) else context.uid).jobs(context.cluster)
+    return [job for job in jobs if rights.may_see_job(context, job)]
 
 
 def job_ready(request: wire.JobIdRequest, context: Context) -> Answer:
@@ -218,9 +230,7 @@ def _jobs_of_steps(context: Context, job_id: int, step: int) -> list[Job]:
         job = _job_seen(context, job_id)
         return [job] if job is not None else []
     ids = {job_id, *context.cluster.arrays.get(job_id, ())}
-    jobs = [job for job in map(context.cluster.jobs.get, ids) if job is not None]
-    if rights.hides(context, PrivateData.JOBS):
-        jobs = [job for job in jobs if job.spec.user_id == context.uid]
+    jobs = [job for each in ids if (job := _job_seen(context, each)) is not None]
     return [context.cluster.jobs[each] for each in in_listing_order(context.cluster, jobs)]
 
 
