@@ -10,6 +10,7 @@ import subprocess
 import threading
 import time
 from collections.abc import Iterator
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -177,7 +178,9 @@ def last_segment(cluster: Daemons) -> Path:
 
 def written(segment: Path) -> int:
     """Where the entries of a segment end; behind them is room that was taken in advance."""
-    return len(segment.read_bytes().rstrip(b"\0"))
+    with segment.open("rb") as file:
+        pieces = takewhile(lambda piece: piece.count(0) < len(piece), iter(lambda: file.read(1 << 16), b""))
+        return len(b"".join(pieces).rstrip(b"\0"))
 
 
 @pytest.mark.parametrize("cut", [30, *(pytest.param(each, marks=thorough_only) for each in (1, 1000))])
