@@ -82,14 +82,14 @@ def built(tmp_path_factory):
     """The wheel is built of the sdist."""
     place = tmp_path_factory.mktemp("dist")
     done(sys.executable, "-m", "build", "--outdir", place, TODAY)
-    return {"wheel": next(place.glob("*.whl")), "sdist": next(place.glob("*.tar.gz")), "git": repository(place)}
+    return {"wheel": next(place.glob("*.whl")), "sdist": next(place.glob("*.tar.gz")), "git": repository(place, "HEAD")}
 
 
-def repository(place):
-    """One with the last commit's files. Asked by pip for a part of a shallow checkout, git 2.39 forks without end."""
+def repository(place, commit):
+    """One with a commit's files. Asked by pip for a part of a shallow checkout, git 2.39 forks without end."""
     copy = place / "repository"
     done("git", "init", "-q", copy)
-    done("sh", "-ec", 'git archive HEAD | tar -x -C "$0"', copy, cwd=TODAY)
+    done("sh", "-ec", 'git archive "$1" | tar -x -C "$0"', copy, commit, cwd=TODAY)
     done("git", "add", "-A", cwd=copy)
     done("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "commit", "-qm", "Copy", cwd=copy)
     return f"git+{copy.as_uri()}"
@@ -214,7 +214,7 @@ def test_a_controller_of_a_checkout_goes_to_a_wheel(built, tmp_path):
 
 
 def test_the_first_release_is_replaced_whole_and_its_jobs_are_kept(environment, built, history, tmp_path):
-    environment.install(f"{built['git']}@{done('git', '-C', TODAY, 'rev-parse', FIRST).strip()}")
+    environment.install(repository(tmp_path, FIRST))
     environment.runs(f"{STARTED}; flurm sbatch --hold -J kept --wrap true", tmp_path / "work")
     environment.install(built["wheel"])
     assert [name for name in nesting.BESIDE if (environment.packages / name).exists()] == []

@@ -66,12 +66,24 @@ class SlurmWithGpus(RealCluster):
             self.show_python_in_the_root()
         super().start()
 
+    def lay_the_systems_python_over(self, usr):
+        """Its program, its library, and what it is linked with where that root lacks it."""
+        program, layer = Path(sys.executable).resolve(), "/mnt/cluster/python"
+        script = f"""set -e; mkdir {layer}
+        cp -rP --parents {program} /usr/bin/python3 {Path(os.__file__).parent} {layer}
+        for each in $(ldd {program} | grep -o '/lib/[^ ]*'); do
+            [ -e {usr}$each ] || cp --parents /usr$each {layer}
+        done
+        mount -t overlay overlay -o lowerdir={layer}/usr:{usr} {usr}"""
+        assert self.sandbox.run(script) == Outcome("", "", 0)
+
     def show_python_in_the_root(self):
         """Jobs run in the root of their release. The ways there are made in memory, and gone with the sandbox."""
         root = self.sandbox.foreign_root
         places = sorted({Path(sys.prefix), Path(sys.base_prefix), Path(flurm.__file__).parents[1]})
         if Path("/usr") in places:
-            pytest.skip("this Python is the system's, and cannot be shown in the root of another system")
+            places.remove(Path("/usr"))
+            self.lay_the_systems_python_over(f"{root}/usr")
         ways = [(it, *it.parents[:-1]) for it in places]
         nearest = {next((it for it in way if Path(f"{root}{it}").exists()), way[-1]) for way in ways}
         lines = [f"mkdir -p {root}{way}; mount -t tmpfs -o mode=755 tmpfs {root}{way}" for way in sorted(nearest)]
