@@ -189,7 +189,7 @@ def test_a_short_run_measures_one_controller_and_three_and_one_with_many_jobs(ca
     }
     assert measured.keys() == {(way, clients) for way in ways for clients in ("1", "8", "64")}
     for rate, median_ms, p99_ms, shared in measured.values():
-        assert float(rate) > 0 and float(median_ms) <= float(p99_ms) and float(shared) >= 1
+        assert float(rate.replace(",", "")) > 0 and float(median_ms) <= float(p99_ms) and float(shared) >= 1
     assert any("heard nothing, heartbeats" in line for line in lines)
 
 
