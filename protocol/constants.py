@@ -193,7 +193,7 @@ NO_VAL16 = 0xFFFE
 NO_VAL = 0xFFFFFFFE
 NO_VAL64 = 0xFFFFFFFFFFFFFFFE
 NOBODY = 99
-"""From 23.02 on, the uid and gid of a request that names no user."""
+"""From 23.02 on, the uid and gid of a request that names no user; to 22.05 it is a user like others."""
 NO_CONSUME_VAL64 = 0xFFFFFFFFFFFFFFFD
 
 MAX_NORMAL_STEP = 0xFFFFFFF0

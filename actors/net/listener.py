@@ -74,7 +74,6 @@ class Counters(msgspec.Struct):
 
     accepted: int = 0
     frames: int = 0
-    parked: int = 0
     dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROPPED, 0))
     """Connections that were closed without a request, by why."""
 
@@ -246,10 +245,6 @@ class Listener:
         self._complete.append(arrival)
         self._completed.ring()
 
-    def give_back(self, arrival: Arrival) -> None:
-        """Leave a request to another handler: nothing of it has been done yet."""
-        self.give(arrival)
-
     def _waiter(self) -> Poller:
         """This thread's own epoll: the kernel wakes one thread for each event."""
         waiter: Poller | None = getattr(self._local, "epoll", None)
@@ -409,7 +404,6 @@ class Park:
             if fd < 0:  # dropped by another thread meanwhile
                 return
             again = fd in self.partials
-            self._listener.counters.parked += not again
             self.partials[fd] = partial
             self._watch(fd, partial, again)
         if len(self.partials) > self._most:

@@ -220,7 +220,7 @@ def test_a_request_that_another_thread_read_does_not_wait_behind_every_new_conne
         knock(b"read before")
         before = listener.next(10)
         for _ in range(4):
-            listener.give_back(before)
+            listener.give(before)
             knock(b"new")
         served = [listener.next(10) for _ in range(8)]
         assert sorted(arrival.data for arrival in served[:4]) == [b"new", b"new", b"read before", b"read before"]

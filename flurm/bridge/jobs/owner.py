@@ -23,14 +23,11 @@ from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
-from protocol.constants import NO_VAL
+from protocol.constants import NO_VAL, NOBODY
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
 __all__ = ["Owner", "doubt", "doubted", "held_for_its_group", "named", "owner_of", "vouched_for"]
-
-_NOBODY = 99
-"""Clients from 23.11 on leave it to the credential to say who they are; to those of 22.05 it is a user like others."""
 
 
 class Owner(NamedTuple):
@@ -42,7 +39,7 @@ class Owner(NamedTuple):
 
 def named(record: JobDescription, context: Context) -> Owner:
     """Whom a description is for by its own words; whoever asks, where it leaves that open."""
-    open_ = (NO_VAL,) if context.version <= Version.V22_05 else (NO_VAL, _NOBODY)
+    open_ = (NO_VAL,) if context.version <= Version.V22_05 else (NO_VAL, NOBODY)
     return Owner(
         context.uid if record.user_id in open_ else record.user_id,
         context.gid if record.group_id in open_ else record.group_id,
