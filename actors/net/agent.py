@@ -19,8 +19,6 @@ from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import launch, step_launch
-from flurm.bridge.nodes.programs import launches_prologs
-from flurm.bridge.nodes.reports import ENDS_AT_ONCE, ends_at_once
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.core import commands as c
@@ -182,9 +180,7 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         job, cluster, version=_version(node), blobs=env.store.blobs, config=env.config,
         signer=env.authority.launch_signer, now_s=_now_s(env),
     )  # fmt: skip
-    if ends_at_once(cluster, node.name):
-        is_alone = len(job.node_names) == 1 and not job.parts and not launches_prologs(env.config)
-        record.profile = ENDS_AT_ONCE if is_alone else 0
+    launch.offer_a_short_end(record, job, cluster, env.config)
     answer = yield from _call(node, MessageType.REQUEST_BATCH_JOB_LAUNCH, record, env)
     verdict = launch.verdict_of(answer.msg_type, answer.body)
     now_s = _now_s(env)

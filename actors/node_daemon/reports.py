@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from actors.node_daemon import messages as m
 from actors.node_daemon.usage import gathered
-from flurm.bridge.nodes.reports import NOTHING_LEFT
 from flurm.node.spec import StepEnded, StepKey
 from protocol.constants import NO_VAL, JobStateFlag, MessageType, NodeStateFlag
 from protocol.messages.common import StepId
@@ -12,6 +11,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
+from protocol.nothing_left import NOTHING_LEFT
 
 _BATCH_STEP = 0xFFFFFFFB
 _SIGKILL = 9

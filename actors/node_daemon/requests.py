@@ -23,7 +23,6 @@ from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.rights import Who, refusal
 from actors.node_daemon.settings import VERSIONS, Settings
 from flurm.accounting.registry import shown
-from flurm.bridge.nodes.reports import ENDS_AT_ONCE
 from flurm.core.records.registry import FIRST, STANDARD_TRES
 from flurm.net import rpc
 from flurm.node import from_wire, inventory
@@ -44,6 +43,7 @@ from protocol.messages.job_control import JobNotify
 from protocol.messages.launch import BatchLaunch, ForwardData, KillJob, PrologLaunch, SignalTasks, SuspendStep
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.steps import StepPids, StepStat
+from protocol.nothing_left import ENDS_AT_ONCE
 
 BATCH_STEP = 0xFFFFFFFB
 RESUME = 1

@@ -1,9 +1,9 @@
 """A script that was all of its job: where the controller offers it, its end says that nothing is left."""
 
-from flurm.bridge.nodes.reports import ENDS_AT_ONCE, NOTHING_LEFT
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages.replies import ReturnCode
+from protocol.nothing_left import ENDS_AT_ONCE, NOTHING_LEFT
 from tests.node.node import wait_until
 from tests.node_daemon.conftest import USER
 from tests.node_daemon.controller import kill

@@ -12,6 +12,8 @@ from typing import NamedTuple, Protocol
 from flurm.bridge import releases, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
+from flurm.bridge.nodes.programs import launches_prologs
+from flurm.bridge.nodes.reports import ends_at_once
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
@@ -37,6 +39,7 @@ from protocol.constants import (
 from protocol.credential import unsigned_or_token
 from protocol.errno import Errno
 from protocol.hostlist import fold
+from protocol.nothing_left import ENDS_AT_ONCE
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -45,6 +48,7 @@ __all__ = [
     "batch_launch",
     "is_already_gone",
     "notice",
+    "offer_a_short_end",
     "prolog_launch",
     "reboot",
     "signal",
@@ -134,6 +138,13 @@ def batch_launch(
         cpu_freq_max=_or(spec.cpu_freq_max, NO_VAL),
         cpu_freq_gov=_or(spec.cpu_freq_governor, NO_VAL),
     )
+
+
+def offer_a_short_end(record: wire.BatchLaunch, job: Job, cluster: Cluster, config: Config) -> None:
+    """Let flurmd say with the script's end that nothing is left, where the job has nothing else anywhere."""
+    if ends_at_once(cluster, job.batch_host or ""):
+        is_alone = len(job.node_names) == 1 and not job.parts and not launches_prologs(config)
+        record.profile = ENDS_AT_ONCE if is_alone else 0
 
 
 def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, now_s: int) -> wire.PrologLaunch:

@@ -22,6 +22,7 @@ from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
+from protocol.nothing_left import NOTHING_LEFT
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -51,10 +52,6 @@ OF_FLURM = 0x8000
 """Of a registration's flags: the daemon is FLURM's own."""
 CONFINES = {"devices": 0x4000, "memory": 0x2000}
 """And what it has the kernel keep jobs to."""
-ENDS_AT_ONCE = 0x464C524D
-"""As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `NOTHING_LEFT`."""
-NOTHING_LEFT = 0xFFFFFFFF
-"""In place of the user, who never has that number, where such a script has ended: nobody need come to end its job."""
 PARTITIONS = "Partitions"
 """The key with which a node daemon names its partitions when it joins."""
 
