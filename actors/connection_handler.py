@@ -26,6 +26,7 @@ from actors.net.serving import CALL_TIMEOUT_S, Ask, Asking, Exchange, NotInCharg
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (
     CallTimeout,
+    Crash,
     GenServer,
     NoProcess,
     NoReply,
@@ -38,11 +39,13 @@ from flurm.otp import (
     Stop,
     Timeout,
 )
+from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
 from flurm.threads import step_aside
 from protocol.errors import DecodeError
 from protocol.persist import Form, form_of
 
+CONSENSUS = "flurm_consensus"
 SPANS_AT_ONCE = 64
 TELL_S = 0.5
 """Fewer spans go to the tracer when nothing has come for so long."""
@@ -109,6 +112,16 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         state.desk.listener.goes(self._process)
         if state.work is not None:
             state.work.close()
+            if isinstance(reason, Crash):
+                self._answer_is_lost(state.desk.service)
+
+    def _answer_is_lost(self, service: Service) -> None:
+        """Too few handlers may die of it for their supervisor to give up, while no write is ever acknowledged."""
+        published = self.system.env.published
+        may_go = published.in_charge and len(published.members.voters) > 1
+        if service.answering.is_reason_to_go(self.monotonic_s()) and may_go:
+            log.error("no write is answered here: another controller shall lead")
+            self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
     def _next(self, state: State) -> Arrival | None:
         return None if self.told_to_exit() else state.desk.listener.take(self._process)
@@ -120,6 +133,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             self._go_on(work.throw, CallTimeout(state.ask.manager, CALL_TIMEOUT_S), state)
         elif isinstance(message, Response) and message.tag is state.ask:
             self._go_on(work.send, message.value, state)
+            state.desk.service.answering.succeeded()
         elif isinstance(message, ResponseDown) and message.tag is state.ask:
             self._go_on(work.throw, self._why_down(state.ask.manager, message.reason), state)
 

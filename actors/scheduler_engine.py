@@ -21,6 +21,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.handing_over import Failing
 from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
@@ -53,10 +54,6 @@ MAX_GATHERING_S = 0.1
 or there would be a commit for every few submissions."""
 MAX_REST_S = 10.0
 RETRY_S = 0.02
-HAND_OVER_S = 15.0
-"""A controller whose cycles have all failed for so long has another one lead."""
-HAND_OVER_AGAIN_S = 600.0
-"""Where the others cannot either, it does not go round all the time."""
 BOUNDS_MS = (0.5, 1, 2.5, 5, 10, 25, 50, 100, 250, 500, 1000, 5000)
 
 log = structlog.get_logger(__name__)
@@ -109,10 +106,7 @@ class State(msgspec.Struct):
     """When the next one may begin where no node has changed since `planned`."""
     gathering: TimerRef | None = None
     """Of the cycle that it is `waiting` for, if that was put off until then."""
-    failing_since_s: float | None = None
-    """When the first of those cycles failed that have failed since one succeeded."""
-    stays_until_s: float = 0.0
-    """Until then this controller goes on to lead though none succeeds."""
+    failing: Failing = msgspec.field(default_factory=Failing)
     statistics: Statistics = msgspec.field(default_factory=Statistics)
 
 
@@ -145,7 +139,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if isinstance(message, m.Changed | m.TookCharge):
             if isinstance(message, m.TookCharge):
                 state.planned = None  # what this controller has planned before is not what the others have done since
-                state.failing_since_s = None
+                state.failing.succeeded()
             if state.proposing:
                 state.again = True
             else:
@@ -294,13 +288,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def _hand_over_if_due(self, state: State) -> None:
         """After a cycle that has failed: what keeps this controller from planning may not be there on another one."""
-        now_s = self.monotonic_s()
-        if state.failing_since_s is None:
-            state.failing_since_s = now_s
-        if now_s < max(state.failing_since_s + HAND_OVER_S, state.stays_until_s):
-            return
-        state.stays_until_s = now_s + HAND_OVER_AGAIN_S
-        if len(self.system.env.published.members.voters) > 1:
+        if state.failing.is_reason_to_go(self.monotonic_s()) and len(self.system.env.published.members.voters) > 1:
             log.error("no cycle succeeds here: another controller shall lead")
             self.send_request(CONSENSUS, TransferLeadership(), "hand over")
 
@@ -321,7 +309,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         """Note a cycle that has just succeeded; its microseconds."""
         ended, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
         duration_us = int((ended - began) * 1e6)
-        state.failing_since_s = None
+        state.failing.succeeded()
         is_worth_it = started and ended - began < BRIEF_S
         state.resume_s = ended + (0 if is_worth_it else min(REST_PER_CYCLE * (ended - began), MAX_REST_S))
         state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)

@@ -25,6 +25,7 @@ import structlog
 
 from actors import backlog
 from actors import messages as m
+from actors.handing_over import Failing
 from actors.net import routing
 from actors.net.door import Door
 from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
@@ -162,6 +163,8 @@ class Service:
         self._clock = env.clock
         self.pool = HandlerPool(handlers, handlers_max)
         self.refused: dict[str, int] = {}
+        self.answering = Failing()
+        """Whether handlers live to pass on what managers have answered."""
         self.door = Door(max(handlers_max - KEPT_FREE, 1))
         self._authority = env.authority
         self._request_ids = env.request_ids

@@ -108,6 +108,8 @@ class Raise(NamedTuple):
     controller: str
     victim: str
     there: frozenset[str]
+    still_restarting: frozenset[str] = frozenset()
+    """For one who has raised a moment before."""
 
 
 class Forgiving(Watch):
@@ -136,7 +138,8 @@ class Restarts(Forgiving):
         """A process is about to raise."""
         name = next(each.name for each in self._world.controllers.values() if each.system is process.system)
         there = frozenset(each.name for each in process.system.processes() if each.name)
-        self.raised = Raise(name, process.name or tree.UNNAMED, there)
+        earlier = _named(self.raised.victim) if self.raised and self.raised.controller == name else ()
+        self.raised = Raise(name, process.name or tree.UNNAMED, there, frozenset(earlier))
         self.gone.clear()
         self._world.scheduler.alarm(self._world.scheduler.now_s + SETTLED_S, self.judge)
 
@@ -157,7 +160,7 @@ class Restarts(Forgiving):
         gone = {name for where, name in self.gone if where == raised.controller}
         elsewhere = {each for each in self.gone if each[0] != raised.controller}
         named = _named(raised.victim)
-        if elsewhere or gone - named or (raised.there & named) - gone:
+        if elsewhere or gone - named - raised.still_restarting or (raised.there & named) - gone:
             self.violated(f"{raised.victim} raised: {sorted(named)} were to restart, {sorted(gone)} did, {elsewhere}")
 
     def gave_up(self, controller: Any, why: Any) -> None:

@@ -87,6 +87,7 @@ def run(directory: Path, kind: Kind | None) -> SickLeader:
 @pytest.mark.parametrize("kind", [
     Kind("flurm_state_manager", "cast", "Committed"),
     Kind("flurm_node_manager", "info", "Sent(Task)"),
+    Kind("ConnectionHandler", "info", "Response"),
     Kind("flurm_sched_fifo", "call", "MakePlan(Cluster)"),
 ], ids=str)  # fmt: skip
 def test_a_leader_with_a_process_that_raises_each_time_keeps_no_job_from_running(kind, tmp_path):
