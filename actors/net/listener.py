@@ -29,6 +29,7 @@ import structlog
 
 from actors.net.forwarding import Forwarded, ForwardedConnection
 from actors.net.request_memory import Account, RequestMemory, largest
+from flurm.portable.sockets import ignore_callers
 from flurm.portable.waiting import FOR_ONE, ONCE, Bell, Poller, poller
 from flurm.threads import helper, step_aside
 from protocol.errors import DecodeError
@@ -171,9 +172,9 @@ class Listener:
         self._leaving = True
         self._changed()
         for each in self._sockets.values():
-            for _ in range(BACKLOG):
-                if not self._take_in(each):
-                    break
+            self._take_in(each)  # first, so that hardly anybody calls in the moment in which he is ignored
+            ignore_callers(each)
+            self._take_in(each)
             each.close()  # and so out of every thread's epoll
         began_s = time.monotonic()
         while (passed_s := time.monotonic() - began_s) < 2 * PATIENCE_S or self._somebody_waits():
@@ -186,15 +187,15 @@ class Listener:
         """Whether bytes of a request are held, or a client has connected a moment ago and has not yet sent any."""
         return self.memory.held > 0 or self._park.has_newcomers()
 
-    def _take_in(self, listening: socket.socket) -> bool:
-        """Park a connection that waits in the backlog; False where there is none."""
-        try:
-            connection, peer = _accepted(listening)
-        except OSError:
-            return False
-        self.counters.accepted += 1
-        self._park.add(Partial(connection, peer, self.max_message))
-        return True
+    def _take_in(self, listening: socket.socket) -> None:
+        """Park the connections that wait in the backlog."""
+        for _ in range(BACKLOG):
+            try:
+                connection, peer = _accepted(listening)
+            except OSError:
+                return
+            self.counters.accepted += 1
+            self._park.add(Partial(connection, peer, self.max_message))
 
     def waiting(self) -> int:
         """Connections whose frame is not complete."""

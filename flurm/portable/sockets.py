@@ -5,6 +5,7 @@ Linux has such pairs (SOCK_SEQPACKET). Elsewhere they are streams, on which each
 
 from __future__ import annotations
 
+import array
 import contextlib
 import fcntl
 import os
@@ -19,7 +20,7 @@ from flurm.portable import IS_LINUX
 
 __all__ = [
     "HANGS_UP", "LONGEST_PATH", "NO_SIGNAL", "UnixSocket",
-    "connect_in", "has_unsent", "message_pair", "peer_of", "receive_message", "send_message",
+    "connect_in", "has_unsent", "ignore_callers", "message_pair", "peer_of", "receive_message", "send_message",
 ]  # fmt: skip
 
 LONGEST_PATH = 107 if IS_LINUX else 103
@@ -35,6 +36,9 @@ _SIOCOUTQNSD, _SO_NWRITE = 0x894B, 0x1024
 _HEAD = struct.Struct("I?")
 """A message's length, and whether its sender waits to hear that it has come."""
 _PATIENCE_S = 30.0
+_SO_ATTACH_FILTER = 26
+_ALL_BUT_SYN = ((0x30, 0, 0, 13), (0x45, 0, 1, 0x02), (0x06, 0, 0, 0), (0x06, 0, 0, 0xFFFFFFFF))
+"""Classic BPF over a TCP segment: load its flags; is SYN among them; then keep nothing; else keep all."""
 
 
 class UnixSocket(Protocol):
@@ -60,6 +64,19 @@ def has_unsent(connection: socket.socket) -> bool:
     if IS_LINUX:
         return any(fcntl.ioctl(connection, _SIOCOUTQNSD, bytes(4)))
     return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE) > 0
+
+
+def ignore_callers(listening: socket.socket) -> None:
+    """Let nobody else into the backlog, whom closing the socket would reset: their kernels call again in a second.
+
+    Only Linux can; elsewhere nothing changes.
+    """
+    if not IS_LINUX:
+        return
+    program = array.array("B", b"".join(struct.pack("HBBI", *each) for each in _ALL_BUT_SYN))
+    where = struct.pack("HP", len(_ALL_BUT_SYN), program.buffer_info()[0])
+    with contextlib.suppress(OSError):  # a sandbox may forbid filters
+        listening.setsockopt(socket.SOL_SOCKET, _SO_ATTACH_FILTER, where)
 
 
 def connect_in(connection: socket.socket, directory: Path, name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -51,6 +52,15 @@ def running(directory: Path, **keys: Any) -> Iterator[Application]:
         yield application
     finally:
         application.stop()
+
+
+def is_refused(address: tuple[str, int]) -> bool:
+    """Whether the kernel refuses a connection; not yet where the port closes on the one that asks."""
+    try:
+        socket.create_connection(address, timeout=5).close()
+    except (ConnectionRefusedError, ConnectionResetError) as error:
+        return isinstance(error, ConnectionRefusedError)
+    return False
 
 
 def until(condition: Callable[[], Any], timeout_s: float = 10.0) -> Any:

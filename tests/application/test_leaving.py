@@ -1,5 +1,7 @@
 """A controller that is told to end hands over first: nobody has to notice that it is gone, and clients do not."""
 
+import errno
+import select
 import socket
 import threading
 
@@ -7,7 +9,7 @@ import pytest
 
 from actors.net.listener import Listener
 from flurm.raft import election
-from tests.application.controllers import until
+from tests.application.controllers import is_refused, until
 from tests.application.three import NAMES, Submitters, Three
 
 ELECTION_MS = [2500, 5000]
@@ -46,18 +48,28 @@ def test_a_rolling_restart_costs_clients_no_error_and_no_election_timeout(cluste
     assert clients.failed == []
     assert {cluster.term(name) for name in NAMES} == {term + handed_over}, "each term began with a transfer"
     assert waited == []
-    assert clients.longest_gap_ms() < ELECTION_MS[0] / 2
+    assert clients.longest_gap_ms() < ELECTION_MS[0]
     ids = [job_id for _, job_id in clients.acknowledged]
     assert len(ids) == len(set(ids))
     until(lambda: set(ids) == cluster.client("c2").jobs().keys())  # a controller that follows may be a moment behind
 
 
-def is_refused(address):
-    try:
-        socket.create_connection(address, timeout=5).close()
-    except ConnectionRefusedError:
-        return True
-    return False
+def test_who_calls_between_the_last_accept_and_the_close_is_refused_and_not_reset(listener, monkeypatch):
+    late, take_in = [], listener._take_in
+
+    def take_in_and_be_called(listening):
+        take_in(listening)
+        late.append(socket.socket())
+        late[-1].setblocking(False)
+        late[-1].connect_ex(listener.address)
+        select.select([], late[-1:], [], 10 if len(late) == 1 else 0)
+
+    monkeypatch.setattr(listener, "_take_in", take_in_and_be_called)
+    listener.leave(0.0)
+    with late[0] as taken_in, late[1] as too_late:
+        select.select([], [too_late], [], 20)
+        errors = [each.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) for each in (taken_in, too_late)]
+        assert (errors, listener.waiting()) == ([0, errno.ECONNREFUSED], 1)
 
 
 def test_who_is_connected_is_answered_and_who_comes_later_is_refused(listener):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import socket
-
 import msgspec
 import pytest
 from click.testing import CliRunner
@@ -12,7 +10,7 @@ from actors.net.members import Members, Refused
 from flurm.cli import start
 from flurm.cli.main import group
 from flurm.otp import debug
-from tests.application.controllers import until
+from tests.application.controllers import is_refused, until
 from tests.application.three import Three
 
 
@@ -22,26 +20,22 @@ def cluster(tmp_path):
         yield three
 
 
-def is_refused(cluster, name):
-    try:
-        socket.create_connection((cluster.hosts[name], cluster.port), timeout=5).close()
-    except ConnectionRefusedError:
-        return True
-    return False
+def refuses(cluster, name):
+    return is_refused((cluster.hosts[name], cluster.port))
 
 
 def test_a_newcomer_refuses_clients_until_it_is_a_member_and_has_what_the_others_have(cluster):
     jobs = {cluster.client("c1").submit("true", priority=0) for _ in range(50)}
     cluster.newcomer("c4", "127.0.0.4").start()
-    assert is_refused(cluster, "c4")
+    assert refuses(cluster, "c4")
     Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
-    until(lambda: not is_refused(cluster, "c4"))
+    until(lambda: not refuses(cluster, "c4"))
     assert cluster.client("c4").jobs().keys() == jobs
 
 
 def test_a_controller_that_was_removed_refuses_clients_at_once(cluster):
     Members(cluster.controllers["c1"].system).remove("c2")
-    until(lambda: is_refused(cluster, "c2"), 1)
+    until(lambda: refuses(cluster, "c2"), 3)
     assert cluster.client("c1").submit("true", priority=0)
 
 
@@ -50,7 +44,7 @@ def test_a_newcomer_is_added_whichever_member_it_knows(cluster):
     Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
     cluster.newcomer("c5", "127.0.0.5", known=["c4"]).start()
     Members(cluster.controllers["c4"].system).add("c5", cluster.raft_address("c5"))
-    until(lambda: not is_refused(cluster, "c5"))
+    until(lambda: not refuses(cluster, "c5"))
     assert cluster.leader("c5") == "c1"
     assert cluster.client("c5").submit("true", priority=0)
 
@@ -73,7 +67,7 @@ def test_a_member_that_comes_back_finds_a_leader_that_was_added_while_it_was_awa
     members.transfer("c4")
     cluster.start_again("c2")
     until(lambda: cluster.leader("c2") == "c4")
-    until(lambda: not is_refused(cluster, "c2"))
+    until(lambda: not refuses(cluster, "c2"))
 
 
 def flurm(words, path):
@@ -116,7 +110,7 @@ def test_a_controller_moves_to_another_address_with_its_disk(cluster):
     path.write_text(path.read_text().replace('"127.0.0.2"', '"127.0.0.12"'))
     cluster.start_again("c2")
     members.add("c2", cluster.raft_address("c2"))
-    until(lambda: not is_refused(cluster, "c2"))
+    until(lambda: not refuses(cluster, "c2"))
     assert cluster.client("c2").jobs().keys() == {job}
 
 
@@ -125,7 +119,7 @@ def test_whoever_starts_a_controller_hears_whether_it_serves(cluster):
     cluster.controllers["c2"].stop()
     cluster.start_again("c2")
     assert cluster.controllers["c2"].await_service() == ""
-    assert not is_refused(cluster, "c2")
+    assert not refuses(cluster, "c2")
     newcomer = cluster.newcomer("c4", "127.0.0.4")
     newcomer.start()
     assert newcomer.await_service() == "to be added"
