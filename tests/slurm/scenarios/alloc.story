@@ -20,8 +20,8 @@ alice: squeue -h -o "%T|%N" -j $A
 alice: srun --jobid=$A hostname
 alice: scancel $A
 wait $A CANCELLED
-@22.05 alice: timeout -s INT 2 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
-@24.11 alice: timeout -s INT 2 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@22.05 alice: timeout -s INT 5 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
+@24.11 alice: timeout -s INT 5 salloc -n 99 true 2>&1 | grep -v 'revoked\|Force\|aborted' | sort
 
 ## who_waits_is_told
 A = alice: sbatch -N 4 --exclusive --wrap 'sleep 3'
