@@ -9,7 +9,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Results
-from flurm.core.jobs import deadlines
+from flurm.core.jobs import arrays, deadlines, dependencies
 from flurm.core.jobs.dependencies import MOST_AT_ONCE
 from flurm.core.jobs.dependents import look_again
 from flurm.core.jobs.targets import Target, together
@@ -65,6 +65,20 @@ def test_an_array_whose_tasks_have_records_can_be_cancelled_whoever_waits_for_it
     _, took_s = taking(lambda: w.kill(array))
     assert took_s < A_MOMENT_S
     assert not any(w.job(job_id).dependencies for job_id in waiting)
+
+
+@pytest.mark.parametrize("kind", ["afterok", "afterany", "afternotok", "after"])
+def test_the_tasks_of_an_array_are_not_all_asked_whenever_one_of_them_starts_or_ends(kind, monkeypatch):
+    w, asked = world(), []
+    array = w.submit(array="0-39")
+    waiting = w.submit(dependency=f"{kind}:{array}")
+    monkeypatch.setattr(dependencies, "records_of", lambda *what: asked.append(what) or arrays.records_of(*what))
+    for _ in range(3):
+        w.schedule()
+        w.end(min(w.cluster.active), 0)
+    assert w.job(array).is_pending and asked == []
+    w.end(min(w.cluster.active), 256)
+    assert w.job(waiting).dependencies[0].state == ("failed" if kind == "afterok" else "unfulfilled")
 
 
 def test_there_is_a_bound_to_what_all_jobs_wait_for():

@@ -1,12 +1,11 @@
 """Dependencies between jobs: reading them, testing them, showing them (sbatch(1), --dependency)."""
 
 import re
-from collections.abc import Container
 
 from flurm.core.jobs.arrays import records_of, tasks_of
 from flurm.core.jobs.targets import MOST_TASKS
 from flurm.core.records import namesakes
-from flurm.core.records.awaiting import SINGLETON, Awaited, awaited_by
+from flurm.core.records.awaiting import HAS_CHANGED, SINGLETON, Stirred, awaited_by
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
@@ -81,8 +80,9 @@ def stir(cluster: Cluster, job: Job) -> Cluster:
     """Have what an array waits for looked at when this command is over, where some of its tasks may go already."""
     if job.array is None or job.array.task_id is not None or job.state is not JobState.PENDING:
         return cluster
-    asked = {each.job_id: 1 for each in job.dependencies if each.kind == AFTERCORR and each.whole_array}
-    return cluster.with_(stirred=cluster.stirred.update(asked)) if asked else cluster
+    asked = [each.job_id for each in job.dependencies if each.kind == AFTERCORR and each.whole_array]
+    stirred = cluster.stirred.update({key: cluster.stirred.get(key, HAS_CHANGED) for key in asked})
+    return cluster.with_(stirred=stirred) if asked else cluster
 
 
 def describe(dependencies: tuple[Dependency, ...]) -> str | None:
@@ -105,7 +105,7 @@ class Look:
     """One look at what waiting jobs depend on. What several of them ask is found out once: thousands may wait for the
     same array, or be singletons."""
 
-    def __init__(self, cluster: Cluster, now_s: int, changed: Container[Awaited] | None = None) -> None:
+    def __init__(self, cluster: Cluster, now_s: int, changed: Stirred | None = None) -> None:
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
         self._by_task: dict[Dependency, dict[str, int]] = {}
@@ -121,6 +121,8 @@ class Look:
         elif self._is_by_task(job, dependency):
             states = list(self._states_of(tasks_of(job), dependency))
             state = states[0] if len(states) == 1 else UNFULFILLED
+        elif self._is_far_from_over(dependency):
+            return dependency
         else:
             state = self._state(dependency)
         return dependency if state == dependency.state else dependency.with_(state=state)
@@ -132,6 +134,16 @@ class Look:
             if dependency.state != FULFILLED and self._is_by_task(job, dependency):
                 groups = [part for group in groups for part in self._states_of(group, dependency).values()]
         return groups
+
+    def _is_far_from_over(self, dependency: Dependency) -> bool:
+        """Whether it is for an array of which tasks still wait, and none has failed just now: then nobody need ask all
+        its tasks, at each start and end of one."""
+        if not (dependency.whole_array and dependency.state == UNFULFILLED and self._changed is not None):
+            return False
+        rest = self._cluster.jobs.get(dependency.job_id)
+        if rest is None or rest.array is None or rest.array.job_id != rest.id or rest.state is not JobState.PENDING:
+            return False
+        return self._changed[dependency.job_id] == HAS_CHANGED
 
     def _is_by_task(self, job: Job, dependency: Dependency) -> bool:
         by_task = dependency.kind == AFTERCORR and dependency.whole_array and job.array is not None
