@@ -47,6 +47,9 @@ BRIEF_S = 0.005
 """No rest follows a cycle that has started jobs and was briefer: the next ones would wait for it on idle CPUs."""
 REST_PER_CYCLE = 4.0
 """A cycle is followed by so many times its own length without one: planning takes a fifth of the time at most."""
+SAVED_S = 0.1
+"""So much of the time that went by without need of a rest counts towards that of a cycle that has started jobs: on a
+busy host one in ten is held up by something else."""
 REST_UNASKED = 49.0
 """The same for the timer's cycles, which nobody asked for."""
 MAX_GATHERING_S = 0.1
@@ -310,8 +313,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         ended, statistics, counters = self.monotonic_s(), state.statistics, self.system.env.counters
         duration_us = int((ended - began) * 1e6)
         state.failing.succeeded()
-        is_worth_it = started and ended - began < BRIEF_S
-        state.resume_s = ended + (0 if is_worth_it else min(REST_PER_CYCLE * (ended - began), MAX_REST_S))
+        state.resume_s = resumes_s(state.resume_s, began, ended, has_started=bool(started))
         state.resume_unasked_s = ended + min(REST_UNASKED * (ended - began), MAX_REST_S)
         figures: dict[str, str | int] = {"plugin": plugin, "queue": depth, "started": started}
         self.cast(TRACER, Spans((Span("schedule", self.now_s() - duration_us / 1e6, duration_us, figures),)))
@@ -331,6 +333,16 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
 
     def format_status(self, state: State) -> Any:
         return {"plugin": state.plugin, "interval_s": state.interval_s, **msgspec.structs.asdict(state.statistics)}
+
+
+def resumes_s(allowed_s: float, began_s: float, ended_s: float, *, has_started: bool) -> float:
+    """When the cycle after this one may begin, which was allowed to at `allowed_s`; that may be in the past."""
+    took_s = ended_s - began_s
+    rest_s = min(REST_PER_CYCLE * took_s, MAX_REST_S)
+    if not has_started:
+        return ended_s + rest_s
+    saved_s = min(max(began_s - allowed_s, 0), SAVED_S)
+    return ended_s - saved_s + (0 if took_s < BRIEF_S else rest_s)
 
 
 def _patience_s(cluster: Cluster) -> float:

@@ -8,7 +8,7 @@ import pytest
 from immutables import Map
 
 from actors import messages as m
-from actors.scheduler_engine import SchedulerEngine
+from actors.scheduler_engine import SchedulerEngine, resumes_s
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
 from flurm.core.commands import Outlook
@@ -246,3 +246,23 @@ def test_jobs_that_come_to_a_full_cluster_are_gathered_until_a_node_changes(monk
         assert planned(env, system)
     finally:
         system.stop()
+
+
+def rests_ms(cycles_ms, *, has_started=True):
+    """After each of some cycles, which are asked for 10 ms after the one before has ended."""
+    allowed_s, ended_s, rests = 0.0, 1.0, []
+    for took_ms in cycles_ms:
+        began_s = max(allowed_s, ended_s + 0.01)
+        ended_s = began_s + took_ms / 1000
+        allowed_s = resumes_s(allowed_s, began_s, ended_s, has_started=has_started)
+        rests.append(round(max(0, allowed_s - ended_s) * 1000))
+    return rests
+
+
+def test_a_cycle_that_was_held_up_now_and_then_leaves_no_cpus_idle():
+    assert set(rests_ms([2, 2, 2, 2, 12] * 10)) == {0}
+
+
+def test_cycles_that_all_take_long_or_start_nothing_leave_the_others_most_of_the_time():
+    assert rests_ms([50] * 4) == [100, 200, 200, 200]
+    assert rests_ms([2, 50], has_started=False) == [8, 200]
