@@ -28,7 +28,8 @@ BRIEFLY_S = 0.05
 """How long an answer is waited for on the thread that asks: a change of threads would cost a healthy peer more."""
 SHORT = 32 << 10
 """Bytes that a connection takes at once."""
-_CHUNK = 1 << 20
+_CHUNK = 1 << 16
+"""Bytes read at a time: memory for much more is mapped anew for each answer."""
 
 
 class Begun(NamedTuple):
