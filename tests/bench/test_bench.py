@@ -194,7 +194,10 @@ def test_a_short_run_measures_one_controller_and_three_and_one_with_many_jobs(ca
 
 
 def test_the_table_beside_hyperqueue_says_who_is_ahead():
-    lines = hyperqueue.table({hyperqueue.THEIRS: [1.0, 2.0, 9.0], "map": [1.0], "array": [8.0]}).splitlines()
+    seconds = {hyperqueue.THEIRS: [1.0, 2.0, 9.0], "map": [1.0], "array": [8.0]}
+    rows = {what: [hyperqueue.Took(each, 2 * each) for each in turns] for what, turns in seconds.items()}
+    lines = hyperqueue.table(rows, 1000).splitlines()
+    assert " 16.0 ms of processor" in lines[2]
     assert [line.split()[-2:] for line in lines[1:]] == [["0.50", "ahead"], ["4.00", "behind"]]
 
 
@@ -203,5 +206,5 @@ def test_the_table_beside_hyperqueue_says_who_is_ahead():
 @pytest.mark.skipif(not importlib.util.find_spec("hyperqueue"), reason="needs the extra `bench`")
 @thorough_only
 def test_a_short_run_measures_hyperqueue_beside_map_and_array():
-    seconds = hyperqueue.measured(4, 1)
-    assert len(seconds) == 4 and all(took > 0 for (took,) in seconds.values())
+    rows = hyperqueue.measured(4, 1)
+    assert len(rows) == 5 and all(took.clock_s > 0 for (took,) in rows.values())
