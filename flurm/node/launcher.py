@@ -221,6 +221,7 @@ class Launcher:
                 with self._lock:
                     if key not in self._steps:
                         spool.remove(self.spool_dir, key.name)
+                        self._resting.forget(key.name)
 
     def recover(self) -> list[RunningStep | FinishedStep | WaitingStep]:
         """Finds what an earlier daemon left: follows what runs, starts what was accepted but never begun.
@@ -365,7 +366,7 @@ class Launcher:
         step.has_left = True
         self._selector.unregister(step.channel)
         if step.status and step.uid is not None and not (step.received or step.unsent or self._stopping):
-            self._resting.add(step.uid, step.channel, rests=step.rests)
+            self._resting.add(step.uid, step.channel, step.key.name, rests=step.rests)
         else:
             step.channel.close()
 

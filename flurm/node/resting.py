@@ -18,6 +18,8 @@ class _Manager(msgspec.Struct, eq=False):
     uid: int
     channel: socket.socket
     rests: bool
+    last: str
+    """Its last step, as long as the spool has that: it would sync its end before it begins another."""
 
 
 class Resting:
@@ -26,16 +28,24 @@ class Resting:
     def __init__(self) -> None:
         self._managers: list[_Manager] = []
 
-    def add(self, uid: int, channel: socket.socket, *, rests: bool) -> None:
+    def add(self, uid: int, channel: socket.socket, last: str, *, rests: bool) -> None:
         """Keeps one, who has said already that it `rests`, or may yet. One whose connection is closed ends."""
-        self._managers.append(_Manager(uid, channel, rests))
+        self._managers.append(_Manager(uid, channel, rests, last))
         if len(self._managers) > MOST:
             self._managers.pop(0).channel.close()
 
+    def forget(self, step: str) -> None:
+        """The spool has a step no more."""
+        for manager in self._managers:
+            if manager.last == step:
+                manager.last = ""
+
     def engage(self, uid: int, step: str) -> socket.socket | None:
-        """Gives a step to the user's manager that has had one last: its connection. None where none rests."""
+        """Gives a step to the user's manager that has had one last, first to those with nothing to sync: its
+        connection. None where none rests."""
         order = json.dumps({"do": "manage", "step": step}).encode() + b"\n"
-        for manager in [each for each in reversed(self._managers) if each.uid == uid]:
+        his = [each for each in reversed(self._managers) if each.uid == uid]
+        for manager in sorted(his, key=lambda each: bool(each.last)):
             try:
                 if not (manager.rests or manager.channel.recv(4096, socket.MSG_DONTWAIT)):
                     raise ConnectionResetError

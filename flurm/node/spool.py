@@ -7,7 +7,7 @@
         lock              locked (flock) by the step's manager until the step is over
         control           unix socket of the manager, for a daemon that comes back
         started           manager's and script's process, their start times, the boot they belong to
-        status            how it ended; of a batch script made durable at once
+        status            how it ended; of a batch script made durable unless a controller knows it at once
         heard, attached   of a step of srun: what that has been told, and where each sattach listens
     outputs/              where the last jobs have written (see `outputs`)
 

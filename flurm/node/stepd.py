@@ -1,7 +1,7 @@
 """The step manager: a small process (`tenure`) that owns one step's processes from the first to the last.
 
 It starts the tasks (`task`), waits, does what the daemon asks of it, kills what the tasks
-left behind, writes down how the step ended, tells the daemon and makes it durable. The user's files and programs are
+left behind, writes down how the step ended, and tells the daemon. The user's files and programs are
 the tasks' business alone, so nothing that a user does keeps it from answering. It depends on nobody: daemon and zygote
 may die at any time, and a daemon that comes back connects to `control` in the step's directory (see `control`).
 
@@ -290,10 +290,7 @@ class StepManager:
         return {"wait_status": wait_status or 0} | (self.tasks[0].failure or {})
 
     def _report(self, status: dict[str, Any]) -> None:
-        """Writes down how the step ended and tells it; with a full disk tells it first and keeps trying to write.
-
-        It goes to the disk while the news travels: which of the two outlives a power cut makes no difference.
-        """
+        """Writes down how the step ended and tells it; with a full disk tells it first and keeps trying to write."""
         while True:
             try:
                 spool.write_record(os.curdir, spool.STATUS, status)
@@ -306,10 +303,7 @@ class StepManager:
                 self._serve(WRITE_AGAIN_MS)
             else:
                 self._tell_end(status)
-                break
-        if self.outlives_power:
-            with contextlib.suppress(FileNotFoundError):  # a controller knows already
-                spool.make_durable(os.curdir, spool.STATUS)
+                return
 
     def _tell_end(self, status: dict[str, Any]) -> None:
         self.control.tell({"event": "ended", "status": status})

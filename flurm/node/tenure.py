@@ -6,6 +6,9 @@ behind, no process and no open file, says so and rests, for `REST_S` at most, un
     to the daemon     {"event": "rests"}
     from the daemon   {"do": "manage", "step": "job00043.0.batch"}
 
+How the step ended has to outlive a power cut, here or with a controller. A sync would hold up everybody who writes to
+the same disk, so the report has `REPORTED_S` to get there first, and the daemon to forget the step.
+
 Its memory may still hold what earlier steps had, and its tasks begin as copies of it: hence one user.
 Standard library only.
 """
@@ -18,6 +21,7 @@ import gc
 import json
 import os
 import resource
+import select
 import socket
 from pathlib import Path
 
@@ -30,6 +34,7 @@ from flurm.portable.sockets import NO_SIGNAL
 __all__ = ["manage_steps"]
 
 REST_S = 10.0
+REPORTED_S = 0.1
 MOST_STEPS = 1000
 _RESTS = b'{"event": "rests"}\n'
 
@@ -42,21 +47,28 @@ def manage_steps(spool_dir: Path, name: str, daemon: socket.socket) -> None:
     kernel.adopt_orphans()
     identity.set_oom_score(-1000)
     at_first = _belongings()
-    for _ in range(MOST_STEPS):
-        if not _manage(spool_dir / name, daemon):
-            return
+    for left in reversed(range(MOST_STEPS)):
+        directory = spool_dir / name
+        is_clean, outlives_power = _manage(directory, daemon)
         gc.collect()
-        if _belongings() != at_first or not (name := _next_step(daemon)):
+        rests = bool(left) and is_clean and _belongings() == at_first and _offer(daemon)
+        if outlives_power:
+            if rests:
+                select.select([daemon], [], [], REPORTED_S)
+            with contextlib.suppress(FileNotFoundError):  # a controller knows
+                spool.make_durable(directory, spool.STATUS)
+        if not (rests and (name := _next_step(daemon))):
             return
 
 
-def _manage(directory: Path, daemon: socket.socket) -> bool:
-    """Locks a step and manages it to its end, unless it was started before; whether another may follow."""
+def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
+    """Locks a step and manages it to its end, unless it was started before. Whether another may follow, and whether
+    this one's end is to outlive a power cut."""
     os.chdir(directory)
     lock = os.open(spool.LOCK, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     fcntl.flock(lock, fcntl.LOCK_EX)
     if os.access(spool.STARTED, os.F_OK):
-        return False
+        return False, False
     plan = spool.read_record(os.curdir, spool.PLAN)
     if plan is None:
         raise RuntimeError(f"{directory} holds no plan")
@@ -65,7 +77,7 @@ def _manage(directory: Path, daemon: socket.socket) -> bool:
     is_clean = manager.close()
     os.close(lock)
     os.chdir("/")
-    return is_clean
+    return is_clean, manager.outlives_power
 
 
 def _belongings() -> object:
@@ -73,11 +85,19 @@ def _belongings() -> object:
     return len(files.open_ones()), resource.getrlimit(resource.RLIMIT_NOFILE)
 
 
+def _offer(daemon: socket.socket) -> bool:
+    """Says that it rests; whether the daemon is there."""
+    try:
+        daemon.settimeout(REST_S)
+        daemon.sendall(_RESTS, NO_SIGNAL)
+    except OSError:
+        return False
+    return True
+
+
 def _next_step(daemon: socket.socket) -> str:
     """Its name; empty where none comes. Orders that were too late for the last step are passed over."""
     with contextlib.suppress(OSError):
-        daemon.settimeout(REST_S)
-        daemon.sendall(_RESTS, NO_SIGNAL)
         while line := _line(daemon):
             if (order := json.loads(line))["do"] == "manage":
                 return str(order["step"])

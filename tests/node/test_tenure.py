@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 
 from actors.node_daemon.usage import step_pids
-from flurm.node import spool
+from flurm.node import spool, tenure
+from flurm.node.resting import Resting
 from flurm.node.spec import StepEnded, StepKey, StepStarted
 from tests.node.node import batch, wait_until
 from tests.node.test_recovery import ended_in_time
@@ -84,6 +85,45 @@ def test_the_processes_of_the_next_job_are_not_shown_as_those_of_the_one_before(
     node.launcher.launch(batch(2, "exec sleep 1000", node.work))
     script = node.wait_for(StepStarted, 2).pid
     assert [step_pids(str(node.spool), StepKey(job_id)) for job_id in (1, 2)] == [[], [script]]
+
+
+def synced(node):
+    """The steps whose status is on the disk."""
+    return (node.place / "synced").read_text().split()
+
+
+def watch_syncs(node, *, reported_s):
+    (node.place / "reported_s").write_text(str(reported_s))
+    (node.place / "synced").touch()
+    node.launcher.zygote.stop()
+    node.launcher.zygote.module = "tests.node.watched_zygote"
+    node.launcher.zygote.start()
+
+
+def test_an_end_is_synced_unless_a_controller_knows_it_before_its_manager_goes_on(node):
+    watch_syncs(node, reported_s=1000)
+    manager = rested(node, 1)
+    node.launcher.forget(1)
+    assert (rested(node, 2), rested(node, 3)) == (manager, manager)
+    assert synced(node) == [StepKey(2).name]
+    node.launcher.stop()
+    wait_until(lambda: synced(node) == [StepKey(2).name, StepKey(3).name])
+
+
+def test_an_end_that_no_controller_hears_of_is_synced_while_its_manager_rests(node):
+    watch_syncs(node, reported_s=tenure.REPORTED_S)
+    rested(node, 1)
+    wait_until(lambda: synced(node) == [StepKey(1).name])
+
+
+def test_the_next_job_goes_to_a_manager_who_has_nothing_to_sync():
+    resting, pairs = Resting(), [socket.socketpair() for _ in range(2)]
+    for (ours, _), last in zip(pairs, ("known", "unknown"), strict=True):
+        resting.add(1, ours, last, rests=True)
+    resting.forget("known")
+    assert [resting.engage(1, "next") for _ in pairs] == [ours for ours, _ in pairs]
+    for end in (*pairs[0], *pairs[1]):
+        end.close()
 
 
 def test_a_manager_who_rests_ends_with_his_daemon(node):
