@@ -1,4 +1,5 @@
-"""Gives a wheel the installed shape of the code (`flurm/nesting.py`) and, where it can be built, the native core.
+"""Gives a wheel the installed shape of the code (`flurm/nesting.py`) and, where it can be built, the native core
+and the starter.
 
 An editable install is the tree as it stands, and has its core built in place.
 """
@@ -19,26 +20,27 @@ class Nesting(BuildHookInterface):
         self._place = tempfile.TemporaryDirectory()
         root, place = Path(self.root), Path(self._place.name)
         if version == "editable":
-            self._build_core(root / "protocol" / "native")
+            self._build(root / "protocol" / "native", root / "flurm" / "node")
             return
         runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, place, nested=True)
-        native = place / "flurm" / "protocol" / "native"
-        for of_the_tree in native.glob("*.so"):
+        native, node = place / "flurm" / "protocol" / "native", place / "flurm" / "node"
+        for of_the_tree in (*native.glob("*.so"), *node.glob("_starter")):
             of_the_tree.unlink()
-        if self._build_core(native):
+        if self._build(native, node):
             build_data |= {"pure_python": False, "infer_tag": True}
         shutil.copyfile(root / "flurm" / "nesting_aliases.py", place / "_flurm_aliases.py")
         (place / "_flurm_aliases.pth").write_text("import _flurm_aliases; _flurm_aliases.install()\n")
         build_data["force_include"] |= {str(each): each.name for each in sorted(place.iterdir())}
 
-    def _build_core(self, directory: Path) -> bool:
-        builder = runpy.run_path(str(directory / "build.py"))
-        try:
-            builder["build"](directory)
-        except builder["BuildError"] as error:
-            self.app.display_warning(f"no native core, FLURM will run in Python: {error}")
-            return False
-        return True
+    def _build(self, native: Path, node: Path) -> bool:
+        """Whether anything was built."""
+        builder, built = runpy.run_path(str(native / "build.py")), []
+        for what, make, directory in (("native core", "build", native), ("starter", "build_starter", node)):
+            try:
+                built.append(builder[make](directory))
+            except builder["BuildError"] as error:
+                self.app.display_warning(f"no {what}, its work will be done in Python: {error}")
+        return any(built)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:
         self._place.cleanup()

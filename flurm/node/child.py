@@ -28,6 +28,8 @@ class Child:
         self.tmpdir = ""
         self.labeller = 0
         self.begins = False
+        self.is_declined = False
+        """Whether the `starter` has left it to Python."""
         self.failure: dict[str, Any] | None = None
         self.wait_status: int | None = None
 
@@ -69,11 +71,11 @@ class Child:
                 data, handles = b"", []
             if handles:
                 self.stderr = handles[0]
-            if not data:
+            if data:
+                texts += self._note(json.loads(data))
+            if not data or self.is_declined:
                 self.channel.close()
                 self.channel = None
-                break
-            texts += self._note(json.loads(data))
         return texts
 
     def _note(self, told: dict[str, Any]) -> list[str]:
@@ -86,6 +88,8 @@ class Child:
                 return [text]
             case {"begins": True}:
                 self.begins = True
+            case {"declines": True}:
+                self.is_declined, self.begins = True, False
             case {"stage": str(), "error": str()}:
                 self.failure = {name: value for name, value in told.items() if value is not None}
         return []

@@ -2,7 +2,7 @@
 
 `let_go` drops what its parent had open, `enter_job` takes it into the job's control group, CPUs and limits, and
 `become_user` gives it the user's identity for good: from then on the user's rights, quotas and groups decide, and what
-keeps it waiting keeps this one job alone. Standard library only.
+keeps it waiting keeps this one job alone. `starter.c` takes the same steps for a plain script. Standard library only.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
 from flurm.portable import files, kernel
 
-__all__ = ["become_user", "enter_job", "fork", "ignore_signals", "let_go", "reset_signals", "set_oom_score"]
+__all__ = [
+    "UNUSUAL",
+    "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limits_of", "reset_signals", "set_oom_score",
+]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
 _INHERITED = {signum for signum in signal.valid_signals() if signal.getsignal(signum) not in (signal.SIG_DFL, None)}
-_UNUSUAL = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
+UNUSUAL = tuple(_IGNORED | _INHERITED | {signal.SIGCHLD})
 """All signals to which zygote or manager may have another disposition than the usual one."""
 
 
@@ -40,7 +43,7 @@ def ignore_signals() -> None:
 
 def fork() -> int:
     """Forks; the child holds signals back until it has dispositions of its own, so that none is lost on its way."""
-    pid, before = -1, signal.pthread_sigmask(signal.SIG_BLOCK, _UNUSUAL)
+    pid, before = -1, signal.pthread_sigmask(signal.SIG_BLOCK, UNUSUAL)
     try:
         pid = os.fork()
     finally:
@@ -71,7 +74,9 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     if plan.get("private"):
         private_dirs.enter(plan["private"])
     kernel.bind_cpus(plan["cpu_ids"])
-    _limit(plan["limits"], plan["memory_mib"])
+    for kind, soft, hard in limits_of(plan):
+        with contextlib.suppress(OSError, ValueError):
+            resource.setrlimit(kind, (soft, hard))
 
 
 def become_user(plan: dict[str, Any]) -> None:
@@ -89,18 +94,20 @@ def become_user(plan: dict[str, Any]) -> None:
 
 def reset_signals() -> None:
     """Gives this process the usual dispositions, and whatever signal has waited for it."""
-    for signum in _UNUSUAL:
+    for signum in UNUSUAL:
         signal.signal(signum, signal.SIG_DFL)
     signal.pthread_sigmask(signal.SIG_SETMASK, [])
 
 
-def _limit(limits: dict[str, int], memory_mib: int) -> None:
-    """Sets the submitter's soft limits, as far as this process's hard limits allow, and what Slurm says about memory.
+def limits_of(plan: dict[str, Any]) -> list[tuple[int, int, int]]:
+    """Which limit is to be set, its soft and its hard value: the submitter's soft limits, as far as this process's hard
+    limits allow, and what Slurm says about memory.
 
     The limits that bind (AS, DATA) count reserved address space and break programs that reserve much and use little;
     the memory itself is held by cgroup or by the manager.
     """
-    for name, value in limits.items():
+    limits = []
+    for name, value in plan["limits"].items():
         kind = getattr(resource, f"RLIMIT_{name}", None)
         if kind is None:
             continue
@@ -108,8 +115,7 @@ def _limit(limits: dict[str, int], memory_mib: int) -> None:
         soft = resource.RLIM_INFINITY if value >= (1 << 63) else value
         if hard != resource.RLIM_INFINITY and (soft == resource.RLIM_INFINITY or soft > hard):
             soft = hard
-        with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(kind, (soft, hard))
-    if memory_mib:
-        with contextlib.suppress(OSError, ValueError):
-            kernel.tell_memory(memory_mib << 20)
+        limits.append((kind, soft, hard))
+    if (size := plan["memory_mib"] << 20) and kernel.TELLS_MEMORY is not None:
+        limits.append((kernel.TELLS_MEMORY, size, size))
+    return limits

@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import cgroups, processes, scratch, spool, task
+from flurm.node import cgroups, processes, scratch, spool, starter, task
 from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.course import Course
@@ -65,6 +65,7 @@ class StepManager:
         self.meter = Meter()
         self.course = Course(directory.parent, plan["job_id"])
         self.announced = self.unkillable = False
+        self.tries_starter = True
         self.started_s = time.time()
         self._channel = channel
         if channel is not None:
@@ -126,10 +127,19 @@ class StepManager:
         while child.channel and select.select([child.channel], [], [], max(0.0, until_s - time.monotonic()))[0]:
             self._hear(child)
 
+    def _start_anew(self, declined: Child) -> None:
+        """Has Python start the script that the starter has declined, unless the job was ended meanwhile."""
+        if declined.lives and not self.announced:
+            if declined.stderr >= 0:
+                os.close(declined.stderr)
+            self.tasks[0], self.tries_starter = Child(declined.plan), False
+            self._start()
+
     def _spawn(self, child: Child, streams: task.Streams = task.NO_STREAMS) -> None:
         """Starts a task, and listens to it."""
         try:
-            child.follow(*task.spawn(self.plan, child.plan, self.cgroup, streams))
+            started = self.tries_starter and starter.spawn(self.plan, child.plan, self.cgroup)
+            child.follow(*(started or task.spawn(self.plan, child.plan, self.cgroup, streams)))
         except OSError as error:
             rc = task.ESLURMD_FORK_FAILED
             child.failure = {"stage": "fork", "error": str(error), "wait_status": 256, "slurm_rc": rc}
@@ -148,6 +158,8 @@ class StepManager:
             self.loop.leave(handle)
             if child.has_begun:
                 self._has_started(child)
+            elif child.is_declined:
+                self._start_anew(child)
 
     def _has_started(self, child: Child) -> None:
         self.control.tell({"event": "started", "pid": child.pid})

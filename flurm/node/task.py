@@ -11,6 +11,7 @@ socket that this execution closes, one JSON object a message:
     {"begins": true}      all is ready for the program, or for the site's TaskProlog before it
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
 
+A plain batch script goes the same way without a fork of Python, where the `starter` is built.
 Standard library only.
 """
 

@@ -12,7 +12,7 @@ import os
 import time
 from typing import Any
 
-__all__ = ["SetupError", "complain", "enter_directory", "make_tmpdir", "open_files"]
+__all__ = ["SetupError", "complain", "enter_directory", "make_tmpdir", "open_files", "writing"]
 
 IO_SETUP_FAILED = 4021
 FOLDER_S = 5.0
@@ -35,15 +35,14 @@ def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, in
     """Goes to the job's directory and makes the task's own files its input and output, and `streams` where they are
     open; raises SetupError."""
     complaint = enter_directory(plan["work_dir"])
-    writing = os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
     stdin, stdout, stderr = streams
     if stdin < 0:
         stdin = _open("stdin", own["stdin"], os.O_RDONLY)
     if stdout < 0:
-        stdout = _open_output("stdout", own["stdout"], writing)
+        stdout = _open_output("stdout", own["stdout"], writing(plan))
     if stderr < 0:
         same = own["stderr"] in (None, own["stdout"])
-        stderr = stdout if same else _open_output("stderr", own["stderr"], writing)
+        stderr = stdout if same else _open_output("stderr", own["stderr"], writing(plan))
     for target, source in enumerate((stdin, stdout, stderr)):
         os.dup2(source, target, inheritable=True)
     for source in {stdin, stdout, stderr}:
@@ -51,6 +50,11 @@ def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, in
     if complaint:
         for _ in ("the step manager", "the task"):
             complain(2, complaint, speaker)
+
+
+def writing(plan: dict[str, Any]) -> int:
+    """The flags with which output is opened."""
+    return os.O_WRONLY | os.O_CREAT | os.O_APPEND | (0 if plan["append"] else os.O_TRUNC)
 
 
 def enter_directory(work_dir: str) -> str:

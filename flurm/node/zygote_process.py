@@ -39,13 +39,14 @@ class ZygoteProcess:
         """Starts it."""
         ours, theirs = message_pair()
         package_root = Path(__file__).resolve().parents[2]
+        native = {"FLURM_NATIVE": os.environ.get("FLURM_NATIVE", "")}
         with theirs:
             self._process = subprocess.Popen(
                 [sys.executable, "-P", "-m", self.module, str(self._spool_dir.resolve()), str(theirs.fileno())],
                 pass_fds=(theirs.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
-                env={"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": str(package_root)},
+                env={"PATH": os.environ.get("PATH", os.defpath), "PYTHONPATH": str(package_root)} | native,
             )
         self._requests = ours
         log.debug("zygote started", pid=self._process.pid)

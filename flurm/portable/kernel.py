@@ -10,10 +10,12 @@ import resource
 from flurm.portable import IS_LINUX
 
 __all__ = [
+    "TELLS_MEMORY",
     "adopt_orphans", "bind_cpus", "forbid_tracing", "is_clock_kept", "leave_keyring", "limit_files_of",
-    "tell_memory",
 ]  # fmt: skip
 
+TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
+"""The limit that binds nothing, for programs that read it. On a Mac it is another name for that of address space."""
 _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 4, 36
 _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
 _KEYCTL_ELSEWHERE = 219
@@ -43,13 +45,6 @@ def bind_cpus(cpu_ids: list[int]) -> None:
     """Has this process run on these CPUs alone, as far as it may; on all that it may where it is none of them."""
     if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(0)):
         os.sched_setaffinity(0, usable)
-
-
-def tell_memory(size: int) -> None:
-    """Sets RLIMIT_RSS, which binds nothing in Linux, for programs that read it. On a Mac it is another name for the
-    limit of address space. Raises OSError, ValueError."""
-    if IS_LINUX:
-        resource.setrlimit(resource.RLIMIT_RSS, (size, size))
 
 
 def limit_files_of(pid: int, limits: tuple[int, int]) -> None:

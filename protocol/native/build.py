@@ -1,4 +1,5 @@
-"""Builds the native core for the Python that runs this, with one call of the C compiler (`CC`, `CFLAGS`, `ARCHFLAGS`).
+"""Builds the native core for the Python that runs this, with one call of the C compiler (`CC`, `CFLAGS`, `ARCHFLAGS`),
+and with another the starter (`flurm/node/starter.py`).
 
 Run as a script, by `make native`, it builds in place and writes the digest of the sources into `__init__.py`. Standard
 library only: the wheel is built by this.
@@ -17,9 +18,10 @@ import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["BuildError", "build", "digest"]
+__all__ = ["BuildError", "build", "build_starter", "digest"]
 
 HERE = Path(__file__).parent
+NODE = HERE.parents[1] / "flurm" / "node"
 _FLAGS = ("-std=gnu11", "-O3", "-DNDEBUG", "-fPIC", "-fvisibility=hidden", "-fstack-protector-strong", "-Wall")
 _LINKING = ("-bundle", "-undefined", "dynamic_lookup") if sys.platform == "darwin" else ("-shared", "-ldl", "-lm")
 
@@ -39,10 +41,21 @@ def build(directory: Path = HERE, flags: Iterable[str] = ()) -> Path:
     if not Path(headers, "Python.h").exists():
         raise BuildError(f"Python's headers are not in {headers} (on Debian they are the package python3-dev)")
     target = directory / f"_core{sysconfig.get_config_var('EXT_SUFFIX')}"
-    draft = directory / f"draft-{os.getpid()}.so"  # whoever runs the old file keeps it
+    sources = map(str, sorted(directory.glob("*.c")))
+    return _compile(target, [f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags, *sources, *_LINKING])
+
+
+def build_starter(directory: Path = NODE, flags: Iterable[str] = ()) -> Path | None:
+    """Make the program that starts plain batch scripts, beside its source; it is for Linux. Raises BuildError."""
+    if sys.platform != "linux":
+        return None
+    return _compile(directory / "_starter", ["-D_FILE_OFFSET_BITS=64", *flags, str(directory / "starter.c")])
+
+
+def _compile(target: Path, arguments: list[str]) -> Path:
+    draft = target.with_name(f"draft-{os.getpid()}.so")  # whoever runs the old file keeps it
     own = shlex.split(f"{os.environ.get('CFLAGS', '')} {os.environ.get('ARCHFLAGS', '')}")
-    command = [*_compiler(), *_FLAGS, *own, f"-I{headers}", f'-DSOURCES="{digest(directory)}"', *flags]
-    command += [*map(str, sorted(directory.glob("*.c"))), *_LINKING, "-o", str(draft)]
+    command = [*_compiler(), *_FLAGS, *own, *arguments, "-o", str(draft)]
     try:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
         if done.returncode:
@@ -65,10 +78,11 @@ def _main() -> None:
     before = loader.read_text()
     if (after := re.sub(r'(?<=_load\(sources=")\w+', digest(), before)) != before:
         loader.write_text(after)
-    try:
-        build()
-    except BuildError as error:
-        print(f"no native core, FLURM runs in Python: {error}", file=sys.stderr)
+    for what, make in (("native core", build), ("starter", build_starter)):
+        try:
+            make()
+        except BuildError as error:
+            print(f"no {what}, its work is done in Python: {error}", file=sys.stderr)
 
 
 if __name__ == "__main__":

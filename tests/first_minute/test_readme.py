@@ -43,7 +43,7 @@ def first_screen() -> tuple[list[str], list[str]]:
 @pytest.fixture
 def checkout(tmp_path):
     left_out = shutil.ignore_patterns(
-        ".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "*.so", "tests"
+        ".*_cache", ".hypothesis", ".venv", ".git", ".demo", "__pycache__", "*.so", "_starter", "tests"
     )
     return shutil.copytree(ROOT, tmp_path / "checkout", ignore=left_out)
 

@@ -30,9 +30,13 @@ def waiting_task(node: Node, job_id: int) -> int:
     found: list[int] = []
 
     def is_the_users() -> bool:
-        started = spool.read_record(node.spool / f"job{job_id:05d}.0.batch", spool.STARTED) or {}
-        found[:] = processes.descendants(started["manager_pid"]) if started else []
-        return bool(found) and f"\nUid:\t{USER.pw_uid}\t" in Path(f"/proc/{found[0]}/status").read_text()
+        started = spool.read_record(node.spool / f"job{job_id:05d}.0.batch", spool.STARTED)
+        found[:] = [started["script_pid"]] if started else []
+        try:
+            status = Path(f"/proc/{found[0]}/status").read_text() if found else ""
+        except (FileNotFoundError, ProcessLookupError):  # the starter, which has declined
+            return False
+        return f"\nUid:\t{USER.pw_uid}\t" in status and "_starter" not in status
 
     wait_until(is_the_users)
     return found[0]
