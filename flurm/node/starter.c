@@ -21,7 +21,7 @@
 #include <sys/syscall.h>
 #include <unistd.h>
 
-enum { FORM = 1, MANAGER = 3, FIRST_OF_LIBC = 32 };
+enum { MANAGER = 3, FIRST_OF_LIBC = 32 };
 
 static char *next, *end;
 
@@ -186,7 +186,7 @@ int main(void)
 {
     char own_pid[32], go[16];
     take_words();
-    must(number() == FORM);
+    must(strcmp(word(), SOURCES) == 0); /* the digest of this file, given by `build.py` */
     snprintf(own_pid, sizeof own_pid, "SLURM_TASK_PID=%d", (int)getpid());
     char **argv = words(NULL), **environment = words(own_pid);
     let_go();

@@ -19,11 +19,12 @@ from flurm.node.cgroups import StepGroup
 from flurm.portable import files
 from flurm.portable.sockets import message_pair
 
-__all__ = ["PROGRAM", "is_there", "spawn"]
+__all__ = ["PROGRAM", "SOURCES", "is_there", "spawn"]
 
 PROGRAM = str(Path(__file__).with_name("_starter"))
-_FORM, _MANAGER = 1, 3
-"""Which order of words this is, and on which file the starter tells; as it has them."""
+SOURCES = "97ca7c3198207160"
+"""The digest of the C that this is written for, which `make native` keeps true. A build of other C declines all."""
+_MANAGER = 3
 _PLAIN = {
     "name", "job_id", "step", "node", "user", "home", "shell", "uid", "gid", "gids", "arguments", "environment",
     "denied", "job_memory_mib", "limits", "umask", "work_dir", "stdin", "stdout", "stderr", "append", "cpu_ids",
@@ -73,7 +74,7 @@ def _words(plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None) 
     errors = own["stdout"] if own["stderr"] is None else own["stderr"]
     tmpdir = plan["environment"]["TMPDIR"]
     return [
-        _FORM, *_counted(own["argv"]), *_counted(variables),
+        SOURCES, *_counted(own["argv"]), *_counted(variables),
         max(files.open_ones()),
         cgroup.path / "cgroup.procs" if cgroup else "",
         *_counted(plan["cpu_ids"]),

@@ -1,8 +1,8 @@
 """Builds the native core for the Python that runs this, with one call of the C compiler (`CC`, `CFLAGS`, `ARCHFLAGS`),
 and with another the starter (`flurm/node/starter.py`).
 
-Run as a script, by `make native`, it builds in place and writes the digest of the sources into `__init__.py`. Standard
-library only: the wheel is built by this.
+Run as a script, by `make native`, it builds in place and writes the digest of the sources into the Python that uses
+them. Standard library only: the wheel is built by this.
 """
 
 from __future__ import annotations
@@ -49,7 +49,8 @@ def build_starter(directory: Path = NODE, flags: Iterable[str] = ()) -> Path | N
     """Make the program that starts plain batch scripts, beside its source; it is for Linux. Raises BuildError."""
     if sys.platform != "linux":
         return None
-    return _compile(directory / "_starter", ["-D_FILE_OFFSET_BITS=64", *flags, str(directory / "starter.c")])
+    defined = ["-D_FILE_OFFSET_BITS=64", f'-DSOURCES="{digest(directory)}"']
+    return _compile(directory / "_starter", [*defined, *flags, str(directory / "starter.c")])
 
 
 def _compile(target: Path, arguments: list[str]) -> Path:
@@ -74,10 +75,10 @@ def _compiler() -> list[str]:
 
 
 def _main() -> None:
-    loader = HERE / "__init__.py"
-    before = loader.read_text()
-    if (after := re.sub(r'(?<=_load\(sources=")\w+', digest(), before)) != before:
-        loader.write_text(after)
+    for user, lead in ((HERE / "__init__.py", '_load(sources="'), (NODE / "starter.py", 'SOURCES = "')):
+        before = user.read_text()
+        if (after := re.sub(rf"(?<={re.escape(lead)})\w+", digest(user.parent), before)) != before:
+            user.write_text(after)
     for what, make in (("native core", build), ("starter", build_starter)):
         try:
             make()

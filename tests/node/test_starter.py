@@ -62,8 +62,8 @@ def story(node, script, **changes):
     return repr(told).replace(str(node.place), ""), by_starter
 
 
-def test_it_is_built():
-    assert starter.is_there(), "run `make native`"
+def test_it_is_built_and_the_python_is_written_for_its_source():
+    assert starter.is_there() and build.digest(build.NODE) == starter.SOURCES, "run `make native`"
 
 
 @pytest.mark.parametrize(
