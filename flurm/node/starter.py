@@ -28,7 +28,7 @@ _MANAGER = 3
 _PLAIN = {
     "name", "job_id", "step", "node", "user", "home", "shell", "uid", "gid", "gids", "arguments", "environment",
     "denied", "job_memory_mib", "limits", "umask", "work_dir", "stdin", "stdout", "stderr", "append", "cpu_ids",
-    "memory_mib", "cgroup_root", "programs",
+    "memory_mib", "cgroup_root", "programs", "socket",
 }  # fmt: skip
 _PLAIN_PROGRAMS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
