@@ -198,7 +198,12 @@ class JobManager(GenServer[ControllerEnvironment]):
         env = system.env
         if env.programs is not None:
             env.programs.stop()
-        env.programs = Programs(lambda: env.config, lambda told: system.info(own, told), env.keeper)
+        env.programs = Programs(
+            lambda: env.config,
+            lambda told: system.info(own, told),
+            env.keeper,
+            lambda digest: env.store.blobs.get(digest),
+        )
 
     @property
     def _programs(self) -> Programs:

@@ -16,6 +16,7 @@ from actors.net.descriptors import make_room
 from actors.net.joining.door import JoinDoor, own_files
 from actors.net.listener import Listener
 from actors.net.reception import Reception
+from actors.programs import buffers
 from actors.sched_plugin import BUILT_IN, installed
 from actors.tracing.export import Export
 from flurm.bridge import configure
@@ -72,10 +73,11 @@ def replaceable(site_plugins: dict[str, str]) -> tuple[str, ...]:
 
 
 def site_plugins(config: Config) -> dict[str, str]:
-    """Scheduler plugins of other packages, by name (entry point group `flurm.schedulers`); job submit plugins have to
-    load too. Raises StartFailed."""
+    """Scheduler plugins of other packages, by name (entry point group `flurm.schedulers`); the site's scripts have to
+    be there too. Raises StartFailed."""
     try:
         job_submit.check(config)
+        buffers.check(config)
     except ConfigError as error:
         raise StartFailed(str(error)) from error
     found = installed()

@@ -27,6 +27,7 @@ from actors import backlog
 from actors import messages as m
 from actors.handing_over import Failing
 from actors.net import routing
+from actors.net.buffer_script import BufferScript, has_a_say
 from actors.net.door import Door
 from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.handler_pool import HandlerPool
@@ -170,6 +171,7 @@ class Service:
         self._request_ids = env.request_ids
         self._forwarder = env.forwarder
         self._hooks = Chain()
+        self._buffer_script = BufferScript()
 
     def open(self, data: bytes, peer: tuple[str, int], forwarded: Forwarded | None = None) -> Exchange:
         """Authenticate and decode a frame; one that another controller forwards is authentic. Raises Refusal,
@@ -287,6 +289,10 @@ class Service:
         if request.stores:
             self.door.check("jobs")
         call = request.function(exchange.record, context)
+        if context.cluster.settings.buffers is not None and has_a_say(exchange.record, call):
+            step_aside()
+            with self.pool.waiting(system):
+                call = self._buffer_script.ask(exchange.record, call, context) or call
         if isinstance(call, Rejected | Done):
             return self._reply(frame, *replies.to_wire(request.form, call, context))
         if isinstance(call, tuple) and not isinstance(call, Call):

@@ -4,16 +4,16 @@ A daemon with threads had better not fork, and a program must not outlive the co
 process does nothing but fork, wait and kill. It reads one JSON object a line:
 
     {"run": 7, "argv": [...], "env": {...}, "names": {"VAR": ["user" | "group", number]},
-     "files": {"VAR": "text"}, "uid": null | number, "login": false, "limit_s": 0}     begin a program
+     "files": {"VAR": "text"}, "answer": "VAR", "uid": null | number, "login": false, "limit_s": 0}     begin a program
     {"end": 7}                                              kill it; nothing is said of it any more
 
 and writes one for each program that has ended by itself, or could not begin:
 
-    {"run": 7, "status": 256, "error": null, "output": "the first of what it printed"}
+    {"run": 7, "status": 256, "error": null, "output": "the first of what it printed", "answer": "..."}
 
 `names` are variables that hold the name of a user or group; looking it up may take long where there is a directory
 server, which holds up nobody but programs. `files` are variables that name a file with that text, which is the
-program's for as long as it runs.
+program's for as long as it runs. What is in the one that `answer` names at the end is told.
 
 `login` gives the program its user's HOME, USER, LOGNAME and SHELL and a PATH. A keeper that is not root runs what is
 not `login` as itself, whatever `uid` says. A program is the leader of a session of its own, has nothing open but
@@ -37,9 +37,10 @@ import tempfile
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, BinaryIO
 
 MOST_OUTPUT = 2000
+MOST_ANSWER = 1 << 21
 MOST_READS = 16
 LOGIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PR_SET_PDEATHSIG = 1
@@ -56,6 +57,7 @@ class Running:
         self.until_s = until_s
         self.output = b""
         self.error: str | None = None
+        self.answer: BinaryIO | None = None
 
     def kill(self) -> None:
         """End the program and whatever it has begun in its process group.
@@ -132,13 +134,14 @@ class Keeper:
         number = order["run"]
         try:
             with ExitStack() as so_far:
-                process = _started(order, so_far)
+                process, answer = _started(order, so_far)
                 files = so_far.pop_all()
         except (OSError, subprocess.SubprocessError, KeyError, ValueError) as error:
             _say(number, 0, f"cannot run {order['argv'][0]}: {error}", b"")
             return
         until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
         running = Running(number, process, until_s, files)
+        running.answer = answer
         self._running[number] = running
         assert process.stdout is not None
         os.set_blocking(process.stdout.fileno(), False)
@@ -168,9 +171,10 @@ class Keeper:
             if stdout.fileno() not in self._selector.get_map() or not self._read_output(running, stdout.fileno()):
                 break
         code = running.process.wait()
+        answer = running.answer.read(MOST_ANSWER) if running.answer is not None else b""
         self._drop(running)
         status = -code if code < 0 else code << 8
-        _say(running.number, status, running.error, running.output)
+        _say(running.number, status, running.error, running.output, answer)
 
     def _drop(self, running: Running) -> None:
         del self._running[running.number]
@@ -181,7 +185,7 @@ class Keeper:
         running.files.close()
 
 
-def _started(order: dict[str, Any], files: ExitStack) -> subprocess.Popen[bytes]:
+def _started(order: dict[str, Any], files: ExitStack) -> tuple[subprocess.Popen[bytes], BinaryIO | None]:
     environment = dict(order["env"])
     for variable, (kind, number) in order["names"].items():
         environment[variable] = _name(kind, number)
@@ -199,17 +203,21 @@ def _started(order: dict[str, Any], files: ExitStack) -> subprocess.Popen[bytes]
         become = {"user": uid, "group": entry.pw_gid, "extra_groups": groups}
     for variable, text in order.get("files", {}).items():
         environment[variable] = _written(text, become.get("user", -1), files)
-    return subprocess.Popen(
+    answer = None
+    if "answer" in order:
+        answer = files.enter_context(Path(environment[order["answer"]]).open("rb"))  # noqa: SIM115 (`files` closes it)
+    process = subprocess.Popen(
         order["argv"], env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
         start_new_session=True, umask=0o022, preexec_fn=_die_with_me, **become,
     )  # fmt: skip
+    return process, answer
 
 
 def _written(text: str, uid: int, files: ExitStack) -> str:
     """The path of a new file that only this user may read."""
     descriptor, path = tempfile.mkstemp(prefix="flurm-program-")
     files.callback(_remove, path)
-    with open(descriptor, "w", encoding="utf-8") as file:
+    with open(descriptor, "w", encoding="utf-8", errors="surrogateescape") as file:
         file.write(text)
         os.fchown(descriptor, uid, -1)
     return path
@@ -233,8 +241,9 @@ def _name(kind: str, number: int) -> str:
         return str(number)
 
 
-def _say(number: int, status: int, error: str | None, output: bytes) -> None:
+def _say(number: int, status: int, error: str | None, output: bytes, answer: bytes = b"") -> None:
     told = {"run": number, "status": status, "error": error, "output": output.decode(errors="replace")}
+    told |= {"answer": answer.decode(errors="replace")} if answer else {}
     sys.stdout.write(json.dumps(told) + "\n")
     sys.stdout.flush()
 

@@ -23,17 +23,24 @@ from typing import Any
 import msgspec
 import structlog
 
+from actors.programs import buffers
+from flurm.bridge.buffers import calls
 from flurm.bridge.jobs.programs import order_of
 from flurm.config.records import Config
 from flurm.core.around import mail
 from flurm.core.around.programs import MAIL
-from flurm.core.commands import ProgramDone
+from flurm.core.commands import BufferCallDone, ProgramDone
+from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import ProgramRun
+from flurm.storage.errors import StorageError
 from flurm.threads import helper
 
 AT_ONCE = 64
+AT_ONCE_FOR_A_USER = 16
+"""Calls of one function of burst_buffer.lua: they may take a day, and are not to keep other users' waiting."""
 AGAIN_S = 5.0
+_OF_BUFFERS = frozenset(Function)
 _KEEPER = Path(__file__).with_name("keeper.py")
 
 log = structlog.get_logger(__name__)
@@ -47,6 +54,7 @@ class Ended(msgspec.Struct, frozen=True):
     """As wait(2) gives it."""
     error: str | None = None
     output: str = ""
+    answer: str = ""
 
 
 class KeeperGone(msgspec.Struct, frozen=True):
@@ -55,7 +63,10 @@ class KeeperGone(msgspec.Struct, frozen=True):
     number: int
 
 
+Line = tuple[str, int | None]
+"""Where a program waits for its turn: its kind, and the user whose share it counts for."""
 Tell = Callable[[Ended | KeeperGone], None]
+Done = ProgramDone | BufferCallDone
 
 
 class Keeper:
@@ -104,17 +115,23 @@ class Keeper:
 
 
 class Programs:
-    """What runs, of what is to run; `config` gives the configuration in force."""
+    """What runs, of what is to run; `config` gives the configuration in force, `read_blob` the script of a job."""
 
-    def __init__(self, config: Callable[[], Config], tell: Tell, make_keeper: Callable[[int, Tell], Keeper]) -> None:
-        self._config, self._tell, self._make_keeper = config, tell, make_keeper
+    def __init__(
+        self,
+        config: Callable[[], Config],
+        tell: Tell,
+        make_keeper: Callable[[int, Tell], Keeper],
+        read_blob: Callable[[str], bytes],
+    ) -> None:
+        self._config, self._tell, self._make_keeper, self._read_blob = config, tell, make_keeper, read_blob
         self._keeper: Keeper | None = None
         self._keepers = 0
         self._seen = 0
-        self._waiting: defaultdict[str, deque[int]] = defaultdict(deque)
+        self._waiting: defaultdict[Line, deque[int]] = defaultdict(deque)
         self._running: dict[int, tuple[ProgramRun, int]] = {}
-        self._told: dict[int, tuple[ProgramDone, float]] = {}
-        self._at_once: Counter[str] = Counter()
+        self._told: dict[int, tuple[Done, float]] = {}
+        self._at_once: Counter[str | Line] = Counter()
 
     def follow(self, cluster: Cluster) -> None:
         """Begin what is new in the table, kill what is gone from it."""
@@ -129,19 +146,24 @@ class Programs:
             fresh = range(self._seen, cluster.next_program) if self._seen else sorted(wanted)
             for number in fresh:
                 if number in wanted:
-                    self._waiting[wanted[number].kind].append(number)
+                    self._waiting[_line(wanted[number])].append(number)
             self._seen = cluster.next_program
         self._begin_waiting(cluster)
 
     def _begin_waiting(self, cluster: Cluster) -> None:
         if not any(self._waiting.values()) or not self._has_keeper():
             return
-        for kind, waiting in self._waiting.items():
-            while waiting and self._at_once[kind] < AT_ONCE:
+        for line, waiting in list(self._waiting.items()):
+            kind, user = line
+            while (
+                waiting and self._at_once[kind] < AT_ONCE and (user is None or self._at_once[line] < AT_ONCE_FOR_A_USER)
+            ):
                 run = cluster.programs.get(waiting.popleft())
                 if run is not None:
-                    self._at_once[kind] += 1
+                    self._at_once.update((kind, line))
                     self._begin(run, 0, cluster)
+            if not waiting:
+                del self._waiting[line]
 
     def _begin(self, run: ProgramRun, place: int, cluster: Cluster) -> None:
         self._running[run.id] = (run, place)
@@ -152,21 +174,35 @@ class Programs:
                 return
             run = msgspec.structs.replace(run, arguments=words)
         assert self._keeper is not None
-        self._keeper.begin(order_of(run, place, cluster, self._config()))
+        if run.kind not in _OF_BUFFERS:
+            self._keeper.begin(order_of(run, place, cluster, self._config()))
+            return
+        function = Function(run.kind)
+        try:
+            asked = calls.of_job(function, run.job, cluster, self._read_blob) if run.job else calls.Asked(function)
+            self._keeper.begin(buffers.order_of(asked, run.id, run.limit_s, cluster, self._config()))
+        except (OSError, StorageError) as error:
+            self._tell(Ended(run.id, error=str(error)))
 
-    def ended(self, ended: Ended, cluster: Cluster, now_s: float) -> ProgramDone | None:
+    def ended(self, ended: Ended, cluster: Cluster, now_s: float) -> Done | None:
         """What is to be proposed now that a program has ended; None where more of its kind follow, or nobody waits."""
         known = self._running.get(ended.run)
         if known is None:
             return None
         run, place = known
+        done: Done = ProgramDone(now_s=int(now_s), id=run.id, status=ended.status, error=ended.error)
+        if run.kind in _OF_BUFFERS:
+            answer, _ = buffers.answered(
+                run.kind, run.job.id if run.job else None, ended.answer, ended.status, ended.error
+            )
+            done = calls.command_of(Function(run.kind), run.id, answer, int(now_s))
+            ended = msgspec.structs.replace(ended, error=done.failure)
         failed = bool(ended.status) or ended.error is not None
         _log_end(run, place, ended)
         if not failed and place + 1 < len(run.programs) and run.id in cluster.programs:
             self._begin(run, place + 1, cluster)
             return None
         self._is_over(run.id)
-        done = ProgramDone(now_s=int(now_s), id=run.id, status=ended.status, error=ended.error)
         if run.id in cluster.programs:
             self._told[run.id] = (done, now_s)
         self._begin_waiting(cluster)
@@ -174,9 +210,9 @@ class Programs:
 
     def _is_over(self, number: int) -> None:
         run, _ = self._running.pop(number)
-        self._at_once[run.kind] -= 1
+        self._at_once -= Counter((run.kind, _line(run)))
 
-    def untaken(self, now_s: float) -> list[ProgramDone]:
+    def untaken(self, now_s: float) -> list[Done]:
         """Ends that were told and are not written down: to be told again."""
         late = [done for done, told_s in self._told.values() if now_s - told_s >= AGAIN_S]
         for done in late:
@@ -190,7 +226,7 @@ class Programs:
         log.error("the keeper of programs has ended; what ran begins again", programs=len(self._running))
         self._keeper = None
         for number in sorted(self._running, reverse=True):
-            self._waiting[self._running[number][0].kind].appendleft(number)
+            self._waiting[_line(self._running[number][0])].appendleft(number)
             self._is_over(number)
 
     def stop(self) -> None:
@@ -211,6 +247,10 @@ class Programs:
             except OSError as error:
                 log.error("programs cannot be run: no process for their keeper", reason=str(error))
         return self._keeper is not None
+
+
+def _line(run: ProgramRun) -> Line:
+    return run.kind, run.job.spec.user_id if run.job is not None and run.kind in _OF_BUFFERS else None
 
 
 def _log_end(run: ProgramRun, place: int, ended: Ended) -> None:

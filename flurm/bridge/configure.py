@@ -12,6 +12,7 @@ from flurm import __version__
 from flurm.bridge import users
 from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
 from flurm.config.accounting import accounting_of
+from flurm.config.burst_buffer import terms_of
 from flurm.config.power import power_saving_of
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import scheduling_of
@@ -124,6 +125,7 @@ def _settings(config: Config) -> Settings:
         selection=tuple(word for word in SELECTION if word in config.select_type_parameters.lower()),
         jobs_may_spare_cores=config.allow_spec_resources_usage,
         power=power_saving_of(config),
+        buffers=terms_of(config),
     )
 
 

@@ -28,7 +28,6 @@ from protocol.schema import Record
 
 __all__ = [
     "build_info",
-    "burst_buffer_info",
     "burst_buffer_status",
     "config_files",
     "control_status",
@@ -158,5 +157,4 @@ def _empty(msg_type: MessageType, make: Callable[[int], Record]) -> Callable[[ob
 front_end_info = _empty(MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, []))
 topology_config = _empty(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
 federation_info = _empty(MessageType.RESPONSE_FED_INFO, lambda now_s: wire.DbFederation())
-burst_buffer_info = _empty(MessageType.RESPONSE_BURST_BUFFER_INFO, lambda now_s: wire.BurstBufferInfoResponse())
 burst_buffer_status = _empty(MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse())

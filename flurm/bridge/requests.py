@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from flurm.bridge import administration as admin
 from flurm.bridge import queries, reservations, rights, shares, tokens, triggers
+from flurm.bridge.buffers import shown as buffers
 from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import allocations, broadcast, control, crontabs, layout, priorities, steps, submission, will_run
@@ -206,8 +207,8 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_ASSOC_MGR_INFO: Request(ANYBODY, shares.assoc_mgr_info, By.INFORMED),
     MessageType.REQUEST_SHARE_INFO: Request(ANYBODY, shares.share_info, By.INFORMED),
     MessageType.REQUEST_FED_INFO: Request(ANYBODY, queries.federation_info, By.INFORMED),
-    MessageType.REQUEST_BURST_BUFFER_INFO: Request(ANYBODY, queries.burst_buffer_info, By.INFORMED),
-    MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.INFORMED),
+    MessageType.REQUEST_BURST_BUFFER_INFO: Request(ANYBODY, buffers.info, By.INFORMED),
+    MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.SURE),
     # what nothing here carries out
     MessageType.REQUEST_UPDATE_FRONT_END: Request(
         OPERATORS, Refused(Errno.ESLURM_INVALID_NODE_NAME, "there are no front-end nodes"), By.INFORMED

@@ -48,7 +48,7 @@ def accounting_of(config: Config) -> Accounting:
 def _tracked(config: Config) -> tuple[str, ...]:
     """GPUs are, where there is no slurm.conf to say it."""
     named = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
-    return tuple(dict.fromkeys(each for each in named if each.startswith(("gres/", "license/"))))
+    return tuple(dict.fromkeys(each for each in named if each.startswith(("gres/", "license/", "bb/"))))
 
 
 def has_extern_steps(config: Config) -> bool:

@@ -12,6 +12,7 @@ from typing import Any
 
 import msgspec
 
+import flurm.config.burst_buffer as burst_buffer
 import flurm.config.from_slurm as from_slurm
 import flurm.config.nodes as nodes
 import flurm.config.power as power
@@ -77,6 +78,7 @@ class _Loader:
         config = self._with_members(config, site, "embedded_node" in given)
         self._check(config)
         power.check(config, self.warnings)
+        config = burst_buffer.with_terms(config, self.warnings)
         return msgspec.structs.replace(config, warnings=tuple(self.warnings))
 
     def _site(self) -> "from_slurm.Site | None":

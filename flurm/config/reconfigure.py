@@ -6,6 +6,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.config.burst_buffer import terms_file
 from flurm.config.reading import RESTART_SETTINGS
 from flurm.config.records import Config
 from flurm.config.site_settings import SiteSettings
@@ -67,6 +68,7 @@ def shared_digest(config: Config) -> str:
 def changed_s(config: Config) -> int:
     """When the newest of the files that this configuration was read from was written, in seconds; 0 without a file."""
     paths = [each for each in (config.source, config.slurm_conf) if each is not None]
+    paths += [str(terms_file(config))] if config.burst_buffer_type else []
     if config.slurm_conf is not None:
         lexer = Lexer()
         for _ in lexer.lines(config.slurm_conf):

@@ -8,6 +8,7 @@ import msgspec
 
 from flurm.config.reading import site_settings
 from flurm.config.site_settings import SiteSettings
+from flurm.core.records.buffers import BufferTerms
 from flurm.core.records.nodes import Switch
 
 
@@ -239,6 +240,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     licenses: str | None = None
     switches: tuple[Switch, ...] = ()
     cgroup: dict[str, str] = {}
+    burst_buffer: BufferTerms = BufferTerms()
     job_submit_plugins: tuple[str, ...] = ()
 
     max_message_size: int = 1 << 30

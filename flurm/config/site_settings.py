@@ -103,6 +103,9 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     scron_enable: bool = False
     scron_explicit_scancel: bool = False
 
+    burst_buffer_type: str | None = None
+    bb_array_stage_cnt: int = 0
+
     resume_program: str | None = None
     resume_fail_program: str | None = None
     resume_rate: int = 300

@@ -17,6 +17,8 @@ from flurm.core.around import (
     program_ends,
     triggers,  # fmt: skip
 )
+from flurm.core.buffers import answers as buffer_answers
+from flurm.core.buffers import stages as buffer_stages
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
 from flurm.core.jobs import (
     accounts,
@@ -102,6 +104,8 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RebootTold: reboots.told,
     c.LookAtPower: power.look,
     c.KeepPowered: power.keep,
+    c.LookAtBuffers: buffer_answers.look,
+    c.BufferCallDone: buffer_answers.done,
     c.CloseQueue: submission.close_queue,
     c.OpenQueue: submission.open_queue,
     c.Configure: configuration.configure,
@@ -116,12 +120,13 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
 
 
 def _settled(outcome: Outcome, now_s: int) -> Outcome:
-    """What else follows for jobs that belong together, and for those that wait for others."""
+    """What else follows for jobs that belong together, for burst buffers, and for those that wait for others."""
     while True:
         outcome = parts.settle(outcome, now_s) if outcome.cluster.moved_parts else outcome
+        outcome = buffer_stages.settle(outcome, now_s) if outcome.cluster.moved_buffers else outcome
         cluster, more = dependents.settle(outcome.cluster, now_s)
         outcome = Outcome(cluster, outcome.reply, (*outcome.effects, *more))
-        if not cluster.moved_parts:
+        if not (cluster.moved_parts or cluster.moved_buffers):
             return outcome
 
 

@@ -12,6 +12,7 @@ from flurm.core import first_release, machine
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
+from flurm.core.records.buffers import Pool
 from flurm.core.records.cluster import Accounting, Settings
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import JobState, PartitionState, Reason
@@ -87,6 +88,8 @@ class KillJob(Command, frozen=True):
     steps_only: bool = False
     array_only: bool = False
     spares_crontabs: bool = False
+    hurry: bool = False
+    """--hurry: nothing is staged out of its burst buffer."""
 
 
 class KillJobs(Command, frozen=True):
@@ -99,6 +102,7 @@ class KillJobs(Command, frozen=True):
     whole_job: bool = False
     steps_only: bool = False
     spares_crontabs: bool = False
+    hurry: bool = False
 
 
 class RequeueJob(Command, frozen=True):
@@ -575,6 +579,22 @@ class LookAtPower(Command, frozen=True):
     """Nothing of that: nodes that are powering up have their time anew."""
 
 
+class LookAtBuffers(Command, frozen=True):
+    """Call the functions of burst_buffer.lua that the clock has made due. Reply: Done."""
+
+
+class BufferCallDone(Command, frozen=True):
+    """A function of burst_buffer.lua, which is a program of `Cluster.programs`, has ended. Reply: Done."""
+
+    id: int
+    failure: str | None = None
+    is_busy: bool = False
+    """The data that it was to test have not arrived yet."""
+    size: int = 0
+    variables: tuple[str, ...] = ()
+    pools: tuple[Pool, ...] = ()
+
+
 class KeepPowered(Command, frozen=True):
     """An administrator says what is not to be powered down. Reply: Done or Rejected."""
 
@@ -644,6 +664,7 @@ AnyCommand = (
     | RebootNodes | LookAtReboots | RebootTold | LookAtPower | KeepPowered
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
     | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
+    | LookAtBuffers | BufferCallDone
     | SetCrontab | Recur
 )  # fmt: skip
 

@@ -63,6 +63,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
+- jobs may have burst buffers (`flurm.core.buffers`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
 """
 

@@ -16,7 +16,7 @@ from flurm.core.records.jobs import JobSpec
 
 NO_LINE = b""
 _WHERE = "partitions", "qos", "reservation", "req_switch"
-_REQUEST = attrgetter(*_WHERE, *Wanted._fields, "licenses", "prefer", "time_min_min")
+_REQUEST = attrgetter(*_WHERE, *Wanted._fields, "licenses", "prefer", "time_min_min", "buffer_bytes")
 _PAYER = attrgetter("user_id", "user_name", "account", "qos", "partitions")
 _BY_VALUE = 2
 """The version of `marshal` that does not tell equal values from the very same ones."""
@@ -50,7 +50,8 @@ class Likenesses(dict[JobSpec, Likeness]):
 
 
 def _is_special(spec: JobSpec) -> bool:
-    return bool(spec.reservation or spec.req_switch or spec.licenses or spec.exclusive == WITH_ITS_USER)
+    needs_more = spec.licenses or spec.buffer_bytes is not None
+    return bool(spec.reservation or spec.req_switch or needs_more or spec.exclusive == WITH_ITS_USER)
 
 
 _known = Likenesses()

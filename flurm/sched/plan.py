@@ -208,7 +208,7 @@ class Pass:
                     return None
             for reservation in names_in(spec) if spec.reservation else (None,):
                 verdict = self._try_in(job, task_id, partition, reservation)
-                if verdict is None or verdict.leaving:
+                if verdict is None or verdict.leaving or verdict.reason is Reason.BURST_BUFFER_STAGE_IN:
                     return verdict
                 if first is None or (verdict.blocks and not first.blocks):
                     first = verdict

@@ -15,7 +15,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.sched.memory import Memory
 from flurm.sched.plan import Pass, Plan
 
-_BESIDE_JOBS = attrgetter("nodes", "reservations", "ranking", "usage", "qos_usage")
+_BESIDE_JOBS = attrgetter("nodes", "reservations", "ranking", "usage", "qos_usage", "pools", "buffers")
 
 
 class Planner:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from copy import copy
 from operator import attrgetter
 
+from flurm.core.buffers.room import Claims
 from flurm.core.places import licenses
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
@@ -42,6 +43,7 @@ class Screen:
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = Calendar(cluster, self._now_s)
         self.tally = Tally(cluster, self._now_s, timeline.holders)
+        self._claims = Claims(cluster)
         self.wakes_s: set[int] = set()
         self._limits_block = cluster.scheduling.backfilling.limits_block
         self._likenesses = likenesses(len(cluster.pending))
@@ -115,7 +117,7 @@ class Screen:
         return shape
 
     def _kept_back(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
-        """By a limit or by licenses: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""
+        """By a limit, licenses or its buffer: as in Slurm no place is kept for it, unless assoc_limit_stop says so."""
         spec = job.spec
         if standing.terms.bounds:
             shape.need = shape.need or limits.need_of(self._cluster, spec, shape)
@@ -127,6 +129,8 @@ class Screen:
             self.calendar.licenses_for(shape.fence, shape.duration_s)
         ):
             return Verdict(Reason.LICENSES)
+        if spec.buffer_bytes is not None and (reason := self._claims.reason_to_wait(job)) is not None:
+            return Verdict(reason)
         return None
 
     def over_a_limit(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> Verdict | None:

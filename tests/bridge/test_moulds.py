@@ -16,6 +16,7 @@ from flurm.bridge.shown import moulds
 from flurm.bridge.shown.jobs import in_listing_order, is_hidden, job_info
 from flurm.bridge.shown.kept import KeptForms, View
 from flurm.config.records import Config
+from flurm.core.records.buffers import Buffer, Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.gres import Grant
@@ -63,6 +64,7 @@ OF_A_JOB = {
     "exit_status": (0, 9, 256),
     "pause": (Pause(), Pause(NOW_S, 3), Pause(NOW_S, 4, by_hand=True)),
     "parts": ((),),
+    "buffer": (None, Buffer(), Buffer(Stage.RUNNING), Buffer(failures=((NOW_S, "no luck"),))),
     "ending_steps": ((),),
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "ageless_s", "preempted_s"), TIMES),

@@ -20,6 +20,7 @@ ACTING = (
     "accounting",
     "addresses",
     "auth",
+    "burst_buffer",
     "configless",
     "drop_in",
     "membership",

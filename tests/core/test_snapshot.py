@@ -40,7 +40,7 @@ def test_every_index_is_made_anew():
     world.submit(array="0-3", begin_s=world.now_s + 9)
     world.do(commands.RebootNodes(now_s=world.now_s, user_id=0, names="n1"))
     again = load(dump(world.cluster))
-    passing = {"stirred", "touched", "moved_parts"}
+    passing = {"stirred", "touched", "moved_parts", "moved_buffers"}
     indexes = {field.name for field in msgspec.structs.fields(Cluster) if is_index(field.type)} - passing
     assert {name for name in indexes if getattr(again, name)} == indexes
     assert again == world.cluster

@@ -30,7 +30,7 @@ class FakeKeeper:
 
 def programs():
     FakeKeeper.made = []
-    return Programs(Config, lambda told: None, FakeKeeper)
+    return Programs(Config, lambda told: None, FakeKeeper, {}.__getitem__)
 
 
 def with_runs(count, kind=MAIL, cluster=None, paths=("/bin/tell",)):

@@ -16,6 +16,7 @@ import structlog
 
 from actors.net.job_submit.plugins import Case
 from flurm.bridge.jobs.hooks import CONSTANTS, job_fields, jobs_of, partitions_for
+from flurm.bridge.lua import SLURM_TABLE
 
 __all__ = ["LuaScript"]
 
@@ -26,33 +27,12 @@ _EXACT = 1 << 53
 log = structlog.get_logger(__name__)
 
 _PRELUDE = b"""
-local constants, write, tell, job, jobs, expired, steps = ...
-local plain_pairs, format = pairs, string.format
+local job, jobs, expired, steps = ...
+local plain_pairs = pairs
 function pairs(t)
     local meta = getmetatable(t)
     if type(meta) == "table" and meta.__pairs then return meta.__pairs(t) end
     return plain_pairs(t)
-end
-slurm = {}
-for name, value in plain_pairs(constants) do slurm[name] = value end
-for _, level in plain_pairs({"error", "info", "verbose", "debug", "debug2", "debug3", "debug4"}) do
-    slurm["log_" .. level] = function(...) write(level, format(...)) end
-end
-function slurm.log(level, ...) write("info", format(...)) end
-function slurm.error(...) write("error", format(...)) end
-function slurm.log_user(...) tell(format(...)) end
-function slurm.user_msg(text) tell(tostring(text)) end
-function slurm.time_str2mins(text)
-    local days, rest = text:match("^(%d+)%-(.+)$")
-    local parts = {}
-    for each in (rest or text):gmatch("%d+") do parts[#parts + 1] = tonumber(each) end
-    if days then
-        local hours, minutes, seconds = parts[1] or 0, parts[2] or 0, parts[3] or 0
-        return tonumber(days) * 1440 + hours * 60 + minutes + (seconds > 0 and 1 or 0)
-    end
-    if #parts == 3 then return parts[1] * 60 + parts[2] + (parts[3] > 0 and 1 or 0) end
-    if #parts == 2 then return parts[1] + (parts[2] > 0 and 1 or 0) end
-    return parts[1] or slurm.NO_VAL
 end
 slurm.jobs = setmetatable({}, {
     __index = function(_, id) return job(id) end,
@@ -107,12 +87,10 @@ class LuaScript:
             raise ImportError("JobSubmitPlugins=lua needs lupa: pip install 'flurm[lua]'") from error
         lua = lupa.LuaRuntime(encoding=None, register_eval=False, unpack_returned_tuples=True)
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
-        prelude = lua.eval(b"loadstring or load")(_PRELUDE, b"=slurm")
-        constants = self._table(dict[str, Any](CONSTANTS))
-        self._run = prelude(
-            constants, self._write, self._tell, self._job, self._jobs, self._has_expired, STEPS_BETWEEN_LOOKS
-        )
-        loader = lua.eval(b"loadstring or load")(text, b"@" + str(self._path).encode())
+        load = lua.eval(b"loadstring or load")
+        load(SLURM_TABLE.encode(), b"=slurm")(self._table(dict[str, Any](CONSTANTS)), self._write, self._tell)
+        self._run = load(_PRELUDE, b"=slurm")(self._job, self._jobs, self._has_expired, STEPS_BETWEEN_LOOKS)
+        loader = load(text, b"@" + str(self._path).encode())
         if isinstance(loader, tuple):
             raise ValueError(_text(loader[1]))
         try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import stat
 from collections.abc import Callable
 from pathlib import Path
 from typing import Protocol
@@ -10,6 +9,7 @@ from typing import Protocol
 import structlog
 
 from actors.net.job_submit.plugins import Case
+from actors.programs.trusted import check_writers
 
 __all__ = ["Loaded", "Script"]
 
@@ -30,7 +30,7 @@ class Script:
     def __init__(self, path: Path, load: Callable[[Path], Loaded]) -> None:
         self._path, self._load = path, load
         self._stamp = self._stamp_now()
-        _check_writers(path)
+        check_writers(path)
         self._loaded = load(path)
         self.expired: Callable[[], bool] = lambda: False
 
@@ -45,7 +45,7 @@ class Script:
             return
         self._stamp = stamp
         try:
-            _check_writers(self._path)
+            check_writers(self._path)
             self._loaded = self._load(self._path)
             log.info("job_submit: read again", file=str(self._path))
         except Exception as error:
@@ -57,12 +57,3 @@ class Script:
         except OSError:
             return None
         return found.st_mtime_ns, found.st_ctime_ns, found.st_ino
-
-
-def _check_writers(path: Path) -> None:
-    """Raises PermissionError where any user may write the script: whoever does has the rights of the controller."""
-    if path.stat().st_mode & stat.S_IWOTH:
-        raise PermissionError(f"{path} may be written by everybody: chmod o-w it")
-    directory = path.parent.stat().st_mode
-    if directory & stat.S_IWOTH and not directory & stat.S_ISVTX:
-        raise PermissionError(f"{path} may be replaced by everybody: chmod o-w {path.parent}")

@@ -15,6 +15,7 @@ from immutables import Map
 from flurm.bridge.importing import saved, states
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks
+from flurm.bridge.importing.buffers import with_buffer
 from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, request_of
 from flurm.bridge.importing.reservations import reservation_of
 from flurm.bridge.importing.waiting import held, with_reasons
@@ -202,6 +203,7 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
         build.differs.append(Note(about, text))
         job = held(job)
     job = _with_group(build, job)
+    build.cluster, job = with_buffer(build.cluster, job, info.burst_buffer_state)
     build.differs += [Note(about, text) for text in _differences(job, info, build.cluster)]
     build.cluster = put(build.cluster, job)
     if job.id in build.cluster.active:

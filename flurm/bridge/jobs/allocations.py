@@ -11,6 +11,7 @@ from flurm.core.commands import KillJob, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
 from flurm.core.places.placement import NODES_UNAVAILABLE
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.jobs import X11, Job
@@ -77,7 +78,8 @@ def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
 def told(cluster: Cluster, job: Job, names: Names, message: str | None = None) -> Answer:
     """The message about a job, or about all parts of a heterogeneous one."""
     parts = cluster.parts_of(job)
-    records = [_waiting(each) if each.state is JobState.PENDING else allocation(cluster, each, names) for each in parts]
+    waits = parts[0].buffer_stage is Stage.PRE_RUN  # for the variables that tell where its buffer is
+    records = [_waiting(e) if waits or e.state is JobState.PENDING else allocation(cluster, e, names) for e in parts]
     records[0].job_submit_user_msg = message
     if job.parts:
         return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(records)

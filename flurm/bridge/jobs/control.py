@@ -90,7 +90,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     operator = is_operator(context.cluster, context.uid)
     if not operator and not _OPERATORS_ONLY.isdisjoint(changes):
         return Rejected(Refusal.ACCESS_DENIED)
-    if changes.get("burst_buffer"):
+    if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):
         return Rejected(Refusal.NOT_SUPPORTED)
     refusal = _check_times(changes, jobs, context)
     for job in jobs[:1]:
@@ -174,6 +174,7 @@ def _kill(target: Target | None, record: wire.KillStep, context: Context, *, bat
             whole_job=bool(record.flags & KillFlag.FULL_JOB),
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
             spares_crontabs=_spares_crontabs(record.flags, context),
+            hurry=bool(record.flags & KillFlag.HURRY),
         )
     )
 
@@ -214,6 +215,7 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
             whole_job=bool(record.flags & KillFlag.FULL_JOB),
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
             spares_crontabs=_spares_crontabs(record.flags, context),
+            hurry=bool(record.flags & KillFlag.HURRY),
         )
     )
 

@@ -154,6 +154,8 @@ FIELDS = (
 ELSEWHERE = {
     "argv": "a list; clients are shown the command",
     "bit_flags": "some follow from how the job stands",
+    "buffer_bytes": "from the directives of its burst buffer",
+    "buffer_pool": "from the directives of its burst buffer",
     "cronspec": "from a crontab",
     "digest": "made of the script",
     "environment_digest": "made of the environment",

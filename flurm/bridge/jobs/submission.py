@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from flurm.bridge import releases, users
+from flurm.bridge.buffers import directives
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.admission import host_of_client, keep_open_partitions
@@ -57,7 +58,8 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
         return dependencies
     if not record.environment:
         return Rejected(Refusal.ENVIRONMENT_MISSING)
-    text = _bytes(record.script)
+    has_buffers = context.cluster.settings.buffers is not None
+    text = _bytes(directives.script_with(record.script, record.burst_buffer) if has_buffers else record.script)
     if len(text) >= MAX_SCRIPT_BYTES:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     environment = b"\0".join(_bytes(item) for item in record.environment if item is not None)
@@ -91,6 +93,10 @@ def in_parts(record: JobDescriptionList, context: Context, leader: _Maker, follo
             return part
         if parts and part.spec.user_id != parts[0].spec.user_id:
             return Rejected(Refusal.USER_ID_MISSING)
+        if parts and part.spec.buffer_bytes is not None:
+            if each.burst_buffer not in (None, record.job_req_list[0].burst_buffer):
+                return Rejected(Refusal.INVALID_BURST_BUFFER_REQUEST, "only the first part of a job has a burst buffer")
+            part = part.with_(spec=part.spec.with_(burst_buffer=None, buffer_pool=None, buffer_bytes=None))
         parts.append(part.with_(spec=part.spec.with_(requeue=parts[0].spec.requeue, mail_type=0)) if parts else part)
     return for_jobs(parts[0].with_(followers=tuple(parts[1:])))
 
@@ -133,6 +139,11 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         fields["mail_user"] = mail_address(fields.get("mail_user"), owner.uid, context)
     if record.priority not in (NO_VAL, 0):
         fields["requested_priority"] = record.priority
+    if context.cluster.settings.buffers is not None:
+        buffer = directives.asked_for(record, owner.uid, context.cluster)
+        if isinstance(buffer, Rejected):
+            return buffer
+        fields |= buffer
     asked_for, own = split(fields)
     spec = JobSpec(
         user_id=owner.uid,

@@ -178,6 +178,8 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     digest = job.script.environment_digest
     data = blobs.get(digest) if digest else b""
     items = [_text(item) for item in data.split(b"\0") if item]
+    if job.buffer is not None:
+        items = list({item.partition("=")[0]: item for item in (*items, *job.buffer.variables)}.values())
     if job.array is not None:
         items += [
             f"SLURM_ARRAY_TASK_COUNT={job.array.count}",

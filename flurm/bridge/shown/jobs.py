@@ -8,6 +8,7 @@ partition, the configured shape of its nodes, and the request's show flags.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable
 from copy import copy
 from itertools import pairwise
@@ -19,7 +20,9 @@ from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_l
 from flurm.core.jobs.dependencies import describe as describe_dependencies
 from flurm.core.places.names import BadNodeList, node_mask
 from flurm.core.policy import precedence, tres
+from flurm.core.records.buffers import PLUGIN
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobFlag as StateFlag
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.nodes import Partition
@@ -279,9 +282,20 @@ def _show_state(info: JobInfo, job: Job, version: int) -> None:
         else:
             info.state_reason = int(JobReason.FAIL_SIGNAL)
             info.state_desc = f"RaisedSignal:{signal_number}({signal_text(signal_number)})"
+    if job.buffer_stage is not None:
+        _show_buffer(info, job)
     info.exit_code = job.exit_status
     info.derived_ec = job.derived_exit_status
     info.dependency = describe_dependencies(job.dependencies)
+
+
+def _show_buffer(info: JobInfo, job: Job) -> None:
+    info.burst_buffer_state = str(job.buffer_stage)
+    if job.flags & StateFlag.STAGE_OUT and job.reason is not Reason.BURST_BUFFER_OPERATION:
+        info.state_desc = f"{PLUGIN}: Stage-out in progress"
+    failures = job.buffer.failures if job.buffer else ()
+    told = (f"{time.strftime('%m/%d/%y %H:%M:%S', time.localtime(when_s))} {text}" for when_s, text in failures)
+    info.system_comment = "\n".join(told) or None
 
 
 _ENDED_BADLY = (Reason.NON_ZERO_EXIT_CODE, Reason.RAISED_SIGNAL)

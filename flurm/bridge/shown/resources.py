@@ -9,11 +9,12 @@ from __future__ import annotations
 from itertools import groupby
 
 from flurm.core.policy.tres import Amounts
+from flurm.core.records import buffers
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.registry import BILLING, CPU, MEMORY, STANDARD_TRES
+from flurm.core.records.registry import BILLING, CPU, STANDARD_TRES
 from protocol.constants import NO_VAL16, SelectFlag
 from protocol.hostlist import fold
 from protocol.messages import JobResources
@@ -24,6 +25,7 @@ __all__ = ["Sizes", "cpu_groups", "job_resources", "memory_text", "node_bits", "
 Sizes = dict[int, tuple[int, int]]
 """What `sizes_of` has found, by node mask; good for as long as the configured nodes are."""
 
+_IN_MIB = ("mem", buffers.TRES)
 _NAMES = dict(enumerate(STANDARD_TRES, 1))
 _UNITS = "MGTPE"
 
@@ -41,7 +43,7 @@ def tres_text(cluster: Cluster, amounts: Amounts, *without: int) -> str:
     """TRES as text, but for those that are 0."""
     names = _NAMES if max(amounts) <= BILLING else _NAMES | {e.id: name for name, e in cluster.registry.tres.items()}
     told = ((key, amount) for key, amount in amounts.items() if key in names and key not in without)
-    return ",".join(f"{names[key]}={memory_text(n) if key == MEMORY else n}" for key, n in told if n or key == CPU)
+    return ",".join(f"{names[k]}={memory_text(n) if names[k] in _IN_MIB else n}" for k, n in told if n or k == CPU)
 
 
 def node_bits(cluster: Cluster, mask: int) -> Bits:

@@ -231,6 +231,7 @@ def allocation(cluster: Cluster, job: Job, names: Names) -> Allocation:
         account=spec.account,
         alias_list=aliases(cluster, job),
         batch_host=job.batch_host,
+        environment=list(job.buffer.variables) if job.buffer else [],
         gid=spec.group_id,
         group_name=names.group(spec.group_id),
         uid=spec.user_id,

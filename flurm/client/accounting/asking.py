@@ -28,6 +28,8 @@ _NO_PLUGIN = (
     "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."
 )
 
+_IN_MIB = ("mem", "bb/lua")
+
 
 class Accounts:
     """An open connection. What is not known by its name raises ValueError."""
@@ -62,7 +64,7 @@ class Accounts:
         named = (
             (self.tres.get(kind, str(kind)), amount) for kind, amount in tres.amounts(written).items() if amount >= 0
         )
-        return ",".join(sorted(f"{name}={texts.amount(n, 'M') if name == 'mem' else n}" for name, n in named))
+        return ",".join(sorted(f"{name}={texts.amount(n, 'M') if name in _IN_MIB else n}" for name, n in named))
 
 
 @contextmanager

@@ -147,7 +147,7 @@ FIELDS = (
     JobField("burst_buffer", option=takes("bb", variable="SBATCH_BURST_BUFFER"), update=Update("B[urstBuffer]"),
         squeue=Column("BURST_BUFFER"), show=only("BurstBuffer")),
     JobField("burst_buffer", option=takes("bbf"), read=_read_burst_buffer),
-    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE")),
+    JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), show=only("BurstBufferState")),
     JobField("cronspec", show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=maybe("kill_on_invalid_dep"), read=_end_for_dependency,
         show=line("KillOInInvalidDependent", _dependency_part)),

@@ -62,7 +62,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, words = parse("scontrol", OPTIONS, argv)
     named = dict(given)
     clusters.check("scontrol", named.get("clusters"), controller)
-    settings = Settings("oneliner" in named, "details" in named, "all" in named)
+    settings = Settings("oneliner" in named, "details" in named, "all" in named, "verbose" in named)
     for word in ("oneliner", "details", "all"):
         if words[:1] == [word]:
             words.pop(0)

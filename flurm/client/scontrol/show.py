@@ -14,7 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.nodes import load_nodes
-from flurm.client.scontrol import reservations, show_features
+from flurm.client.scontrol import reservations, show_buffers, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
@@ -49,12 +49,15 @@ class Settings(msgspec.Struct):
     one_line: bool = False
     details: bool = False
     all: bool = False
+    verbose: bool = False
 
 
 def show(words: list[str], settings: Settings, controller: Ask) -> int:
     """Show an entity; the exit status."""
     if not words:
         raise CommandError("too few arguments for keyword:show")
+    if status := find(words[0], _STATUS):
+        return status[1](words[1:], controller())
     name, equals, value = words[0].partition("=")
     if len(words) > (1 if equals else 2):
         raise CommandError("too many arguments for keyword:show")
@@ -271,6 +274,10 @@ def _licenses(which: str | None, settings: Settings, controller: Ask) -> int:
     return show_features.licenses(which, controller(), one_line=settings.one_line)
 
 
+def _buffers(which: str | None, settings: Settings, controller: Ask) -> int:
+    return show_buffers.buffers(controller(), one_line=settings.one_line, verbose=settings.verbose)
+
+
 def _topology(which: str | None, settings: Settings, controller: Ask) -> int:
     return show_features.topology(which, controller())
 
@@ -293,10 +300,12 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "n[odes] nodename": _nodes,
     "p[artitions] partitionname": _partitions,
     "c[onfig]": _config,
-    "b[urstbuffer]": _empty(""),
+    "b[urstbuffer]": _buffers,
     "f[ederation]": _empty(""),
     "l[icenses]": _licenses,
     "r[eservations] reservationname": _reservations,
     "t[opology]": _topology,
 }
-ENTITIES = in_full(_ENTITIES, _HERE)
+_STATUS = {"bb[stat] dw[stat]": show_buffers.status}
+"""What takes any number of words."""
+ENTITIES = in_full(_ENTITIES, _HERE, _STATUS)

@@ -99,7 +99,8 @@ def variables_of(got: wire.Allocation, controller: Controller) -> dict[str, str]
         "JOB_RESERVATION": got.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
         memory: got.pn_min_memory & ~MEM_PER_CPU,
     }  # fmt: skip
-    return {f"SLURM_{name}": str(value) for name, value in told.items() if value}
+    given = dict(each.split("=", 1) for each in got.environment if each and "=" in each)
+    return given | {f"SLURM_{name}": str(value) for name, value in told.items() if value}
 
 
 def _granted(job_id: int, controller: Controller, inbox: Inbox, voice: Voice, until_s: float) -> wire.Allocation:

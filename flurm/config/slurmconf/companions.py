@@ -1,7 +1,8 @@
-"""The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf, job_container.conf and oci.conf.
+"""The files beside slurm.conf: gres.conf, topology.conf, cgroup.conf, job_container.conf, oci.conf, burst_buffer.conf.
 
 FLURM reads them to tell what is wrong with them before a switch. Of topology.conf the tree of switches counts
-(flurm.config.topology). The others are for the node daemons, each of which reads its own.
+(flurm.config.topology), and burst_buffer.conf does (flurm.config.burst_buffer).
+The others are for the node daemons, each of which reads its own.
 """
 
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
@@ -80,5 +81,23 @@ OCI_CONF = Grammar(
         ),
     ),
 )
+BURST_BUFFER_CONF = Grammar(
+    "burst_buffer.conf",
+    _keys(
+        State.ACTS,
+        "",
+        text="AllowUsers DenyUsers Directive Flags",
+        u32="OtherTimeout PollInterval StageInTimeout StageOutTimeout ValidateTimeout",
+        yes_no="PrivateData",
+    )
+    + _keys(
+        State.ACCEPTED,
+        "the script does the work, and names the pools",
+        text="""
+            CreateBuffer DefaultPool DestroyBuffer GetSysState GetSysStatus Granularity Pools StartStageIn
+            StartStageOut StopStageIn StopStageOut
+            """,
+    ),
+)
 
-COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF)
+COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF)

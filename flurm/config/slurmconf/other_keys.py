@@ -24,7 +24,6 @@ DIFFERING = (
     *block(
         State.DIFFERS, "not done yet",
         Key("BurstBufferParameters", TEXT),
-        Key("BurstBufferType", TEXT, "bb_type"),
         Key("CpuFreqDef", TEXT),
         Key("CpuFreqGovernors", TEXT),
         Key("FederationParameters", TEXT, "fed_params"),
@@ -32,6 +31,10 @@ DIFFERING = (
         Key("MCSParameters", TEXT, "mcs_plugin_params"),
         Key("MCSPlugin", TEXT, "mcs_plugin", was("mcs/none"), same=("mcs/none",)),
         Key("NodeFeaturesPlugins", TEXT, "node_features_plugins"),
+    ),
+    *block(
+        State.ACTS, "see burst-buffers.md",
+        Key("BurstBufferType", TEXT, "bb_type", sets="burst_buffer_type"),
     ),
     *block(
         State.ACTS, "see resources.md",

@@ -93,6 +93,7 @@ PARAMETERS = (
     *(Parameter("SchedulerParameters", name, FLAG, name)
       for name in ("assoc_limit_stop", "preempt_youngest_first")),
     *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
+        "bb_array_stage_cnt",
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
     *_all("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "

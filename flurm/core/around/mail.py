@@ -55,6 +55,7 @@ _WORDS = {
     MailType.TIME_90: "Reached 90% of time limit",
     MailType.TIME_80: "Reached 80% of time limit",
     MailType.TIME_50: "Reached 50% of time limit",
+    MailType.STAGE_OUT: "StageOut/Teardown",
     MailType.INVALID_DEPEND: "Invalid dependency",
 }
 
@@ -131,6 +132,14 @@ def requeued(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 def timed_out(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """A job's time is up; it is given as it was before."""
     return _with_run_time(cluster, job, MailType.TIME_100, now_s)
+
+
+def staged_out(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """The burst buffer of a job is gone; that is told where the job is over."""
+    if not job.state.is_finished:
+        return cluster
+    took = _span(now_s - job.end_s)
+    return _send(cluster, job, MailType.STAGE_OUT, f" time {took}", (("SLURM_JOB_STAGE_OUT_TIME", took),), now_s)
 
 
 def reminders_due(job: Job, now_s: int) -> MailType:

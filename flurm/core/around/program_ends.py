@@ -6,6 +6,7 @@ from flurm.core.commands import ProgramDone, RemindJobs
 from flurm.core.effects import Effect, LaunchBatch
 from flurm.core.jobs import lifecycle, step_ends, warning
 from flurm.core.outcome import Outcome
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job, ProgramRun
@@ -40,8 +41,8 @@ def _prolog_done(cluster: Cluster, run: ProgramRun, command: ProgramDone) -> Out
 
 
 def launched_if_ready(cluster: Cluster, job: Job, now_s: int) -> Outcome:
-    """A job is CONFIGURING until PrologSlurmctld is done and its nodes are there, whichever comes last."""
-    if job.prolog_run or job.awaits_nodes:
+    """A job is CONFIGURING until PrologSlurmctld is done, its nodes are there and its burst buffer is ready."""
+    if job.prolog_run or job.awaits_nodes or job.buffer_stage is Stage.PRE_RUN:
         return Outcome(put(cluster, job))
     job = job.with_(flags=job.flags & ~JobFlag.CONFIGURING, launch="wanted")
     cluster = put(cluster, job).with_(jobs_changed_s=now_s)

@@ -3,6 +3,7 @@
 import msgspec
 
 from flurm.core.around import mail
+from flurm.core.buffers import stages
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
 from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
 from flurm.core.jobs import accounts, arrays, dependencies, entitlement, lifecycle, shrinking
@@ -295,6 +296,10 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.recurs and command.spares_crontabs:
         return rejected(cluster, Refusal.CANNOT_CANCEL_CRON_JOB)
+    if command.hurry and command.signal == SIGKILL and job.id in cluster.buffers:
+        job = stages.with_buffer(job, in_hurry=True)
+        if job.state.is_finished:
+            return Outcome(put(cluster, job))
     if job.recurs and job.state.is_finished and command.signal == SIGKILL:
         return Outcome(put(cluster, job.with_(spec=job.spec.with_(cronspec=None))))
     if job.state.is_finished:
@@ -330,7 +335,7 @@ def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
         one = KillJob(
             now_s=command.now_s, user_id=command.user_id, target=target, signal=command.signal,
             batch_only=command.batch_only, whole_job=command.whole_job, steps_only=command.steps_only,
-            spares_crontabs=command.spares_crontabs,
+            spares_crontabs=command.spares_crontabs, hurry=command.hurry,
         )  # fmt: skip
         outcome = kill(cluster, one)
         cluster = outcome.cluster

@@ -7,6 +7,7 @@ from typing import NamedTuple
 from flurm.core import commands as c
 from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
+from flurm.core.buffers import answers as buffer_answers
 from flurm.core.jobs import step_times, warning
 from flurm.core.jobs.defaults import least_minutes
 from flurm.core.jobs.lifecycle import is_woken
@@ -37,6 +38,7 @@ class Due(NamedTuple):
     purged_s: int = 0
     """When all jobs that had ended were last looked at."""
     power: bool = False
+    buffers: bool = False
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
@@ -56,6 +58,8 @@ class Due(NamedTuple):
             yield c.LookAtReboots(now_s=now_s)
         if self.power:
             yield c.LookAtPower(now_s=now_s)
+        if self.buffers:
+            yield c.LookAtBuffers(now_s=now_s)
         if self.wake:
             yield c.Wake(now_s=now_s)
 
@@ -95,7 +99,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     return Due(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
         triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
-        power.due(cluster, now_s),
+        power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
     )  # fmt: skip
 
 
@@ -111,7 +115,7 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
         return
     alive: dict[int, bool] = {}
     for job_id, end_s in cluster.ended.items():
-        if now_s - end_s < age_s:
+        if now_s - end_s < age_s or job_id in cluster.buffers:
             continue
         job = cluster.jobs[job_id]
         if (array := job.array) is None:
@@ -119,6 +123,8 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
                 yield job_id
             continue
         if array.job_id not in alive:
-            alive[array.job_id] = any(i not in cluster.ended for i in cluster.arrays.get(array.job_id, ()))
+            alive[array.job_id] = any(
+                i not in cluster.ended or i in cluster.buffers for i in cluster.arrays.get(array.job_id, ())
+            )
         if not alive[array.job_id]:
             yield job_id

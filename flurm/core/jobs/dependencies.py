@@ -6,6 +6,7 @@ from flurm.core.jobs.arrays import records_of, tasks_of
 from flurm.core.jobs.targets import MOST_TASKS
 from flurm.core.records import namesakes
 from flurm.core.records.awaiting import HAS_CHANGED, SINGLETON, Stirred, awaited_by
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
@@ -219,7 +220,7 @@ def _one(other: Job, dependency: Dependency, now_s: int) -> str:
     if dependency.kind == "after":
         began = other.state is not JobState.PENDING and (other.start_s or other.end_s)
         return FULFILLED if began and now_s >= began + 60 * dependency.delay_min else UNFULFILLED
-    if not finished:
+    if not finished or (dependency.kind == "afterburstbuffer" and other.buffer_stage not in (None, Stage.COMPLETE)):
         return UNFULFILLED
     succeeded = other.state is JobState.COMPLETED
     if dependency.kind in ("afterok", AFTERCORR):

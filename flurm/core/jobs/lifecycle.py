@@ -369,4 +369,5 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
     """Forget ended jobs; an array goes as a whole, when all of it has ended."""
     named = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
     over = [job for job in named if job.state.is_finished and not job.completing and not job.recurs]
+    over = [job for job in over if job.id not in cluster.buffers] if cluster.buffers else over
     return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))

@@ -3,6 +3,7 @@
 from signal import SIGCONT, SIGTERM
 
 from flurm.core.around import mail, programs
+from flurm.core.buffers import stages
 from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
 from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
@@ -12,6 +13,7 @@ from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
 from flurm.core.places.placement import check_still_free
 from flurm.core.policy import precedence, priority
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import NO_PAUSE, Job
@@ -81,6 +83,8 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
         if (job := cluster.jobs.get(outlook.job_id)) is not None and job.is_pending and job.priority
     ]
     cluster = put_changed(cluster, waiting)
+    if cluster.settings.buffers is not None:
+        cluster = stages.begin(cluster, command.outlooks, command.now_s)
     if changed or waiting:
         cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=tuple(effects))
@@ -107,7 +111,7 @@ def _startable(cluster: Cluster, start: Start) -> Job | None:
     job = cluster.jobs.get(start.job_id)
     if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
         return None
-    if start.revision not in (None, job.revision):
+    if start.revision not in (None, job.revision) or job.buffer_stage not in (None, Stage.STAGED_IN):
         return None
     if job.array is not None and job.array.task_id is None:
         if start.task_id is None or not job.array.waiting >> start.task_id & 1:
@@ -147,6 +151,7 @@ def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluste
         preempted_s=0,
         run_queued_s=job.queued_s,
     )
+    started = started if started.buffer is None else stages.before_start(started)
     cluster, started = await_nodes(cluster, started)
     cluster, started = programs.before_start(cluster, started, now_s)
     cluster = occupy(put(cluster, started), started, now_s)

@@ -109,7 +109,7 @@ def waiting_reason(cluster: Cluster, job: Job, now_s: int, look: dependencies.Lo
 
 def _held(job: Job) -> Job:
     """A held job waits for nothing else, and what it depends on is not looked at until it is released."""
-    if job.reason is Reason.RESERVATION_DELETED:
+    if job.reason in (Reason.RESERVATION_DELETED, Reason.BURST_BUFFER_OPERATION):
         return job
     reason = Reason.HELD_ADMIN if job.hold == "admin" else Reason.HELD_USER
     text = None
@@ -128,4 +128,5 @@ _STANDING = (
     Reason.DEPENDENCY_NEVER_SATISFIED,
     Reason.BEGIN_TIME,
     Reason.RESERVATION_DELETED,
+    Reason.BURST_BUFFER_OPERATION,
 )

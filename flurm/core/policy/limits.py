@@ -93,7 +93,7 @@ OF_ASSOCIATIONS = (
 )  # fmt: skip
 _WORDS = {
     "cpu": "Cpu", "mem": "Memory", "node": "Node", "energy": "Energy", "billing": "Billing", "license": "License",
-    "gres": "GRES",
+    "gres": "GRES", "bb": "BB",
 }  # fmt: skip
 
 Group = tuple[str, int, int | str | None]

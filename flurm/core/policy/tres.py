@@ -6,6 +6,7 @@ from functools import lru_cache
 
 from flurm.core.places import licenses
 from flurm.core.places.asks import valid_asks_of
+from flurm.core.records import buffers
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import Device, Grant, totals
 from flurm.core.records.jobs import Allocation, JobSpec
@@ -22,13 +23,15 @@ _WEIGHT = re.compile(r"\s*([^=\s]+)=(-?\d{1,12}\.?\d*|\.\d+)([kmgtp]?)\s*")
 
 @lru_cache(256)
 def weights_in(text: str) -> dict[str, float]:
-    """Name -> weight of `CPU=1,Mem=0.25G`; that of memory is for one MiB. Raises ValueError."""
+    """Name -> weight of `CPU=1,Mem=0.25G`; that of memory and buffers is for one MiB. Raises ValueError."""
     found = {}
     for word in filter(None, text.lower().split(",")):
         if (each := _WEIGHT.fullmatch(word)) is None:
             raise ValueError("expected weights such as CPU=1,Mem=0.25G")
         name, number, unit = each.groups()
-        found[name] = float(number) / 1024 ** ("kmgtp".index(unit) + (-1 if name == "mem" else 1) if unit else 0)
+        found[name] = float(number) / 1024 ** (
+            "kmgtp".index(unit) + (-1 if name in ("mem", buffers.TRES) else 1) if unit else 0
+        )
     return found
 
 
@@ -51,6 +54,12 @@ def by_name(gres: Collection[Grant | Device], asked_licenses: str | None = None)
     for name, count in licenses.wanted(asked_licenses).counts if asked_licenses else ():
         found[f"license/{name}"] = count
     return found
+
+
+def _of_job(gres: Collection[Grant], spec: JobSpec) -> Named:
+    """The same, and the MiB of its burst buffer."""
+    named = by_name(gres, spec.licenses)
+    return named | {buffers.TRES: spec.buffer_bytes >> 20} if spec.buffer_bytes else named
 
 
 def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> int:
@@ -83,7 +92,7 @@ def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, 
         cpus = max(cpus, min(count * ask.cpus_each, _MOST))
         memory_mib = min(count * ask.memory_each_mib, _MOST) or memory_mib
         gres.append(Grant(ask.name, type=ask.type, count=count))
-    return amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, by_name(gres, spec.licenses))
+    return amounts(cluster, partition, cpus, memory_mib, spec.min_nodes, _of_job(gres, spec))
 
 
 def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
@@ -92,7 +101,7 @@ def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocatio
     for share in allocation.shares:
         cpus, memory_mib = cpus + share.held.cpus, memory_mib + share.held.memory_mib
         gres += share.gres
-    named = by_name(gres, spec.licenses) if gres or spec.licenses else {}
+    named = _of_job(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
     return amounts(cluster, partition, cpus, memory_mib, len(allocation.shares), named)
 
 

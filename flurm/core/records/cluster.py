@@ -13,6 +13,7 @@ from immutables import Map
 from flurm.core.effects import Reply
 from flurm.core.records.awaiting import Awaited
 from flurm.core.records.bits import bits_of
+from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
 from flurm.core.records.namesakes import Namesakes
@@ -84,6 +85,7 @@ class Settings(Record, frozen=True):
     """Words of SelectTypeParameters that say how cores are handed out; see flurm.core.places.demand."""
     jobs_may_spare_cores: bool = False
     power: PowerSaving | None = None
+    buffers: BufferTerms | None = None
 
 
 class Accounting(Record, frozen=True):
@@ -158,6 +160,8 @@ class Cluster(Record, frozen=True):
     """What has changed of that within a command; nothing from one command to the next."""
     moved_parts: Index[tuple[int, ...]] = ()
     """Likewise: parts of heterogeneous jobs that have got another state."""
+    moved_buffers: Index[tuple[int, ...]] = ()
+    """Likewise: jobs with a burst buffer that were stored anew."""
     bulky: Map[int, int] = Map()
     """Ids of jobs with long texts (value: characters), see flurm.core.records.bulk."""
     arrays: Index[Map[int, tuple[int, ...]]] = Map()
@@ -201,6 +205,9 @@ class Cluster(Record, frozen=True):
     resumed: Begun = ()
     suspended: Begun = ()
     """What counts against ResumeRate and SuspendRate."""
+    pools: Pools = Pools()
+    buffers: Map[int, int] = Map()
+    """Ids of jobs whose burst buffer has begun (value: when) and is not complete (flurm.core.buffers)."""
     accounting: Accounting = Accounting()
     own_registry: Registry = FIRST
     copied_registry: Registry = Registry()

@@ -1,6 +1,7 @@
 """What a job is: what was asked for, what it got, and what its programs are told. See `flurm.core.records.cluster`."""
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
+from flurm.core.records.buffers import Buffer, Stage
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
@@ -151,6 +152,9 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """Whether the job ends when its dependency can no longer be satisfied; None: as the settings say."""
     cronspec: str | None = None
     """When it recurs, as its owner's crontab says it."""
+    buffer_pool: str | None = None
+    buffer_bytes: int | None = None
+    """What the directives in `burst_buffer` ask of a pool, which may be nothing; None: the job gets no buffer."""
 
     @property
     def cpus(self) -> int:
@@ -302,8 +306,8 @@ class Job(Record, frozen=True):
     node_names: tuple[str, ...] = ()
     """Names of the allocation's nodes, kept when the job has ended."""
     launch: str | None = None
-    """None, "prolog" (once PrologSlurmctld is done and its nodes are there), "wanted" (to be sent to the batch host)
-    or "sent" (the node has accepted it)."""
+    """None, "prolog" (once PrologSlurmctld is done, its nodes are there and its buffer is ready), "wanted" (to be sent
+    to the batch host) or "sent" (the node has accepted it)."""
     completing: Mask = EMPTY
     """Nodes that have not yet said that nothing of the job is left."""
     kill_requested_s: int = 0
@@ -340,6 +344,7 @@ class Job(Record, frozen=True):
     """It did not ask for its reservation, which is MAGNETIC."""
     parts: tuple[int, ...] = ()
     """The ids of all parts of its heterogeneous job (`flurm.core.jobs.parts`)."""
+    buffer: Buffer | None = None
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -393,6 +398,13 @@ class Job(Record, frozen=True):
         return self.launch == "prolog" and bool(self.flags & JobFlag.POWER_UP_NODE)
 
     @property
+    def buffer_stage(self) -> Stage | None:
+        """How far its burst buffer is; None where it has asked for none."""
+        if self.buffer is not None:
+            return self.buffer.stage
+        return None if self.spec.buffer_bytes is None else Stage.COMPLETE if self.state.is_finished else Stage.PENDING
+
+    @property
     def recurs(self) -> bool:
         """Whether it is an entry of a crontab, and in force."""
         return self.spec.cronspec is not None and self.state is not JobState.CANCELLED
@@ -412,7 +424,7 @@ class ProgramRun(Record, frozen=True):
 
     id: int
     kind: str
-    """prolog, epilog, mail, trigger, reboot, reservation, resume, suspend or resume_fail."""
+    """prolog, epilog, mail, trigger, reboot, reservation, resume, suspend, resume_fail, or a buffer's `Function`."""
     programs: tuple[str, ...]
     """Run one after the other until one fails; that of a trigger is a command line, the others are paths."""
     decided_s: int = 0

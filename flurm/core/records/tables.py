@@ -56,6 +56,8 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         cluster = _counted_in(cluster, ((before, -1), (job, 1)))
     if job.parts and before is not None and before.state is not job.state:
         cluster = cluster.with_(moved_parts=(*cluster.moved_parts, job.id))
+    if job.buffer is not None:
+        cluster = cluster.with_(moved_buffers=(*cluster.moved_buffers, job.id))
     if job.array is None:
         return cluster
     if before is None or before.array is None:

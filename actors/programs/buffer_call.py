@@ -1,0 +1,208 @@
+"""One call of a function of burst_buffer.lua, in a process of its own: as in Slurm, the script is loaded for each.
+
+The variable CALL names a file with what is to be called, as `actors.programs.buffers` writes it; other variables name
+the files that the function is given. Into the file ANSWER goes a JSON object a line: {"log": level, "text": ...} for
+what the script logs, and at last {"failed": ..., "text": ..., "path_file": ...}, or {"error": ...} where the function
+has not returned. The script's programs do not see those variables.
+Standard library and lupa only; started without site packages.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import json
+import os
+import signal
+import struct
+import sys
+import sysconfig
+from importlib import import_module
+from pathlib import Path
+from typing import Any
+
+MOST_LOGGED, MOST_RETURNED, MOST_PATHS = 1 << 16, 1 << 17, 1 << 15
+"""Bytes."""
+OF_22_05 = {
+    "job_process": 1, "pools": 0, "job_teardown": 3, "setup": 6, "data_in": 2, "real_size": 1, "paths": 3,
+    "pre_run": 2, "post_run": 2, "data_out": 2, "get_status": 1,
+}  # fmt: skip
+"""The functions that every script has, with the most parameters that they name in one for that release."""
+_MOST_DESCRIPTORS = 1024
+_DIALECTS = ("5.1", "5.4")
+_POPEN = b"""
+local pipe, close_fd, spawn, wait = ...
+local children, methods = {}, getmetatable(io.stdout).__index
+function io.popen(command, mode)
+    local own, other = pipe()
+    if mode == "w" then own, other = other, own end
+    local file = assert(io.open("/dev/fd/" .. own, mode == "w" and "w" or "r"))
+    io.flush()
+    children[file] = spawn("" .. command, other, mode == "w" and 0 or 1)
+    close_fd(own)
+    close_fd(other)
+    return file
+end
+local function waiting(close)
+    return function(...)
+        local child, closed, why = children[... or false], close(...)
+        if child then wait(child) end
+        return closed, why
+    end
+end
+methods.close, io.close = waiting(methods.close), waiting(io.close)
+"""
+"""lupa's Lua 5.1 comes without io.popen, which most scripts use."""
+
+
+class Unusable(Exception):
+    """The script cannot be loaded, or lacks a function."""
+
+
+class Script:
+    """The site's, loaded. Raises Unusable, OSError."""
+
+    def __init__(self, call: dict[str, Any], answer: Answer) -> None:
+        text, failure = Path(call["script"]).read_bytes(), None
+        for version in _DIALECTS:
+            self._lupa: Any = import_module(f"lupa.lua{version.replace('.', '')}")
+            self._lua = self._lupa.LuaRuntime(encoding=None, register_eval=False, unpack_returned_tuples=True)
+            load = self._lua.eval(b"loadstring or load")
+            chunk = load(text, b"@" + os.fsencode(call["script"]))
+            if not isinstance(chunk, tuple):
+                break
+            failure = failure or _text(chunk[1])
+        else:
+            raise Unusable(failure)
+        self._find_modules(version)
+        if version == "5.1":
+            load(_POPEN, b"=popen")(os.pipe, os.close, _spawn, lambda pid: os.waitpid(pid, 0))
+        load(call["prelude"].encode(), b"=slurm")(self.value(call["constants"]), answer.log, answer.tell)
+        self.call(chunk)
+        for name in OF_22_05:
+            if self.function(f"slurm_bb_{name}") is None:
+                raise Unusable(f"{call['script']}: missing required function slurm_bb_{name}")
+
+    def _find_modules(self, version: str) -> None:
+        """Have `require` look where distributions put them, too. Those in C look for Lua in the process."""
+        ctypes.CDLL(self._lupa.__file__, os.RTLD_GLOBAL)
+        package = self._lua.globals()[b"package"]
+        package[b"path"] += f";/usr/share/lua/{version}/?.lua;/usr/share/lua/{version}/?/init.lua".encode()
+        for folder in ("lib", "lib64", f"lib/{sysconfig.get_config_var('MULTIARCH')}"):
+            package[b"cpath"] += f";/usr/{folder}/lua/{version}/?.so".encode()
+
+    def function(self, name: str) -> Any:
+        """One of the script's; None where it has none of this name."""
+        found = self._lua.globals()[name.encode()]
+        return found if self._lupa.lua_type(found) == "function" else None
+
+    def call(self, function: Any, *arguments: object) -> tuple[Any, ...]:
+        """All that a function returns. Raises Unusable with its error."""
+        protected = self._lua.eval(b"function(...) return 0, pcall(...) end")
+        _, fine, *returned = protected(function, *map(self.value, arguments))
+        if not fine:
+            raise Unusable(_text(returned[0]))
+        return tuple(returned)
+
+    def value(self, given: Any) -> Any:
+        """Lua's for one of JSON."""
+        if isinstance(given, dict):
+            return self._lua.table_from({name.encode(): self.value(each) for name, each in given.items()})
+        if isinstance(given, list):
+            return self._lua.table_from(list(map(self.value, given)))
+        if isinstance(given, int):
+            return int(given) if abs(given) <= 1 << 53 else float(given)
+        return given.encode("utf-8", "surrogateescape") if isinstance(given, str) else given
+
+    @property
+    def is_of_22_05(self) -> bool:
+        """Whether nothing in it is of a later release."""
+        named = {name: self._parameters(self.function(f"slurm_bb_{name}")) for name in OF_22_05}
+        return self.function("slurm_bb_test_data_in") is None and all(named[each] <= OF_22_05[each] for each in named)
+
+    def _parameters(self, function: Any) -> int:
+        """How many a function names. Lua 5.1 has that in its bytes alone, behind a header, its source and lines."""
+        count = self._lua.eval(b"function(f) return debug.getinfo(f, 'u').nparams or string.dump(f) end")(function)
+        if isinstance(count, int):
+            return count
+        (source,) = struct.unpack_from("N", count[12:])
+        return int(count[12 + struct.calcsize("N") + source + struct.calcsize("iiB")])
+
+
+class Answer:
+    """The file that the controller reads when this process is over; each line is there at once, should it be killed."""
+
+    def __init__(self, path: str) -> None:
+        self._file = os.open(path, os.O_WRONLY)
+        self._logged = 0
+
+    def write(self, **said: object) -> int:
+        """One line; its size."""
+        return os.write(self._file, json.dumps(said).encode() + b"\n")
+
+    def log(self, level: bytes, text: bytes) -> None:
+        """slurm.log_info and its kin."""
+        if self._logged < MOST_LOGGED:
+            self._logged += self.write(log=_text(level), text=_text(text[:4096]))
+
+    def tell(self, text: bytes) -> None:
+        """slurm.log_user, which is job_submit's: here it is a line in the log."""
+        self.log(b"info", text)
+
+
+def called(call: dict[str, Any], files: dict[str, str], answer: Answer) -> dict[str, object]:
+    """What comes of a call. Raises Unusable, OSError."""
+    script, arguments = Script(call, answer), call["arguments"]
+    function = script.function(call["function"])
+    if function is None:  # the tests of data came with 24.05
+        return {"failed": False}
+    if not script.is_of_22_05:
+        files["script"] = files.get("filled_in", files.get("script", ""))
+    elif call["function"] == "slurm_bb_get_status":
+        arguments = arguments[2:]
+    returned = script.call(function, *(files[each[0]] if isinstance(each, list) else each for each in arguments))
+    code, text = (*(returned or (0,)), None)[:2]
+    try:
+        failed = int(float(_text(code))) != 0
+    except (ValueError, OverflowError):
+        raise Unusable("it has returned no number") from None
+    if isinstance(text, bool) or not isinstance(text, bytes | int | float | None):
+        raise Unusable("its second result is no text")
+    ctypes.CDLL(None).fflush(None)  # the script need not have closed it
+    with Path(files["path_file"]).open("rb") as file:
+        paths = file.read(MOST_PATHS + 1)
+    if len(paths) > MOST_PATHS:
+        raise Unusable(f"its path file has more than {MOST_PATHS} bytes")
+    return {"failed": failed, "text": None if text is None else _text(text)[:MOST_RETURNED], "path_file": _text(paths)}
+
+
+def _spawn(command: bytes, descriptor: int, stream: int) -> int:
+    """The process of a command, with this descriptor as its input (0) or output (1) and no others of the script's."""
+    if (pid := os.fork()) == 0:
+        try:
+            os.dup2(descriptor, stream)
+            os.closerange(3, _MOST_DESCRIPTORS)
+            os.execv("/bin/sh", [b"sh", b"-c", command])  # noqa: S606 (it is the shell)
+        finally:
+            os._exit(127)
+    return pid
+
+
+def _text(value: object) -> str:
+    return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
+
+
+def main() -> None:
+    """Carry out the call."""
+    answer = Answer(os.environ.pop("ANSWER"))
+    call = json.loads(Path(os.environ.pop("CALL")).read_bytes())
+    files = {name: os.environ.pop(name) for name in call["files"]}
+    sys.path.append(call["packages"])
+    signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # as the script's programs expect it
+    try:
+        answer.write(**called(call, files, answer))
+    except (Unusable, OSError) as error:
+        answer.write(error=str(error)[:4096])
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,28 @@
+"""The table `slurm` that all of a site's Lua scripts have: constants, the log, and times."""
+
+SLURM_TABLE = """
+local constants, write, tell = ...
+local format = string.format
+slurm = {}
+for name, value in pairs(constants) do slurm[name] = value end
+for _, level in pairs({"error", "info", "verbose", "debug", "debug2", "debug3", "debug4"}) do
+    slurm["log_" .. level] = function(...) write(level, format(...)) end
+end
+function slurm.log(level, ...) write("info", format(...)) end
+function slurm.error(...) write("error", format(...)) end
+function slurm.log_user(...) tell(format(...)) end
+function slurm.user_msg(text) tell(tostring(text)) end
+function slurm.time_str2mins(text)
+    local days, rest = text:match("^(%d+)%-(.+)$")
+    local parts = {}
+    for each in (rest or text):gmatch("%d+") do parts[#parts + 1] = tonumber(each) end
+    if days then
+        local hours, minutes, seconds = parts[1] or 0, parts[2] or 0, parts[3] or 0
+        return tonumber(days) * 1440 + hours * 60 + minutes + (seconds > 0 and 1 or 0)
+    end
+    if #parts == 3 then return parts[1] * 60 + parts[2] + (parts[3] > 0 and 1 or 0) end
+    if #parts == 2 then return parts[1] + (parts[2] > 0 and 1 or 0) end
+    return parts[1] or slurm.NO_VAL
+end
+"""
+"""A chunk that is given the constants, who writes a text into the log at a level, and who tells one to the user."""

@@ -1,0 +1,1 @@
+"""Burst buffers: rules, the script, and stories beside slurmctld."""
