@@ -25,6 +25,8 @@ def power_saving_of(config: Config) -> PowerSaving | None:
         kept=Kept(config.suspend_exc_nodes, config.suspend_exc_parts, config.suspend_exc_states),
         keeps_changes=config.keep_power_save_settings,
         mends_nodes=config.idle_on_node_suspend,
+        most_powered=config.max_powered_nodes,
+        requeues_always=config.requeue_on_resume_failure,
     )
 
 

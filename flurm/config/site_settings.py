@@ -116,6 +116,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     cloud_dns: bool = False
     cloud_reg_addrs: bool = False
     idle_on_node_suspend: bool = False
+    max_powered_nodes: int | None = None
+    requeue_on_resume_failure: bool = False
     keep_power_save_settings: bool = False
     suspend_exc_nodes: tuple[str, ...] = ()
     suspend_exc_parts: tuple[str, ...] = ()

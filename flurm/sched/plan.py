@@ -15,6 +15,8 @@ leave to one another (`memory`). Nothing is proposed for a job whose record alre
 from __future__ import annotations
 
 from collections.abc import Iterable
+from functools import reduce
+from operator import or_
 
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
@@ -32,7 +34,7 @@ from flurm.sched.memory import Memory
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
-from flurm.sched.screening import Screen
+from flurm.sched.screening import TOO_MANY_POWERED, Screen
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
@@ -179,6 +181,8 @@ class Pass:
         places = together.places(every, [*map(self._candidates, every)], self.timeline.free_for(longest_s), self.now_s)
         if places is None:
             return self._waiting.verdict_together(parts[0], every)
+        if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
+            return TOO_MANY_POWERED
         placed = [(*each, place) for each, place in zip(prepared, places, strict=True)]
         needs = [(its.terms, limits.need_of(self.cluster, job.spec, shape, at)) for job, shape, its, at in placed]
         if self.cluster.accounting.has_limits and (excess := self._tally.excess_of_all(needs)):

@@ -6,6 +6,7 @@ from copy import copy
 from operator import attrgetter
 
 from flurm.core.buffers.room import Claims
+from flurm.core.nodes.power.ceiling import Ceiling
 from flurm.core.places import licenses
 from flurm.core.places.placement import wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
@@ -27,6 +28,8 @@ from flurm.sched.timeline import ClosedAt, Timeline
 from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
+TOO_MANY_POWERED = Verdict(Reason.MAX_POWERED_NODES, Reason.MAX_POWERED_NODES.value)
+"""With a text, for clients that are older than this reason."""
 _OWNER = attrgetter("owner")
 _STANDINGS = Memo[tuple[bytes, str], Standing](
     "registry partitions accounting scheduling settings ranking.fair_shares", MOST_KEPT
@@ -43,6 +46,7 @@ class Screen:
         self._layout, self._now_s = timeline.free.layout, timeline.now_s
         self.calendar = Calendar(cluster, self._now_s)
         self.tally = Tally(cluster, self._now_s, timeline.holders)
+        self.ceiling = Ceiling(cluster)
         self._claims = Claims(cluster)
         self.wakes_s: set[int] = set()
         self._limits_block = cluster.scheduling.backfilling.limits_block
@@ -135,6 +139,8 @@ class Screen:
 
     def over_a_limit(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> Verdict | None:
         """With the place that was found, which may be more than it asked for."""
+        if self.ceiling.is_there and self.ceiling.bars(allocation.node_mask):
+            return TOO_MANY_POWERED
         if not standing.terms.bounds:
             return None
         excess = self.tally.excess(standing.terms, self._need(job, shape, allocation))
@@ -148,6 +154,8 @@ class Screen:
     def take(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation) -> None:
         """All that the job needs is no longer there for others."""
         self._timeline.start(allocation, shape.duration_s)
+        if self.ceiling.is_there:
+            self.ceiling.take(allocation.node_mask)
         self._stays.append((self._now_s + shape.duration_s, job.spec.user_id, shape.owned(allocation)))
         if self._tenants is not None:
             self._tenants.start(*self._stays[-1])

@@ -126,6 +126,7 @@ _PLAIN = {
     Reason.PRIORITY: "waits behind other jobs in {there}",
     Reason.BURST_BUFFER_RESOURCES: "waits for room for its burst buffer: `scontrol show burst` tells who has it",
     Reason.BURST_BUFFER_STAGE_IN: "waits until its data are in its burst buffer",
+    Reason.MAX_POWERED_NODES: "needs nodes that are powered down, and more would be on than max_powered_nodes allows",
     Reason.PARTITION_DOWN: "waits because {there} is down",
     Reason.PARTITION_INACTIVE: "waits because {there} is inactive",
     Reason.PARTITION_CONFIG: "cannot start as it is: {there} is closed to its user, or has fewer CPUs than {spec.cpus}",

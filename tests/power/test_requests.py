@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
 
@@ -12,6 +13,7 @@ from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
 from flurm.core.records.power import IS_OFF, PowerSaving
+from flurm.rest.tables.words import NODE_STATE
 from protocol import messages as wire
 from protocol.constants import MessageType, NodeStateFlag
 from protocol.field_constants import UpdateMode
@@ -82,3 +84,10 @@ def test_the_history_does_not_count_the_wait_for_nodes(tmp_path):
     ledger.end(job)
     (told,) = ledger.sacct()
     assert (told.elapsed, [step.elapsed for step in told.steps]) == (5, [5])
+
+
+@pytest.mark.parametrize("order", ["power_down_asap", "power_down_force"])
+def test_rest_has_the_words_of_scontrol(order):
+    state = NODE_STATE.read([order.upper()], SimpleNamespace(version=45))
+    record = wire.NodeUpdate(node_names="n1", node_state=state)
+    assert ask(MessageType.REQUEST_UPDATE_NODE, record, at(Cloud())).command.state == order

@@ -19,7 +19,7 @@ from flurm.core.records.power import IS_OFF
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.tables import put
 from tests.core.site import configured
-from tests.core.world import ALICE, ROOT, code
+from tests.core.world import ALICE, ROOT, asked, code
 from tests.power.site import SAVING, Cloud
 
 KEPT = "SuspendExcNodes=n[1-2]"
@@ -96,6 +96,32 @@ def test_a_job_that_may_not_be_requeued_fails_and_a_program_that_hangs_is_ended(
     assert site.after(ending=False) == ["/up c[1-2]"]
     site.after(61)
     assert site.state(job) is JobState.NODE_FAIL and not site.cluster.active and not site.cluster.programs
+
+
+@pytest.mark.keys("SchedulerParameters.requeue_on_resume_failure")
+def test_a_site_may_have_it_requeued_all_the_same_while_nothing_of_it_has_run():
+    site = Cloud(KEPT, "SchedulerParameters=requeue_on_resume_failure")
+    waiting, running = site.place("c1", requeue=False), site.place("n1", requeue=False)
+    site.after(), site.after(61), site.order("n1", "down", reason="broken")
+    assert (site.state(waiting), site.state(running)) == (JobState.PENDING, JobState.NODE_FAIL)
+
+
+@pytest.mark.keys("SlurmctldParameters.max_powered_nodes")
+def test_no_more_nodes_are_powered_up_than_the_site_allows():
+    site = Cloud(KEPT, "SlurmctldParameters=max_powered_nodes=3")
+    first, second, beside, small = (site.submit(required_nodes=name) for name in ("c1", "c2", "c1", "n1"))
+    assert site.schedule() == [first, beside, small] and site.job(second).reason == "MaxPoweredUpNodes"
+    assert code(site.order("c3", "power_up")) is Refusal.MAX_POWERED_NODES
+    assert site.after() == ["/up c1"] and site.schedule() == []
+    site.order("n2", "power_down"), site.after()
+    assert site.schedule() == [second]
+
+
+def test_the_parts_of_a_job_count_together_for_that():
+    site = Cloud(KEPT, "SlurmctldParameters=max_powered_nodes=3")
+    one, other = (c.SubmitJob(**asked(user_id=ALICE, required_nodes=name), now_s=site.now_s) for name in ("c1", "c2"))
+    job = site.do(one.with_(followers=(other,))).job_id
+    assert site.schedule() == [] and site.job(job).reason == "MaxPoweredUpNodes"
 
 
 def test_a_node_that_comes_too_late_stays_down_and_is_powered_down_again():

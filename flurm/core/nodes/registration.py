@@ -20,6 +20,7 @@ from flurm.core.nodes import equipment, reboots
 from flurm.core.nodes.numbering import with_members
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
+from flurm.core.nodes.power.ceiling import Ceiling
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
@@ -164,7 +165,11 @@ def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Clu
 
 def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
     """A job's node is gone, or has forgotten the job: requeue it where it may be, else it has failed."""
-    if job.may_begin_anew and may_requeue:
+    saving = cluster.settings.power
+    never_began = (
+        saving is not None and saving.requeues_always and job.awaits_nodes and node.sleep and not job.is_awaited
+    )
+    if (job.may_begin_anew or never_began) and may_requeue:
         return lifecycle.requeue(cluster, job, now_s, reason=Reason.NONE, delay=False)
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
 
@@ -247,6 +252,10 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
     own = _each_its_own(command.changes, len(names)) if cluster.machine_version >= 2 else {}
     if own is None:
         return rejected(cluster, Refusal.INVALID_NODE_NAME, "expected one address or host name for each node")
+    if command.state == "power_up" and Ceiling(cluster).bars(cluster.mask_of(names)):
+        return rejected(
+            cluster, Refusal.MAX_POWERED_NODES, "more nodes would be powered up than max_powered_nodes allows"
+        )
     for place, name in enumerate(names):
         node = cluster.nodes[name]
         if command.changes:

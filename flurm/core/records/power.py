@@ -38,3 +38,7 @@ class PowerSaving(Record, frozen=True):
     """Whether `kept` outlasts a new configuration (ReconfigFlags=KeepPowerSaveSettings)."""
     mends_nodes: bool = False
     """Whether a node is no longer down or drained once it is powered down (idle_on_node_suspend)."""
+    most_powered: int | None = None
+    """max_powered_nodes."""
+    requeues_always: bool = False
+    """Whether --no-requeue does not hold for a job whose nodes have not come (requeue_on_resume_failure)."""
