@@ -29,7 +29,7 @@ OF_22_05 = {
 """The functions that every script has, with the most parameters that they name in one for that release."""
 _MOST_DESCRIPTORS = 1024
 _DIALECTS = ("5.1", "5.4")
-_POPEN = b"""
+_FOR_5_1 = b"""
 local pipe, close_fd, spawn, wait = ...
 local children, methods = {}, getmetatable(io.stdout).__index
 function io.popen(command, mode)
@@ -50,8 +50,16 @@ local function waiting(close)
     end
 end
 methods.close, io.close = waiting(methods.close), waiting(io.close)
+local format = string.format
+function string.format(text, ...)
+    local values, count = {...}, select("#", ...)
+    for i = 1, count do
+        if type(values[i]) ~= "number" then values[i] = tostring(values[i]) end
+    end
+    return format(text, unpack(values, 1, count))
+end
 """
-"""lupa's Lua 5.1 comes without io.popen, which most scripts use."""
+"""lupa's Lua 5.1 comes without io.popen, which most scripts use; and those for later ones give %s a nil."""
 
 
 class Unusable(Exception):
@@ -75,7 +83,7 @@ class Script:
             raise Unusable(failure)
         self._find_modules(version)
         if version == "5.1":
-            load(_POPEN, b"=popen")(os.pipe, os.close, _spawn, lambda pid: os.waitpid(pid, 0))
+            load(_FOR_5_1, b"=lua")(os.pipe, os.close, _spawn, lambda pid: os.waitpid(pid, 0))
         load(call["prelude"].encode(), b"=slurm")(self.value(call["constants"]), answer.log, answer.tell)
         self.call(chunk)
         for name in OF_22_05:

@@ -192,9 +192,8 @@ class Programs:
         run, place = known
         done: Done = ProgramDone(now_s=int(now_s), id=run.id, status=ended.status, error=ended.error)
         if run.kind in _OF_BUFFERS:
-            answer, _ = buffers.answered(
-                run.kind, run.job.id if run.job else None, ended.answer, ended.status, ended.error
-            )
+            job_id = run.job.id if run.job else None
+            answer, _ = buffers.answered(run.kind, job_id, ended.answer, ended.status, ended.error)
             done = calls.command_of(Function(run.kind), run.id, answer, int(now_s))
             ended = msgspec.structs.replace(ended, error=done.failure)
         failed = bool(ended.status) or ended.error is not None

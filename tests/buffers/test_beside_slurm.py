@@ -48,9 +48,9 @@ def in_and_out(yard: Yard) -> dict[str, object]:
     seen["show burst"] = yard.say("scontrol show burst; scontrol -v -o show burst", "bob")
     seen["show job"] = yard.say(f"scontrol show job {first} | grep -E 'JobState|Burst'")
     seen["bbstat"] = yard.say("scontrol show bbstat pools all", "bob")
-    if yard.is_new:  # FLURM's own commands print as 24.11 does
+    if yard.is_new:  # FLURM's own commands print as 24.11 does, but for a field that 22.05 has not on the wire
         for words in ("-v show burst", "-o show burst", "show bbstat pools all", f"show job {first} | grep Burst"):
-            assert yard.say_own(f"scontrol {words}") == yard.say(f"scontrol {words}")
+            assert yard.say_own(f"scontrol {words}") == re.sub(r"\s+PollInterval=15", "", yard.say(f"scontrol {words}"))
     seen["update"] = yard.say(f"scontrol update job={second} burstbuffer=x", "alice")
     yard.go(first)
     yard.until(yard.looks(first), "COMPLETED complete None")

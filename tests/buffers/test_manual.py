@@ -15,6 +15,7 @@ from tests.thorough import thorough_only
 
 CLONE = Path(__file__).parents[2]
 BLOCKS = re.findall(r"^```\w+\n(.*?)^```", (CLONE / "docs/burst-buffers.md").read_text(), re.MULTILINE | re.DOTALL)
+WHAT_IS_LEFT = f"{PROGRAMS}/flurm scontrol show job; tail -n 20 $(find /var/l* /var/spool -name '*.log')"
 
 
 @thorough_only
@@ -24,8 +25,8 @@ def test_the_first_configuration_works():
     with Sandbox() as machine:
 
         def typed(lines: str, user: str = "root") -> str:
-            done = machine.run(f"set -e; {lines}", user, {"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=120)
-            assert done.exit == 0, (done, machine.run("tail -n 20 $(find /var/l* /var/spool -name '*.log')").stdout)
+            done = machine.run(f"set -e; {lines}", user, {"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=100)
+            assert done.exit == 0, (done, machine.run(WHAT_IS_LEFT).stdout)
             return done.stdout
 
         machine.open_to_others(CLONE, Path(sys.prefix), Path(sys.base_prefix))

@@ -7,7 +7,9 @@ import random
 import pytest
 
 from flurm.bridge import configure
+from flurm.bridge.context import HostNames
 from flurm.bridge.importing.buffers import with_buffer
+from flurm.bridge.jobs import allocations
 from flurm.bridge.shown.jobs import job_info
 from flurm.core import commands as c
 from flurm.core import snapshot
@@ -157,6 +159,15 @@ def test_a_job_whose_nodes_cannot_be_made_ready_is_requeued_and_at_last_held(fun
         "admin",
         f"complete burst_buffer/lua: slurm_bb_{function}: no mount",
     )
+
+
+def test_an_allocation_is_not_granted_before_its_nodes_are_ready_and_is_cancelled_if_they_cannot_be():
+    site = Depot()
+    job = site.ask(response_port=4000)
+    site.until(job)
+    assert site.schedule() == [job] and allocations.told(site.cluster, site.job(job), HostNames())[1].node_list is None
+    site.answer(job, failure="no mount")
+    assert (site.state(job), site.until(job), site.used_mib) == (JobState.CANCELLED, ["job_teardown"], 0)
 
 
 def test_data_that_could_not_be_staged_out_are_kept_until_somebody_decides():

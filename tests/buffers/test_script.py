@@ -78,6 +78,7 @@ def test_who_comes_while_too_many_calls_run_is_told_to_come_again(tmp_path, monk
     [
         ("", None),
         ("return '0', 5", None),
+        ("return 1, string.format('%s %s %u', nil, true, '7')", "nil true 7"),
         ("return 7 // 7, 'of Lua 5.4'", "of Lua 5.4"),
         ("return 1, tostring(require('posix').getpid() ~= nil)", "true"),
         ("return 1, io.popen('ls /proc/self/fd; env | grep -e ANSWER -e CALL'):read('*a')", "0\n1\n2\n3\n"),

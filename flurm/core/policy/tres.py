@@ -29,9 +29,8 @@ def weights_in(text: str) -> dict[str, float]:
         if (each := _WEIGHT.fullmatch(word)) is None:
             raise ValueError("expected weights such as CPU=1,Mem=0.25G")
         name, number, unit = each.groups()
-        found[name] = float(number) / 1024 ** (
-            "kmgtp".index(unit) + (-1 if name in ("mem", buffers.TRES) else 1) if unit else 0
-        )
+        of_k = -1 if name in ("mem", buffers.TRES) else 1
+        found[name] = float(number) / 1024 ** ("kmgtp".index(unit) + of_k if unit else 0)
     return found
 
 
