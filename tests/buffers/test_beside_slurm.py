@@ -50,7 +50,10 @@ def in_and_out(yard: Yard) -> dict[str, object]:
     seen["bbstat"] = yard.say("scontrol show bbstat pools all", "bob")
     if yard.is_new:  # FLURM's own commands print as 24.11 does, but for a field that 22.05 has not on the wire
         for words in ("-v show burst", "-o show burst", "show bbstat pools all", f"show job {first} | grep Burst"):
-            assert yard.say_own(f"scontrol {words}") == re.sub(r"\s+PollInterval=15", "", yard.say(f"scontrol {words}"))
+            own, theirs = (
+                re.sub(r"\s+PollInterval=15", "", say(f"scontrol {words}")) for say in (yard.say_own, yard.say)
+            )
+            assert own == theirs
     seen["update"] = yard.say(f"scontrol update job={second} burstbuffer=x", "alice")
     yard.go(first)
     yard.until(yard.looks(first), "COMPLETED complete None")
