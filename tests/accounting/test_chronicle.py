@@ -50,6 +50,15 @@ def test_a_contained_job_has_an_extern_step_on_all_its_nodes(tmp_path):
     ]
 
 
+def test_what_logins_have_used_on_each_node_is_the_extern_steps(tmp_path):
+    ledger = Ledger(tmp_path, PrologFlags="Contain")
+    job = ledger.start(user=ANN, min_nodes=2)
+    ledger.kill(job, ANN)
+    for node in (0, 0, 1):
+        ledger.do(c.StepEnded(job, 0xFFFFFFFC, node, node, 0, Used(3_000_000), now_s=1005))
+    assert [(each.stepname, each.tot_cpu_sec) for each in ledger.sacct()[0].steps] == [("extern", 6)]
+
+
 def test_a_job_on_one_node_has_the_energy_of_its_script(ledger):
     job, drawn = ledger.start(digest="script"), Used(0, 0, (Gauge(ENERGY, "in", 70, (70, 0, 0), (70, 0, 0)),))
     ledger.do(c.BatchEnded(job, ledger.job(job).node_names[0], 0, used=drawn, now_s=1005))

@@ -13,6 +13,7 @@ import pytest
 from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import steps
+from flurm.bridge.nodes import reports
 from flurm.bridge.replies import code_of, number
 from flurm.config.records import Config
 from flurm.core import machine
@@ -277,6 +278,17 @@ def test_where_jobs_are_contained_each_has_its_extern_step():
     ]
     extern = wire.StepId(job_id=job_id, step_id=EXTERN_STEP)
     assert ask(MessageType.REQUEST_STEP_LAYOUT, extern, seen)[1].tids == [[0], [1]]
+
+
+def test_an_extern_step_does_not_say_that_a_node_still_has_the_script():
+    cluster, job_id = a_job_of_two_nodes()
+    cluster = cluster.with_(jobs=cluster.jobs.set(job_id, cluster.jobs[job_id].with_(launch="sent")))
+    steps = [wire.StepId(job_id=job_id, step_id=EXTERN_STEP)]
+    told = (
+        reports.register(wire.NodeRegistration(node_name=name, step_id=steps), context(cluster))
+        for name in ("n1", "n2")
+    )
+    assert [each.command.jobs for each in told] == [(), (job_id,)]
 
 
 def test_a_step_that_launches_for_others_takes_nothing_from_them():

@@ -9,6 +9,7 @@ from flurm.accounting import measured
 from flurm.accounting.chronicle.jobs import index_of, places, runs, written
 from flurm.accounting.reports import Report
 from flurm.core.commands import BatchEnded, StepEnded
+from flurm.core.jobs.step_ends import extern_step
 from flurm.core.jobs.steps import as_told
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
@@ -17,7 +18,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.resources import NOTHING
 from flurm.core.records.steps import NO_STEPS, Step, StepShare, StepSpec
 from flurm.core.watching import Change
-from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, NO_VAL
+from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
 from protocol.messages import DbdStepComplete, DbdStepStart, StepId
@@ -67,15 +68,11 @@ def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
 
 
 def _of_extern(job: Job, change: Change) -> Report:
-    """It begins and ends with a run of its job, and has all of that."""
     cluster = change.outcome.cluster
-    step = Step(EXTERN_STEP, StepSpec(name="extern", num_tasks=len(job.node_names)), (), job.start_s)
+    step = extern_step(cluster, job)
     if not runs(job) or job.allocation is None:
         return _end(job, step, change.command.now_s, is_told=True)
-    shares = (
-        StepShare(cluster.node_order[each.node], each.cores, each.held, 1, each.gres) for each in job.allocation.shares
-    )
-    return _start(cluster, job, step.with_(shares=tuple(shares)))
+    return _start(cluster, job, step)
 
 
 def _start(cluster: Cluster, job: Job, step: Step) -> Report:

@@ -20,7 +20,7 @@ from flurm.core.records.nodes import Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS
 from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
-from protocol.constants import NO_VAL, DynamicNode, RegistrationFlag
+from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
 from protocol.nothing_left import NOTHING_LEFT
 
@@ -65,7 +65,7 @@ _NO_FAULT_OF_ITS_OWN = frozenset({Errno.ESLURMD_CREDENTIAL_REVOKED, Errno.ESLURM
 def register(record: wire.NodeRegistration, context: Context) -> Mapped:
     """MESSAGE_NODE_REGISTRATION_STATUS."""
     name = record.node_name or record.hostname or ""
-    jobs = tuple(sorted({step.job_id for step in record.step_id}))
+    jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     said_s = min(record.timestamp or context.now_s, context.now_s)
     return for_jobs(
         RegisterNode(
@@ -84,6 +84,12 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             else None,
         )
     )
+
+
+def _shows_its_job(step: wire.StepId, node: str, context: Context) -> bool:
+    """An extern step does not say that the node still has the script that it was sent."""
+    job = context.cluster.jobs.get(step.job_id)
+    return step.step_id != EXTERN_STEP or job is None or (job.launch, job.batch_host) != ("sent", node)
 
 
 def _reached_at(name: str, record: wire.NodeRegistration, context: Context) -> tuple[str, str] | None:

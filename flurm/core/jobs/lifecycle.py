@@ -199,7 +199,7 @@ def finish(
     cluster, ended = programs.after_end(_run_is_over(cluster, job, now_s), ended, now_s)
     cluster = mark_completing(put(cluster, ended), ended)
     cluster = mail.ended(cluster, ended, now_s)
-    cluster, calls = step_ends.with_job(cluster, ended.id)
+    cluster, calls = step_ends.with_job(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects = (TerminateJob(ended.id, tuple(cluster.names_in(mask))), JobEnded(ended.id, ended.state.name))
     if event not in _OWN_ENDS:
@@ -230,7 +230,7 @@ def requeue(
     cluster, again = programs.after_end(_run_is_over(cluster, job, now_s), again, now_s)
     cluster = mark_completing(put(cluster, again), again)
     cluster = mail.requeued(cluster, job, now_s)
-    cluster, calls = step_ends.with_job(cluster, job.id)
+    cluster, calls = step_ends.with_job(cluster, job)
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     return Outcome(cluster, effects=(TerminateJob(job.id, tuple(cluster.names_in(mask))), ScheduleSoon(), *calls))
 

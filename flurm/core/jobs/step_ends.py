@@ -13,9 +13,11 @@ from flurm.core.effects import CallMoreSruns, CallSruns, Effect, News
 from flurm.core.jobs.step_queue import drained
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.steps import NO_STEPS, JobSteps, WaitingStep
+from flurm.core.records.jobs import Job
+from flurm.core.records.steps import NO_STEPS, JobSteps, Step, StepShare, StepSpec, WaitingStep
 from flurm.core.records.tables import put
 
+EXTERN_STEP = 0xFFFFFFFC
 CALLED_AT_ONCE = 8
 CALLED_AFTER_S = 60
 
@@ -69,15 +71,23 @@ def of_lost_node(cluster: Cluster, job_id: int, node: str) -> tuple[Effect, ...]
     return (CallSruns(job_id, sruns, News.NODE_LOST, node),) if sruns else ()
 
 
-def with_job(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]]:
-    """The cluster without the steps of a job that leaves its nodes; their sruns hear of it."""
-    steps = cluster.steps.get(job_id, NO_STEPS)
+def extern_step(cluster: Cluster, job: Job) -> Step:
+    """The step that holds the logins of a job that runs: it begins and ends with the run, and has all of that."""
+    held = job.allocation.shares if job.allocation else ()
+    shares = tuple(StepShare(cluster.node_order[each.node], each.cores, each.held, 1, each.gres) for each in held)
+    return Step(EXTERN_STEP, StepSpec(name="extern", num_tasks=len(job.node_names)), shares, job.start_s)
+
+
+def with_job(cluster: Cluster, job: Job) -> tuple[Cluster, tuple[Effect, ...]]:
+    """The cluster without the steps of a job that leaves its nodes; their sruns hear of it. `job` is as it has run."""
+    job_id, steps = job.id, cluster.steps.get(job.id, NO_STEPS)
+    extern = (extern_step(cluster, job),) if cluster.accounting.has_extern_steps else ()
+    if ending := (*steps.running, *extern):
+        cluster = put(cluster, cluster.jobs[job_id].with_(ending_steps=ending))
     if steps is NO_STEPS:
         return cluster, ()
     ids = [(step.spec.srun, step.id) for step in steps.running]
     sruns = [each for each in (*ids, *((each.srun, None) for each in steps.waiting)) if each[0].port]
     effects = (CallSruns(job_id, tuple(sruns)),) if sruns else ()
     to_watchers = drained(job_id, JobSteps(watchers=steps.watchers))
-    if steps.running:
-        cluster = put(cluster, cluster.jobs[job_id].with_(ending_steps=steps.running))
     return cluster.with_(steps=cluster.steps.delete(job_id)), (*effects, *to_watchers)
