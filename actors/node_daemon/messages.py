@@ -73,6 +73,8 @@ class Prepare(msgspec.Struct, frozen=True):
     uid: int
     prolog: dict[str, str]
     allocated_s: int
+    extern: LaunchSpec | None = None
+    """The job's extern step, to begin after the prolog."""
 
 
 class Terminate(msgspec.Struct, frozen=True):

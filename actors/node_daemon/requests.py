@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 import structlog
 
-from actors.node_daemon import attaching, bcast, displays, job_output, mpi, registration, srun_launch, usage
+from actors.node_daemon import attaching, bcast, displays, job_output, mpi, registration, srun_launch, usage, whose
 from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import return_code
 from actors.node_daemon.environment import NodeSystem
@@ -27,8 +27,9 @@ from flurm.core.records.registry import FIRST, STANDARD_TRES
 from flurm.net import rpc
 from flurm.node import from_wire, inventory
 from flurm.node.cards.granted import CardsDiffer, sight_of
+from flurm.node.extern_plan import ExternSpec, extern_spec
 from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
-from flurm.node.spec import SignalTarget
+from flurm.node.spec import EXTERN_STEP, SignalTarget
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
 from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
 from protocol.credential import open_launch_credential
@@ -126,11 +127,26 @@ def _launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
         credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
     )
     allocated_s = credential.ctime or int(time.time())
-    request = m.Prepare(job_id, facts.restart_count, facts.uid, _prolog(facts, settings), allocated_s)
-    number = system.call(m.STEPS, request, CALL_TIMEOUT_S)
-    if not number and displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
+    if displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
         system.env.displays.open(job_id, facts.uid, record)
+    extern = _extern_step(credential, system)
+    request = m.Prepare(job_id, facts.restart_count, facts.uid, _prolog(facts, settings), allocated_s, extern)
+    if number := system.call(m.STEPS, request, CALL_TIMEOUT_S):
+        system.env.displays.close(job_id)
     return code(number)
+
+
+def _extern_step(credential: CredentialBody, system: NodeSystem) -> ExternSpec | None:
+    """The job's, where the site wants one."""
+    env, hosts = system.env, expand(credential.job_hostlist or "")
+    if not env.settings.has_extern_steps or env.settings.node_name not in hosts:
+        return None
+    try:
+        spec = extern_spec(credential, hosts.index(env.settings.node_name), env.core_cpus, env.settings.equipment)
+    except CardsDiffer as error:
+        log.error("no extern step", job=credential.step_id.job_id, reason=str(error))
+        return None
+    return msgspec.structs.replace(spec, display=env.displays.of(spec.job_id, waits=False))
 
 
 def _prolog(facts: JobFacts, settings: Settings) -> dict[str, str]:
@@ -319,7 +335,7 @@ def _step_stat(exchange: Exchange, system: NodeSystem) -> Response:
     running = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     key = next((key for key in running if (key.job_id, key.step_id) == (step.job_id, step.step_id)), None)
     pids = usage.step_pids(settings.spool_dir, key) if key else []
-    if key is None or not pids:
+    if key is None or not (pids or key.step_id == EXTERN_STEP):
         return code(Errno.ESLURM_INVALID_JOB_ID)
     where = StepPids(node_name=settings.node_name, pid=pids)
     if exchange.frame.msg_type == MessageType.REQUEST_JOB_STEP_PIDS:
@@ -387,6 +403,8 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
     MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
     MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),
+    MessageType.REQUEST_JOB_ID: Served(whose.job_of_process, Who.ANYBODY, lasts=True),
+    MessageType.REQUEST_NETWORK_CALLERID: Served(whose.job_of_connection, Who.ANYBODY, lasts=True),  # of his own jobs
     MessageType.REQUEST_RECONFIGURE: Served(_reconfigure, Who.CONTROLLER),
     MessageType.REQUEST_RECONFIGURE_WITH_CONFIG: Served(_reconfigure, Who.CONTROLLER),
     MessageType.REQUEST_SHUTDOWN: Served(_shutdown, Who.CONTROLLER),

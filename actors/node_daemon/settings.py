@@ -11,6 +11,7 @@ import msgspec
 
 from actors.node_daemon.job_container import private_dirs
 from flurm.config import Config, SlurmdConfig
+from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import every_address
 from flurm.config.dynamic_node import DynamicNode, dynamic_node
 from flurm.config.show_cgroup import settings_beside
@@ -70,6 +71,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     """The keys of which `joins_with` alone has a say."""
     programs: Programs = Programs()
     shuts_down_on_reboot: bool = False
+    has_extern_steps: bool = False
 
 
 def settings_of(
@@ -117,6 +119,7 @@ def settings_of(
         said=dynamic.settled,
         bind_cpus=not any(overridden) and task_plugin != "task/none",
         shuts_down_on_reboot=config.shutdown_on_reboot,
+        has_extern_steps=has_extern_steps(config),
         programs=programs_of(config),
         node_addresses={each.name: (each.address or each.hostname or each.name, each.port) for each in config.nodes},
         **_resources(config, name, hostname, dynamic.node.gres or own.gres),

@@ -40,6 +40,7 @@ from flurm.node.plan import LaunchRefusedError, StepPrograms
 from flurm.node.programs import Programs
 from flurm.node.spec import (
     BATCH_STEP,
+    EXTERN_STEP,
     NO_VAL,
     FinishedStep,
     SignalTarget,
@@ -281,12 +282,15 @@ class Steps(GenServer[NodeEnvironment]):
         state.around.prepare((key.job_id, key.restart_count), prolog)
 
     def _prepare(self, request: m.Prepare, state: State) -> int:
-        if request.allocated_s < state.revoked.get(request.job_id, 0):
+        revoked_s = state.revoked.get(request.job_id, 0)
+        if request.allocated_s < revoked_s or (request.extern and request.allocated_s == revoked_s):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
         state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
         if self._programs().prolog:
             state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
-        else:
+        if request.extern:  # without it the job runs all the same, and nobody logs in
+            self._launch(m.Launch(request.extern, request.allocated_s, request.prolog), state)
+        if not self._programs().prolog:
             self.cast(m.REPORTER, reports.prolog_complete(request.job_id, state.settings.node_name))
         return 0
 
@@ -300,7 +304,7 @@ class Steps(GenServer[NodeEnvironment]):
         waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
         if ran.failure is not None:
             self.cast(m.REGISTRAR, PROLOG_FAILED)
-            if failed and not waiting:
+            if failed and all(key.step_id == EXTERN_STEP for key in waiting):
                 self.cast(m.REPORTER, self._launch_failed(ran.job_id, ran.restart_count))
         if ran.reported:
             rc = Errno.ESLURMD_PROLOG_FAILED if ran.failure is not None else 0
@@ -388,7 +392,7 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _report_end(self, ended: m.Ended, state: State) -> None:
         key = ended.event.key
-        if key.is_sruns:
+        if not key.is_batch:
             plan = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.PLAN) or {}
             self.cast(m.REPORTER, reports.step_complete(ended, plan.get("node_id", 0)))
         elif ended.event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED:
@@ -458,7 +462,7 @@ def _overtakes_an_end(request: m.Launch, job: Job | None) -> bool:
     """Whether a job comes back while the end of its last run may be reported again, which would end the new one."""
     if job is None or not (request.ends_at_once or job.ends_at_once):
         return False
-    return any(not key.is_sruns and key.restart_count < request.spec.restart_count for key in job.unacknowledged)
+    return any(key.is_batch and key.restart_count < request.spec.restart_count for key in job.unacknowledged)
 
 
 def _remember(table: OrderedDict, key: Any, value: Any) -> None:

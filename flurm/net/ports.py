@@ -10,12 +10,14 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-__all__ = ["first_free", "local_user_between", "local_user_of"]
+__all__ = ["first_free", "local_user_between", "local_user_of", "socket_between"]
 
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
 _STATE_AND_UID = struct.Struct("=4xH11xB62xI")
 """Of the answer: its type, and from an inet_diag_msg these two."""
+_TABLE_READINGS = 3
+"""It may skip a row while others change."""
 
 
 def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
@@ -45,6 +47,21 @@ def local_user_between(theirs: tuple[str, int], ours: tuple[str, int]) -> int | 
         rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
         return next((int(row[7]) for row in rows if row[1:4] == [*wanted, "01"]), None)
     return None
+
+
+def socket_between(family: int, here: tuple[bytes, int], there: tuple[bytes, int]) -> int:
+    """The inode of this host's end of a connection over TCP, whose addresses are packed; 0 where there is none."""
+    table, size = ("tcp6", 16) if family == socket.AF_INET6 else ("tcp", 4)
+    with contextlib.suppress(OSError, struct.error):
+        wanted = [
+            "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", host[:size])) + f":{port:04X}"
+            for host, port in (here, there)
+        ]
+        for _ in range(_TABLE_READINGS):
+            rows = (line.split() for line in Path("/proc/net", table).read_text().splitlines())
+            if inode := next((int(row[9]) for row in rows if row[1:4] == [*wanted, "01"]), 0):
+                return inode
+    return 0
 
 
 def _asked_of_the_kernel(theirs: tuple[str, int], ours: tuple[str, int]) -> int | None:

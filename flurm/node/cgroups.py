@@ -97,6 +97,12 @@ def step_group(plan: Mapping[str, Any]) -> StepGroup | None:
     return group
 
 
+def existing_group(plan: Mapping[str, Any]) -> StepGroup | None:
+    """The step's group, where it has one."""
+    path = job_group(plan["cgroup_root"], plan["job_id"]).path / plan["name"]
+    return StepGroup(path) if plan["cgroup_root"] and path.is_dir() else None
+
+
 def _most_processes() -> int:
     """Of one job: a quarter of what the machine can have."""
     return min(int(Path("/proc/sys/kernel", each).read_text()) for each in ("pid_max", "threads-max")) // 4
@@ -128,9 +134,16 @@ class StepGroup:
         if self.limits_memory:
             self.write("memory.swap.max", str(int((mib << 20) * swap_percent / 100)))
 
-    def enter(self) -> None:
-        """Moves the calling process in; raises OSError where the kernel refuses."""
-        (self.path / "cgroup.procs").write_text(str(os.getpid()))
+    def enter(self, pid: int = 0) -> None:
+        """Moves a process in, or the calling one; raises OSError where the kernel refuses."""
+        (self.path / "cgroup.procs").write_text(str(pid or os.getpid()))
+
+    def members(self) -> list[int]:
+        """The processes in it."""
+        try:
+            return [int(word) for word in (self.path / "cgroup.procs").read_text().split()]
+        except OSError:
+            return []
 
     def kill(self) -> None:
         """Kills every process of the group at once (Linux 5.14 and later; a no-op before)."""

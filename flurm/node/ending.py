@@ -50,6 +50,10 @@ class Ending:
         """Whether somebody wants the step ended."""
         return self._kill_at_s is not None
 
+    def everyone(self) -> list[int]:
+        """The step's processes."""
+        return processes.descendants(os.getpid())
+
     def oom_kills(self) -> int:
         """How often something was killed for its memory: by the kernel's count, or once by this process."""
         if self._cgroup:
@@ -60,7 +64,7 @@ class Ending:
         """SIGCONT and SIGTERM now, SIGKILL after the grace; who wants it sooner gets it sooner."""
         deadline_s = time.monotonic() + grace_s
         if self._kill_at_s is None:
-            everything = processes.descendants(os.getpid())
+            everything = self.everyone()
             processes.signal_all(everything, signal.SIGCONT)
             if grace_s > 0:
                 processes.signal_all(everything, signal.SIGTERM)
@@ -69,13 +73,13 @@ class Ending:
 
     def suspend(self) -> None:
         """SIGTSTP now, SIGSTOP in two seconds."""
-        processes.signal_all(processes.descendants(os.getpid()), signal.SIGTSTP)
+        processes.signal_all(self.everyone(), signal.SIGTSTP)
         self._stop_at_s = time.monotonic() + SUSPEND_NOTICE_S
 
     def resume(self) -> None:
         """Lets everything go on."""
         self._stop_at_s = None
-        processes.signal_all(processes.descendants(os.getpid()), signal.SIGCONT)
+        processes.signal_all(self.everyone(), signal.SIGCONT)
 
     def kill_all(self) -> None:
         """SIGKILL to whatever there is."""
@@ -96,10 +100,10 @@ class Ending:
             self.kill_all()
             self._kill_at_s = now_s + KILL_AGAIN_S
         if self._stop_at_s is not None and now_s >= self._stop_at_s:
-            processes.signal_all(processes.descendants(os.getpid()), signal.SIGSTOP)
+            processes.signal_all(self.everyone(), signal.SIGSTOP)
             self._stop_at_s = None
         if self._memory_check_s is not None and now_s >= self._memory_check_s:
-            counted = [pid for pid in processes.descendants(os.getpid()) if pid not in self.uncounted]
+            counted = [pid for pid in self.everyone() if pid not in self.uncounted]
             if processes.resident_mib(counted) > self._memory_mib:
                 self._oom_kills = 1
                 self.kill_all()

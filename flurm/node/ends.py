@@ -10,8 +10,10 @@ import msgspec
 import structlog
 
 from flurm.node import processes, spool
+from flurm.node.extern_step import kill_logins
 from flurm.node.meter import Reading
 from flurm.node.spec import ESLURMD_FORK_FAILED, StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
+from flurm.node.step_socket import remove_if_dead
 from flurm.portable.machine import boot_id
 
 __all__ = ["give_up", "story", "tasks_told", "told", "write_down"]
@@ -22,7 +24,10 @@ log = structlog.get_logger(__name__)
 def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepEnded | StepFailedToStart:
     """How a step ended, by its `status`. Where there is none its manager died, and what that left behind is killed."""
     if status is None:
-        _kill_orphans(spool.read_record(directory, spool.STARTED) or {}, key.job_id)
+        plan = spool.read_record(directory, spool.PLAN) or {}
+        _kill_orphans(plan, spool.read_record(directory, spool.STARTED) or {}, key.job_id)
+        if "socket" in plan:
+            remove_if_dead(directory.with_name(plan["socket"]))
         log.error("step lost its manager", step=key.name)
         return StepEnded(key, int(signal.SIGKILL), Usage(), lost=True)
     if status["error"] is not None:
@@ -71,9 +76,11 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
         log.error("cannot write down that a step failed", directory=str(directory), error=str(error))
 
 
-def _kill_orphans(started: dict[str, Any], job_id: int) -> None:
+def _kill_orphans(plan: dict[str, Any], started: dict[str, Any], job_id: int) -> None:
     """Kills what a dead manager left behind: its session and what is below its script, if they are of this boot."""
     if started.get("boot") != boot_id() or not started.get("session"):
         return
     reached = processes.signal_all(processes.left_behind(started, job_id), signal.SIGKILL)
+    if plan and started.get("adopted"):
+        reached += kill_logins(plan, started)
     log.warning("killed what a lost step left behind", processes=reached)

@@ -28,6 +28,7 @@ from typing import Any
 import structlog
 
 from flurm.node import cgroups, ends, outputs, private_dirs, spool
+from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting
 from flurm.node.spec import (
@@ -49,6 +50,7 @@ from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
 from flurm.portable.sockets import NO_SIGNAL, connect_in
 from flurm.threads import helper
+from protocol.step_socket import name_of
 
 log = structlog.get_logger(__name__)
 
@@ -147,15 +149,18 @@ class Launcher:
         key = spec.key
         if isinstance(spec, SrunSpec):
             plan = make_srun_plan(spec, self.node_name, self._host, self._cgroup_root, programs)
+        elif isinstance(spec, ExternSpec):
+            plan = make_extern_plan(spec, self.node_name, self._cgroup_root, programs)
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
+        plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
         with self._lock:
             plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
             if prolog is None:
                 self._request_manager(key, spec.uid)
-            if not key.is_sruns:
+            if key.is_batch:
                 outputs.note(self.spool_dir, plan)
         return True
 

@@ -16,9 +16,9 @@ from typing import Any
 
 from flurm.node import spool
 
-__all__ = ["enter", "give_up", "of_job", "remove"]
+__all__ = ["NEW_NAMESPACE", "enter", "give_up", "of_job", "remove"]
 
-_NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
+NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
 _EMPTY = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
 
 
@@ -44,7 +44,7 @@ def of_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str,
 def enter(places: Mapping[str, str]) -> None:
     """Has this process see them; what the machine mounts later it sees too. Raises OSError."""
     libc = ctypes.CDLL(None, use_errno=True)
-    _check(libc.unshare(_NEW_NAMESPACE) or libc.mount(None, b"/", None, ctypes.c_ulong(_RECURSIVE_SLAVE), None))
+    _check(libc.unshare(NEW_NAMESPACE) or libc.mount(None, b"/", None, ctypes.c_ulong(_RECURSIVE_SLAVE), None))
     for seen_as, handle in [(seen_as, os.open(place, os.O_PATH)) for seen_as, place in places.items()]:
         _check(libc.mount(b"/proc/self/fd/%d" % handle, os.fsencode(seen_as), None, ctypes.c_ulong(_BIND), None))
         os.close(handle)

@@ -11,7 +11,7 @@ from typing import Any
 
 from flurm.node import containers
 
-__all__ = ["make", "new_name", "sweep", "variables_for_display"]
+__all__ = ["authority_of", "make", "new_name", "sweep", "variables_for_display"]
 
 
 def new_name() -> str:
@@ -27,10 +27,15 @@ def make(plan: dict[str, Any]) -> None:
         raise OSError(errno.EPERM, f"{folder} is somebody else's")
 
 
+def authority_of(plan: dict[str, Any], task_id: int) -> Path:
+    """Where a task's Xauthority is."""
+    return Path(plan["scratch"], f"Xauthority.{task_id}")
+
+
 def variables_for_display(plan: dict[str, Any], task_id: int) -> dict[str, str]:
     """Writes a task's Xauthority: one entry, for the display's number on any host. Raises OSError, ValueError."""
     make(plan)
-    number, path = plan["display"]["number"], Path(plan["scratch"], f"Xauthority.{task_id}")
+    number, path = plan["display"]["number"], authority_of(plan, task_id)
     fields = (b"", b"%d" % number, b"MIT-MAGIC-COOKIE-1", bytes.fromhex(plan["display"]["cookie"]))
     path.write_bytes(b"\xff\xff" + b"".join(len(each).to_bytes(2, "big") + each for each in fields))
     return {"DISPLAY": f"localhost:{number}.0", "XAUTHORITY": str(path)}

@@ -17,7 +17,10 @@ from flurm.node.meter import Reading
 BATCH_STEP = 0xFFFFFFFB
 """Step number of a batch script, as on the wire."""
 
-_NAMED_STEPS = {BATCH_STEP: "batch", 0xFFFFFFFA: "interactive", 0xFFFFFFFC: "extern"}
+EXTERN_STEP = 0xFFFFFFFC
+"""That of the step that holds a job's logins."""
+
+_NAMED_STEPS = {BATCH_STEP: "batch", 0xFFFFFFFA: "interactive", EXTERN_STEP: "extern"}
 
 NO_VAL = 0xFFFFFFFE
 """'Not set' in 32 bits, as on the wire: the array ids of a job that is no array task."""
@@ -69,8 +72,13 @@ class StepKey(NamedTuple):
 
     @property
     def is_sruns(self) -> bool:
-        """Whether srun has started it; else it is a batch script."""
-        return self.step_id != BATCH_STEP
+        """Whether srun has started it."""
+        return self.step_id not in (BATCH_STEP, EXTERN_STEP)
+
+    @property
+    def is_batch(self) -> bool:
+        """Whether it is a job's script."""
+        return self.step_id == BATCH_STEP
 
     @classmethod
     def parse(cls, name: str) -> StepKey | None:

@@ -9,6 +9,7 @@
         started           manager's and script's process, their start times, the boot they belong to
         status            how it ended; of a batch script made durable unless a controller knows it at once
         heard, attached   of a step of srun: what that has been told, and where each sattach listens
+    n1_42.4294967291      where Slurm's programs ask a step that runs (see `step_socket`)
     outputs/              where the last jobs have written (see `outputs`)
 
 A directory gets its final name by one rename when its content is complete, so what has a name was accepted. No
@@ -42,12 +43,12 @@ _UNFINISHED, _STEP = ".new-", "job"
 
 
 def prepare(spool: Path) -> None:
-    """Makes the spool directory: others may pass through to their own script, and see nothing else.
+    """Makes the spool directory: others see which steps there are, as scontrol must, and read only their script.
 
     What somebody else has put there is no step of ours, and is removed: a plan says as whom it is to be carried out.
     """
     take_over(spool)
-    spool.chmod(0o711)
+    spool.chmod(0o755)
     for entry in spool.iterdir():
         is_foreign = entry.name.startswith(_STEP) and entry.lstat().st_uid != os.geteuid()
         if entry.is_symlink() and is_foreign:

@@ -33,6 +33,7 @@ from flurm.node.course import Course
 from flurm.node.ending import Ending
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter
+from flurm.node.step_socket import StepSocket
 from flurm.portable.machine import boot_id
 from flurm.portable.processes import orphans_of
 
@@ -62,6 +63,7 @@ class StepManager:
         self.mute_until_s = 0.0
         self.cgroup = cgroups.step_group(plan)
         self.ending = Ending(plan, self.cgroup)
+        self.step_socket = StepSocket(self.loop, plan, self.tasks, lambda: self.ending.everyone())
         self.meter = Meter()
         self.course = Course(directory.parent, plan["job_id"])
         self.announced = self.unkillable = False
@@ -96,14 +98,18 @@ class StepManager:
 
     def _listen(self) -> None:
         self.control.listen()
+        try:
+            self.step_socket.open()
+        except OSError as error:
+            print(f"flurm stepd: {self.plan['name']}: no socket: {error}", file=sys.stderr, flush=True)
         for end in (self.wakeup, self.waker):
             end.setblocking(False)
         signal.set_wakeup_fd(self.waker.fileno(), warn_on_full_buffer=False)
         signal.signal(signal.SIGCHLD, lambda signum, frame: None)
         self.loop.watch(self.wakeup.fileno(), select.POLLIN, self._reap)
 
-    def _record_started(self) -> None:
-        pid, first = os.getpid(), self.tasks[0].pid
+    def _record_started(self, **more: object) -> None:
+        pid, first = os.getpid(), self.tasks[0].pid if self.tasks else 0
         record = {
             "boot": _BOOT,
             "manager_pid": pid,
@@ -115,7 +121,7 @@ class StepManager:
             "node_id": self.plan.get("node_id", 0),
             "tasks": [(child.plan.get("id", 0), child.pid) for child in self.tasks],
         }
-        spool.write_record(os.curdir, spool.STARTED, record)
+        spool.write_record(os.curdir, spool.STARTED, record | more)
 
     def _start(self) -> None:
         """Starts the script, which touches nothing of the user's before that is written down. Orders wait while it is
@@ -217,7 +223,7 @@ class StepManager:
         own = [child.pid for child in self.tasks if child.lives]
         if target == "script":
             return own
-        return [pid for pid in processes.descendants(os.getpid()) if target == "all" or pid not in own]
+        return [pid for pid in self.ending.everyone() if target == "all" or pid not in own]
 
     def _announce_the_end(self, reason: str = "") -> None:
         """Say in the job's output that it is cancelled; once, however many signals follow."""
@@ -251,7 +257,7 @@ class StepManager:
         self._kill_the_rest()
         if self.plan.get("scratch") and not self._has_children():
             self._sweep()
-        if self._has_children():
+        if self.unkillable or self._has_children():
             self.unkillable = True
             if programs.get("unkillable"):
                 task.spawn_detached(programs["unkillable"], self.plan)
@@ -278,6 +284,7 @@ class StepManager:
         self._kill_the_rest()
 
     def _finish(self) -> None:
+        self.step_socket.close()
         status = {
             "slurm_rc": 0,
             "stage": None,

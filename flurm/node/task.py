@@ -259,7 +259,7 @@ def epilogs_of(plan: dict[str, Any]) -> list[str]:
     return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
 
 
-def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], None], *kept: int) -> int:
+def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], object], *kept: int) -> int:
     """Has a child do some work in the job, with its identity and these open files; returns its process number."""
     pid = fork()
     if pid == 0:

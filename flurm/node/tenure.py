@@ -26,6 +26,7 @@ import socket
 from pathlib import Path
 
 from flurm.node import identity, spool
+from flurm.node.extern_step import ExternStep
 from flurm.node.srun_step import SrunStep
 from flurm.node.stepd import StepManager
 from flurm.portable import files, kernel
@@ -72,7 +73,8 @@ def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
     plan = spool.read_record(os.curdir, spool.PLAN)
     if plan is None:
         raise RuntimeError(f"{directory} holds no plan")
-    manager = (SrunStep if "srun" in plan else StepManager)(plan, directory, daemon)
+    kind = SrunStep if "srun" in plan else ExternStep if plan.get("step") == "extern" else StepManager
+    manager = kind(plan, directory, daemon)
     manager.run()
     is_clean = manager.close()
     os.close(lock)

@@ -41,10 +41,10 @@ def leave_keyring() -> None:
         _libc.syscall(ctypes.c_long(keyctl), ctypes.c_long(_KEYCTL_JOIN_SESSION_KEYRING), None)
 
 
-def bind_cpus(cpu_ids: list[int]) -> None:
-    """Has this process run on these CPUs alone, as far as it may; on all that it may where it is none of them."""
-    if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(0)):
-        os.sched_setaffinity(0, usable)
+def bind_cpus(cpu_ids: list[int], pid: int = 0) -> None:
+    """Has a process, or this one, run on these CPUs alone, as far as it may; on all that it may where it is none."""
+    if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(pid)):
+        os.sched_setaffinity(pid, usable)
 
 
 def limit_files_of(pid: int, limits: tuple[int, int]) -> None:

@@ -139,7 +139,7 @@ def test_a_file_that_only_root_may_write_is_not_written_for_a_user(node):
 
 @as_root
 def test_a_script_of_one_user_cannot_read_what_the_spool_holds(node):
-    node.run(1, f"ls {node.spool} || cat {node.spool}/job00001.0.batch/plan || exit 5", std_err="/dev/null")
+    node.run(1, f"cd {node.spool}; ls job00001.0.batch || cat job00001.0.batch/plan || ls outputs", std_err="/dev/null")
     assert node.output(1) == ""
 
 

@@ -2,6 +2,7 @@
 
 import queue
 import secrets
+import socket
 import time
 
 import pytest
@@ -9,16 +10,18 @@ import pytest
 from actors.node_daemon.requests import HOLDERS, SERVED
 from actors.node_daemon.rights import Who, refusal
 from flurm.net import rpc
+from flurm.portable import IS_LINUX
 from protocol.auth import MungeKey, Signer
 from protocol.codec import body_class
-from protocol.constants import MESSAGE_BOUNDS, MessageType
+from protocol.constants import MESSAGE_BOUNDS, NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.exchange import make_request
+from protocol.messages import NetworkCallerid
 from protocol.messages.common import StepId
 from protocol.messages.launch import PrologLaunch
 from protocol.versions import Version
 from tests.node_daemon.conftest import USER, Cluster
-from tests.node_daemon.controller import BATCH_STEP, Node, launch, whole
+from tests.node_daemon.controller import BATCH_STEP, PATIENCE_S, Node, launch, whole
 
 JOB = 7
 SOMEBODY = 4711
@@ -28,6 +31,7 @@ MISSING, NO_JOB = Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_INVALID_JOB_ID
 UNSIGNED = Errno.ESLURMD_INVALID_JOB_CREDENTIAL
 REFUSED = dict.fromkeys(SHOWN_TO_ALL) | dict.fromkeys(HOLDERS, UNSIGNED)
 REFUSED[MessageType.REQUEST_FORWARD_DATA] = NO_JOB
+REFUSED |= {MessageType.REQUEST_JOB_ID: NO_JOB, MessageType.REQUEST_NETWORK_CALLERID: 0}  # they name nothing of a job
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +68,24 @@ def test_whatever_is_served_is_refused_to_strangers_and_to_other_users_unless_it
     assert answered(cluster, stranger, msg_type) == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
     user = Signer(cluster.signer.key, SOMEBODY, SOMEBODY)
     assert answered(cluster, user, msg_type) == REFUSED.get(msg_type, MISSING)
+
+
+@pytest.mark.skipif(not IS_LINUX, reason="by /proc")
+def test_out_of_which_job_a_connection_comes_is_told_to_its_owner_and_root_alone(cluster):
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        server.settimeout(PATIENCE_S)
+        port, loopback = server.getsockname()[1], socket.inet_aton("127.0.0.1") + bytes(12)
+        cluster.launch(70, f"exec bash -c 'read < /dev/tcp/127.0.0.1/{port}'")
+        connection, (_, its_port) = server.accept()
+
+    def job_told(uid):
+        node = Node(cluster.node.address, Signer(cluster.signer.key, uid, uid))
+        asked = NetworkCallerid(loopback, loopback, its_port, port, socket.AF_INET)
+        return node.ask(MessageType.REQUEST_NETWORK_CALLERID, asked).body.job_id
+
+    with connection:
+        assert [job_told(uid) for uid in (0, USER.pw_uid, SOMEBODY)] == [70, 70, NO_VAL]
+    cluster.ended(70)
 
 
 @pytest.mark.parametrize("msg_type", [MessageType.REQUEST_JOB_STEP_STAT, MessageType.REQUEST_JOB_STEP_PIDS])

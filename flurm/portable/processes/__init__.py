@@ -11,8 +11,8 @@ else:
     from flurm.portable.processes import elsewhere as _system  # type: ignore[no-redef]
 
 __all__ = [
-    "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_variable", "is_child", "moved_by",
-    "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of",
+    "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_socket", "has_variable", "is_child",
+    "moved_by", "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of", "user_of",
 ]  # fmt: skip
 
 MAX_RSS_BYTES = 1024 if IS_LINUX else 1
@@ -21,6 +21,7 @@ MAX_RSS_BYTES = 1024 if IS_LINUX else 1
 children_of = _system.children_of
 facts_of = _system.facts_of
 has_open = _system.has_open
+has_socket = _system.has_socket
 has_variable = _system.has_variable
 is_child = _system.is_child
 moved_by = _system.moved_by
@@ -30,3 +31,4 @@ own_memory_of = _system.own_memory_of
 reap = _system.reap
 signal_one = _system.signal_one
 use_of = _system.use_of
+user_of = _system.user_of

@@ -67,6 +67,19 @@ def has_open(pid: int, path: Path) -> bool:
         return False
 
 
+def has_socket(pid: int, inode: int) -> bool:
+    """Sockets have no such number here."""
+    return False
+
+
+def user_of(pid: int) -> int | None:
+    """Its real uid; None where there is no such process."""
+    try:
+        return int(psutil.Process(pid).uids().real)
+    except psutil.Error:
+        return None
+
+
 def has_variable(pid: int, name: str, value: str) -> bool:
     """Whether a process was started with that in its environment."""
     try:

@@ -82,6 +82,27 @@ def has_open(pid: int, path: Path) -> bool:
     return False
 
 
+def has_socket(pid: int, inode: int) -> bool:
+    """Whether a process has a socket open. No file that it has is touched: its file system may hang."""
+    try:
+        handles = list(Path(f"/proc/{pid}/fd").iterdir())
+    except OSError:
+        return False
+    for handle in handles:
+        with contextlib.suppress(OSError):
+            if str(handle.readlink()) == f"socket:[{inode}]":
+                return True
+    return False
+
+
+def user_of(pid: int) -> int | None:
+    """Its real uid; None where there is no such process."""
+    try:
+        return _numbers(pid, "status")[b"Uid"]
+    except OSError:
+        return None
+
+
 def has_variable(pid: int, name: str, value: str) -> bool:
     """Whether a process was started with that in its environment."""
     try:

@@ -1,0 +1,56 @@
+"""A job's extern step on this node: from the controller's REQUEST_LAUNCH_PROLOG to the plan of its manager."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import msgspec
+
+from flurm.node import from_wire, scratch
+from flurm.node.cards.granted import Equipment, sight_of
+from flurm.node.environment import expand_counts
+from flurm.node.plan import StepPrograms, make_plan
+from flurm.node.spec import EXTERN_STEP, LaunchSpec
+from flurm.node.srun_spec import Display
+from protocol.messages.credentials import CredentialBody
+
+__all__ = ["ExternSpec", "extern_spec", "make_extern_plan"]
+
+
+class ExternSpec(LaunchSpec, frozen=True, kw_only=True):
+    """Whose the job is and all that it has here, as for a batch script; there is none."""
+
+    display: Display | None = None
+
+
+def extern_spec(
+    credential: CredentialBody, node_id: int, core_cpus: Sequence[Sequence[int]], equipment: Equipment
+) -> ExternSpec:
+    """On the node that has this place among the job's. Raises CardsDiffer."""
+    (uid, gid), identity = from_wire.owner_of(credential), credential.id
+    memory = expand_counts(credential.job_mem_alloc, credential.job_mem_alloc_rep_count) or [0]
+    return ExternSpec(
+        job_id=credential.step_id.job_id,
+        restart_count=credential.job_restart_cnt,
+        step_id=EXTERN_STEP,
+        uid=uid,
+        gid=gid,
+        gids=tuple(credential.gids or identity.gids),
+        user_name=credential.pw_name or identity.pw_name or "",
+        script=b"",
+        node_id=node_id,
+        cpu_ids=from_wire.allocated_cpus(credential, node_id, core_cpus),
+        memory_mib=memory[min(node_id, len(memory) - 1)],
+        sight=sight_of(equipment, credential.job_gres_list, node_id),
+    )
+
+
+def make_extern_plan(spec: ExternSpec, node: str, cgroup_root: str, programs: StepPrograms) -> dict[str, Any]:
+    """Raises `LaunchRefusedError` where this daemon may not run the job."""
+    return make_plan(spec, node, "", "", cgroup_root, programs) | {
+        "tasks": [],
+        "node_id": spec.node_id,
+        "display": spec.display and msgspec.structs.asdict(spec.display),
+        "scratch": spec.display and scratch.new_name(),
+    }
