@@ -42,7 +42,7 @@ class Printer:
         """Print what a GET of this path below /slurm/VERSION/ gives; the exit status."""
         operation = self._operation(path)
         self._call.name = name or ""
-        return self._print(operation.answer, operations.carry_out(operation, self._call, dict(query or {})))
+        return self.document(operation.answer, operations.carry_out(operation, self._call, dict(query or {})))
 
     def jobs(self, query: Mapping[str, Any], choose: Callable[[list[Any]], list[Any]]) -> int:
         """Print those of the controller's jobs that `choose` keeps; the exit status."""
@@ -51,14 +51,15 @@ class Printer:
             for job in result["jobs"]:
                 job.job_id = job.job_id or job.step_id.job_id
             result["jobs"] = choose(result["jobs"])
-        return self._print(operation.answer, result)
+        return self.document(operation.answer, result)
 
     def listed(self, question: int, records: list[Any]) -> int:
         """Print what the keeper of accounts has answered a question with; the exit status."""
         things = next(each for each in THINGS if each.question == question)
-        return self._print(things.rows, {things.key: records})
+        return self.document(things.rows, {things.key: records})
 
-    def _print(self, rows: Iterable[Row], result: Result | None) -> int:
+    def document(self, rows: Iterable[Row], result: Result | None) -> int:
+        """Print one of any rows; the exit status."""
         meta = answers.Meta(self._call, "", "", os.getuid(), os.getgid(), sys.argv)
         document = answers.entries(rows, result, meta)
         try:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from functools import partial
 
 from flurm.client import clusters
 from flurm.client.connection import Controller
@@ -166,6 +167,18 @@ def _token(words: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
+def _list(what: str, words: list[str], controller: Callable[[], Controller]) -> int:
+    from flurm.client.scontrol.local import listed
+
+    return listed(what, words, controller().config)
+
+
+def _pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
+    from flurm.client.scontrol.local import pidinfo
+
+    return pidinfo(words, controller)
+
+
 def _simple(controller: Controller, msg_type: MessageType, record: object, failure: str) -> int:
     try:
         controller.ask(msg_type, record)  # type: ignore[arg-type]
@@ -246,6 +259,10 @@ _SHOW = {"sho[w]": show}
 _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "cr[eate]": _create,
     "del[ete]": _delete,
+    "l[istpids]": partial(_list, "pids"),
+    "listj[obs]": partial(_list, "jobs"),
+    "lists[teps]": partial(_list, "steps"),
+    "pid[info]": _pidinfo,
     "pin[g]": ping,
     "rec[onfigure]": _reconfigure,
     "sch[edloglevel]": _schedloglevel,
