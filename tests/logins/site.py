@@ -1,0 +1,135 @@
+"""Two nodes in a sandbox, of FLURM or of Slurm, and Debian's sshd on the sandbox's loopback as that of the first.
+
+/etc/pam.d and PAM's folder of modules are mounts of the sandbox's own, and sshd has its own configuration and keys.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import time
+from pathlib import Path
+
+from tests.logins.packages import unpacked
+from tests.slurm import roots
+from tests.slurm.flurm_cluster import PROGRAMS, start_flurm
+from tests.slurm.real_slurmd import start_real_slurmd
+from tests.slurm.sandbox import CLUSTER_DIR, USERS, Outcome, Sandbox
+from tests.slurm.slurm_conf import slurm_conf
+
+NODES = ("n1", "n2")
+_PYTHON = (Path(__file__).parents[2] / "flurm", PROGRAMS / "flurm", Path(os.__file__), Path(sys.executable).resolve())
+_OURS = """\
+NodeName=DEFAULT CPUs=4 RealMemory=1000
+NodeName=n1 NodeHostname=ctl NodeAddr=127.0.0.1 Port=6818
+NodeName=n2 NodeHostname=n2 NodeAddr=127.0.0.1 Port=17002
+PartitionName=debug Nodes=n[1-2] Default=YES DefaultTime=10
+JobAcctGatherType=jobacct_gather/linux
+"""
+_PREPARE = r"""
+set -e
+root=$0; mkdir -p /mnt/ssh /mnt/modules /mnt/keys /run/sshd; mount --bind "$1" /mnt/ssh
+[ -z "$root" ] || mount --bind /mnt/ssh $root/mnt/ssh
+modules=$(echo $root/usr/lib/*/security)
+cp -r $modules/* $(find /mnt/ssh/ -name 'pam_slurm*.so') /mnt/modules; mount --bind /mnt/modules $modules
+for each in $root/etc/pam.d /etc/munge; do mount -t tmpfs -o mode=755 tmpfs $each; done
+grep -q ^sshd: /etc/passwd || echo sshd:x:990:65534::/run/sshd:/bin/false >> /mnt/etc/passwd
+echo "$(sed 's,^root:.*,root:x:0:0::/mnt/root:/bin/sh,' /etc/passwd)" > /mnt/etc/passwd
+"""
+_UNPACKED = """#!/bin/sh
+own=$(echo /mnt/ssh/usr/lib/*-linux-*); roots=$(dirname /run/foreign/usr/lib/*/slurm-wlm)
+[ ! -d "$roots" ] || exec $roots/ld-linux* --library-path $own:$roots "$@"  # in a job of flurmd, outside the root
+LD_LIBRARY_PATH=$own exec "$@"
+"""
+_SSH = """#!/bin/sh
+exec /run/unpacked /mnt/ssh/usr/bin/ssh -F none -i /mnt/keys/$(id -un) -o BatchMode=yes \
+    -o UserKnownHostsFile=/mnt/keys/known -o KexAlgorithms=ecdh-sha2-nistp256 "$@"
+"""
+_SSHD_CONFIG = """\
+ListenAddress 127.0.0.1
+HostKey /mnt/keys/host
+AuthorizedKeysFile /mnt/keys/%u.pub
+PidFile none
+UsePAM yes
+"""
+_HELPERS = "SshdSessionPath /mnt/ssh/usr/lib/openssh/sshd-session\nSshdAuthPath /mnt/ssh/usr/lib/openssh/sshd-auth\n"
+
+
+class Site:
+    """Up when it is made; a context manager. `conf`: further lines of slurm.conf. `/run/ssh n1` logs in."""
+
+    def __init__(self, release: str, *conf: str, flurm: bool = True, nodes: tuple[str, ...] = NODES) -> None:
+        self.release, self.foreign = release, release != "22.05"
+        self.root = roots.BY_RELEASE[release].ensure() if self.foreign else None
+        self.sandbox = Sandbox(self.root)
+        try:
+            self._start_sshd()
+            self.sandbox.open_to_others(*_PYTHON)
+            self.start(re.sub(r"(?m)^(Node|Partition)Name=.*\n", "", slurm_conf(more=conf)) + _OURS, flurm, nodes)
+            self.until(f"sinfo -h -n {','.join(nodes)} -o %T", "idle")
+        except BaseException:
+            self.sandbox.close()
+            raise
+
+    def __enter__(self) -> Site:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.sandbox.close()
+
+    def admit_by(self, lines: str) -> None:
+        """Has sshd go by these `account` lines, behind one that stands for the system's own."""
+        usual = "".join(f"{kind} required pam_permit.so\n" for kind in ("auth", "session", "account"))
+        self.sandbox.write(f"{self.root or ''}/etc/pam.d/sshd", f"{usual}{lines}\n")
+
+    def run(self, command: str, user: str = "root") -> Outcome:
+        """A shell command with the release's programs."""
+        return self.sandbox.run(command, user, foreign=self.foreign, timeout_s=90)
+
+    def say(self, command: str, user: str = "root") -> str:
+        """What one prints that has to succeed."""
+        done = self.run(command, user)
+        assert done.exit == 0, (command, done, self.logs())
+        return done.stdout.strip()
+
+    def own(self, command: str, user: str = "root") -> Outcome:
+        """One of FLURM's own commands."""
+        return self.sandbox.run(f"{PROGRAMS}/flurm {command}", user, timeout_s=90)
+
+    def until(self, command: str, wanted: str, user: str = "root") -> None:
+        """Waits until a command prints that."""
+        give_up_s = time.monotonic() + 60
+        while (seen := self.run(command, user)).stdout.strip() != wanted:
+            assert time.monotonic() < give_up_s, (command, seen, self.logs())
+            time.sleep(0.3)
+
+    def logs(self) -> str:
+        return self.sandbox.run(f"tail -n 15 {CLUSTER_DIR}/*.out.log").stdout
+
+    def start(self, text: str, flurm: bool, nodes: tuple[str, ...]) -> None:
+        """The daemons, with this slurm.conf."""
+        if flurm:
+            start_flurm(self.sandbox, text, nodes=nodes)
+            if self.foreign:
+                self.sandbox.borrow_clients()
+            return
+        self.sandbox.write("/etc/slurm/slurm.conf", text)
+        self.sandbox.run(f"mkdir {CLUSTER_DIR}/state")
+        self.sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=self.foreign)
+        self.until("scontrol ping | grep -o UP", "UP")
+        for node in nodes:
+            start_real_slurmd(self.sandbox, node, text, self.foreign)
+
+    def _start_sshd(self) -> None:
+        done = self.sandbox.run(["bash", "-c", _PREPARE, str(self.root or ""), str(unpacked(self.release))])
+        assert done.exit == 0, done
+        self.sandbox.write("/run/unpacked", _UNPACKED, mode=0o755)
+        self.sandbox.write("/run/ssh", _SSH, mode=0o755)
+        for name in ("host", *USERS):
+            self.say(f"/run/unpacked /mnt/ssh/usr/bin/ssh-keygen -q -t ed25519 -N '' -f /mnt/keys/{name}")
+        self.say("cd /mnt/keys; chown alice alice; chown bob bob; echo n1,localhost $(cat host.pub) > known")
+        self.sandbox.write("/mnt/keys/sshd_config", _SSHD_CONFIG + _HELPERS * self.foreign)
+        sshd = ["/run/unpacked", "/mnt/ssh/usr/sbin/sshd", "-De", "-f", "/mnt/keys/sshd_config"]
+        self.sandbox.spawn(sshd, f"{CLUSTER_DIR}/sshd.out.log", foreign=self.foreign)
+        self.until(f"grep -o listening {CLUSTER_DIR}/sshd.out.log", "listening")
