@@ -60,7 +60,7 @@ PARTS = {
         "nodes that are powered up and down: 100 of them beside slurmctld, in simulation, as containers", 2, "power"
     ),
     "buffers": Part("burst buffers: a site's script beside slurmctld, and while leaders die", 2, "buffers"),
-    "logins": Part("pam_slurm_adopt behind a real sshd, and scontrol listpids, beside Slurm", 2, "logins"),
+    "logins": Part("pam_slurm_adopt behind a real sshd, and scontrol listpids, beside Slurm", 3, "logins"),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
         13,
