@@ -72,6 +72,7 @@ PARTS = {
         10,
         "accounting",
     ),
+    "clusters": Part("several clusters with one database: -M, federations in accounting, beside Slurm", 2, "clusters"),
     "scheduling": Part(
         "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
         14,

@@ -34,7 +34,7 @@ from flurm.otp import SystemPort
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import RC_AS_CLUSTER_ID
+from protocol.dbd_constants import FEDERATION_STATE_BASE, RC_AS_CLUSTER_ID, FederationState
 from protocol.errno import Errno
 from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.persist import Form
@@ -81,6 +81,18 @@ class Courier(Embedded):
         self._copy_at_s = 0.0
         self._copied.wait(2)
         self._copy_at_s = 0.0  # of coordinators slurmdbd tells only once it has been answered
+
+    def has_drained(self, *, leaves: bool) -> None:
+        own = self.registry().sites[self.own_cluster]
+        try:
+            with self._connect() as connection:
+                state = own.fed_state & ~FEDERATION_STATE_BASE | FederationState.INACTIVE
+                change = wire.DbCluster(fed_name="") if leaves else wire.DbCluster(fed_state=state)
+                which = wire.DbClusterCond(cluster_list=[own.name])
+                connection.ask(Dbd.DBD_MODIFY_CLUSTERS, wire.DbdModifyClusters(which, change))
+                connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+        except (Unreachable, TurnedDown) as error:
+            raise Away(f"the accounting daemon: {error}") from error
 
     def go_on(self) -> bool:
         has_more = super().go_on()
@@ -141,9 +153,14 @@ class Courier(Embedded):
             return self._propose(Reported(index, now_s=int(time.time())))
         return not new
 
+    def _connect(self) -> Connection:
+        """From the address at which this controller listens: the daemon gives out that one to clients and siblings."""
+        config = self.config
+        return connect(daemon_addresses(config), self.own_cluster, self._env.authority.signer, config.slurmctld_host)
+
     def _register(self) -> None:
         config, cluster, now_s = self.config, self._env.published.cluster, int(time.time())
-        connection = self._connection = connect(daemon_addresses(config), self.own_cluster, self._env.authority.signer)
+        connection = self._connection = self._connect()
         self._copy_at_s = 0.0
         try:
             connection.ask(Dbd.DBD_REGISTER_CTLD, wire.DbdRegisterCtld(1, 0, SELECT_CONS_TRES, config.slurmctld_port))
@@ -163,7 +180,7 @@ class Courier(Embedded):
         if new := [wire.DbTresNoalloc(type=kind, name=name) for kind, _, name in tracked]:
             connection.ask(Dbd.DBD_ADD_TRES, wire.DbdTres(new))
         connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
-        rows = differences(known, list(rows_of(connection.ask, self.own_cluster, users.uid_of)))
+        rows = differences(known, list(rows_of(connection.ask, self.own_cluster, users.uid_of, known)))
         for first in range(0, len(rows), 20 * AT_ONCE):
             if not self.commit(self.registry().version, rows[first : first + 20 * AT_ONCE], ()):
                 self._copy_at_s = 0.0

@@ -5,8 +5,6 @@ What a controller reports is in a file before it is confirmed, so the database m
 
 from __future__ import annotations
 
-import contextlib
-import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -25,13 +23,19 @@ from flurm.accounting.keeper import Keeper
 from flurm.accounting.reports import Report
 from flurm.config import Config, ConfigError
 from flurm.config.reconfigure import in_force
-from flurm.core.records.registry import FIRST, Registry, Row, Site, Tres, with_site
+from flurm.core.records.registry import FIRST, Registry, Row, Site, with_site
+from flurm.net import rpc
 from flurm.net.persistent import TurnedDown
 from flurm.storage.errors import StorageError
 from protocol.auth import FrameSigner
+from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.errors import ProtocolError
 
 __all__ = ["Daemon"]
+
+HANDING_OVER_S = 1.5
+"""How long a controller may stay connected when the next one has taken over."""
 
 log = structlog.get_logger(__name__)
 
@@ -57,7 +61,32 @@ class Daemon(Keeper):
 
     def go_on(self) -> bool:
         self._refreshed()
+        self._note_who_is_away()
         return super().go_on()
+
+    def _note_who_is_away(self) -> None:
+        """Or is back without registering, as slurmctld comes. One that has hung up and still answers stays named
+        until its successor registers: so does a controller of FLURM that no longer leads."""
+        for site, desk in self._controllers.copy().values():
+            is_away = desk.is_over and not self.stopping.is_set() and not self._answers(site)
+            with self._changing:
+                if self._controllers.get(site.name) == (site, desk) and self._is_noted(site, is_away) and is_away:
+                    del self._controllers[site.name]
+
+    def _is_noted(self, site: Site, is_away: bool) -> bool:
+        registry = self.registry()
+        known = registry.sites.get(site.name, site)
+        if known.is_away == is_away or (known.host, known.port) != (site.host, site.port):
+            return True
+        return self.commit(registry.version, [known.with_(is_away=is_away)], ())
+
+    def _answers(self, site: Site) -> bool:
+        address, ping = (site.host, site.port), MessageType.REQUEST_PING
+        try:
+            rpc.call(address, ping, None, version=site.version, signer=self._signer, timeout_s=PUSH_S)
+        except (rpc.Unreachable, ProtocolError):
+            return False
+        return True
 
     def _refreshed(self) -> Registry:
         """As the database has it now. Controllers hear what is new; that of a removed cluster is hung up on."""
@@ -73,11 +102,12 @@ class Daemon(Keeper):
     def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[Report]) -> bool:
         is_taken = kept_registry.change(self.books.current(), based_on, rows, told)
         self._refreshed()
-        if not any(isinstance(row, Tres) for row in rows):  # a controller that starts adds these, and hears nothing yet
-            until_s = time.monotonic() + PUSH_S
-            for herald in self._heralds.copy().values():
-                herald.wait(until_s)
         return is_taken
+
+    def await_controllers(self) -> None:
+        until_s = time.monotonic() + PUSH_S
+        for herald in self._heralds.copy().values():
+            herald.wait(until_s)
 
     def has_visitors(self) -> bool:
         """Whether somebody is connected who is no controller, and so will soon hang up."""
@@ -96,17 +126,16 @@ class Daemon(Keeper):
             if not self.registry().has(site):
                 raise
             site = site.with_(id=site.id or self.registry().sites[site.name].id)
-        self._controllers[site.name] = site, desk
+        self._controllers[site.name], desk.is_controller = (site, desk), True
         if herald := self._heralds.get(site.name):
             herald.is_back()
         return site
 
     def _rival_of(self, site: Site) -> Site | None:
         other, desk = self._controllers.get(site.name, (site, None))
-        if desk is not None and not desk.is_over and (other.host, other.port) != (site.host, site.port):
-            with contextlib.suppress(OSError), socket.create_connection((other.host, other.port), PUSH_S):
-                return other
-        return None
+        if desk is None or desk.is_over or (other.host, other.port) == (site.host, site.port):
+            return None
+        return other if self._answers(other) and not _hangs_up_soon(desk) else None
 
     def _entered(self, site: Site) -> Site:
         while True:
@@ -114,12 +143,17 @@ class Daemon(Keeper):
             after, taken = with_site(before, site.name), {each.id for each in before.sites.values()}
             known = after.sites[site.name]
             number = site.id or known.id or next(each for each in count(2) if each not in taken)
-            known = site.with_(id=number, classification=known.classification, last_id=known.last_id)
+            known = known.with_(
+                id=number, host=site.host, port=site.port, version=site.version, flags=site.flags, is_away=False
+            )
             rows = list(after.with_rows([known]).rows_since(before))
             if not rows or self.commit(before.version, rows, ()):
                 return known
 
-    def report(self, cluster: str, told: Sequence[Report]) -> None:
+    def report(self, cluster: str, told: Sequence[Report], desk: Any) -> None:
+        site, (_, other) = self.registry().sites.get(cluster), self._controllers.get(cluster, (None, None))
+        if site is not None and site.host == desk.peer and (other is None or other.is_over) and not desk.is_over:
+            self._controllers[cluster], desk.is_controller = (site, desk), True
         try:
             if told:
                 self.books.outbox.keep(cluster, int(time.time()), told)
@@ -135,3 +169,10 @@ class Daemon(Keeper):
 
     def shut_down(self) -> None:
         self.stopping.set()
+
+
+def _hangs_up_soon(desk: Desk) -> bool:
+    until_s = time.monotonic() + HANDING_OVER_S
+    while not desk.is_over and time.monotonic() < until_s:
+        time.sleep(HANDING_OVER_S / 50)
+    return desk.is_over

@@ -35,7 +35,7 @@ TOLD = frozenset({Dbd.DBD_JOB_HEAVY, Dbd.DBD_REGISTER_CTLD, *(each for each in r
 def take(messages: list[Message], desk: Desk) -> list[Message]:
     """Keep these durably; an answer to each."""
     answers = [_answer(each, desk) for each in messages]
-    desk.keeper.report(name_of(desk.cluster), [one for each in messages for one in _reports(each)])
+    desk.keeper.report(name_of(desk.cluster), [one for each in messages for one in _reports(each)], desk)
     return answers
 
 
@@ -110,7 +110,22 @@ def updates(before: Registry, after: Registry, cluster: str) -> list[wire.DbUpda
         last.append((f"REMOVE_{kind}", [each for key, each in reversed(then[kind].items()) if key not in now[kind]]))
         if kind == "USER":
             first.append(("ADD_COORD", [new for old, new in both if old.coord_accts != new.coord_accts]))
-    return [wire.DbUpdateObject(UpdateType[what], some) for what, some in (*first, *reversed(last)) if some]
+    news = [wire.DbUpdateObject(UpdateType[what], some) for what, some in (*first, *reversed(last)) if some]
+    if _federation(before, cluster) != _federation(after, cluster):
+        news.append(wire.DbUpdateObject(UpdateType.UPDATE_FEDS, _all_federations(after)))
+    return news
+
+
+def _federation(registry: Registry, cluster: str) -> list[object]:
+    """What a cluster knows of it. That a sibling is away it sees by itself."""
+    members = registry.federation_of(cluster)
+    return [(each.with_(is_away=False, last_id=0), registry.federations[each.federation]) for each in members]
+
+
+def _all_federations(registry: Registry) -> list[wire.DbFederation]:
+    """A controller looks for itself in them, and is in none where it finds nothing."""
+    as_last_seen = registry.with_rows(each.with_(is_away=False) for each in registry.sites.values())
+    return [*map(shown.Shown(as_last_seen).federation, listed(registry.federations))]
 
 
 def _as_seen(registry: Registry, cluster: str) -> dict[str, dict[object, Any]]:

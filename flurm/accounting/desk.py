@@ -12,7 +12,7 @@ from flurm.accounting.keeper import Keeper
 from flurm.accounting.registry.draft import Draft
 from flurm.bridge import users
 from flurm.bridge.configure import slurm_user_id
-from flurm.core.records.registry import Association, Registry
+from flurm.core.records.registry import Association, Registry, Tres
 from flurm.net.persistent import TurnedDown
 from protocol.errno import Errno
 from protocol.messages import DbdLines
@@ -35,6 +35,8 @@ class Desk:
     here: tuple[str, int] = ("", 0)
     is_over: bool = False
     """He has hung up, or is to be hung up on."""
+    is_controller: bool = False
+    """He is the one that his cluster has."""
     _base: Registry = field(default_factory=Registry)
     _changes: list[tuple[Callable[[], Any], Any]] = field(default_factory=list)
     draft: Draft = field(init=False)
@@ -74,7 +76,10 @@ class Desk:
 
     def _is_taken(self) -> bool:
         rows = tuple(self.draft.registry.rows_since(self._base))
-        return self.keeper.commit(self._base.version, rows, self.draft.reports)
+        is_taken = self.keeper.commit(self._base.version, rows, self.draft.reports)
+        if not self.is_controller and not any(isinstance(row, Tres) for row in rows):  # one that starts adds these
+            self.keeper.await_controllers()
+        return is_taken
 
     def _decide_again(self) -> None:
         changes, self._changes = self._changes, []

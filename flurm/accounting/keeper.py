@@ -10,6 +10,7 @@ from collections import Counter
 from collections.abc import Sequence
 
 from flurm.accounting.books import Books
+from flurm.accounting.errors import Away
 from flurm.accounting.outbox import Outbox
 from flurm.accounting.reports import Report
 from flurm.bridge import users
@@ -76,6 +77,13 @@ class Keeper(ABC):
     def has_let_in(self, opening: bytes) -> None:
         """A client has opened a connection with this frame."""
 
+    def await_controllers(self) -> None:
+        """For them to know what has been committed, but not for long."""
+
+    def has_drained(self, *, leaves: bool) -> None:
+        """Have the accounting daemon take this cluster for inactive, or out of its federation. Waits; raises Away."""
+        raise Away("a federation needs an accounting daemon")
+
     def hear_of_changes(self) -> None:
         """A daemon says that its registry has changed."""
 
@@ -112,19 +120,19 @@ class Keeper(ABC):
 
     def register(self, site: Site, desk: object) -> Site:
         """A controller says where it is told of changes, for as long as it is at this desk."""
-        raise self._no_daemon()
+        raise self.no_daemon()
 
-    def report(self, cluster: str, reports: Sequence[Report]) -> None:
+    def report(self, cluster: str, reports: Sequence[Report], desk: object) -> None:
         """Keep what a controller tells."""
-        raise self._no_daemon()
+        raise self.no_daemon()
 
     def reconfigure(self) -> None:
         """Read the configuration again."""
-        raise self._no_daemon()
+        raise self.no_daemon()
 
     def shut_down(self) -> None:
         """End the daemon."""
-        raise self._no_daemon()
+        raise self.no_daemon()
 
     def close(self) -> None:
         """Let go of everything; what waits is left in files, where a backup finds it."""
@@ -133,6 +141,7 @@ class Keeper(ABC):
             for each in self.outboxes:
                 each.save()
 
-    def _no_daemon(self) -> TurnedDown:
+    def no_daemon(self) -> TurnedDown:
+        """The refusal of what only flurmdbd does."""
         text = f"This is the controller of {self.own_cluster}, which keeps its own accounts: that takes flurmdbd"
         return TurnedDown(Errno.ESLURM_NOT_SUPPORTED, text)

@@ -11,7 +11,17 @@ from flurm.accounting import controllers, housekeeping
 from flurm.accounting.desk import Desk
 from flurm.accounting.errors import Away
 from flurm.accounting.history import jobs, listings, usage
-from flurm.accounting.registry import accounts, associations, choosing, clusters, qos, resources, users, wckeys
+from flurm.accounting.registry import (
+    accounts,
+    associations,
+    choosing,
+    clusters,
+    federations,
+    qos,
+    resources,
+    users,
+    wckeys,
+)
 from flurm.accounting.registry.draft import Draft, among, denied
 from flurm.accounting.registry.shown import Shown
 from flurm.core.outcome import AdminLevel
@@ -118,6 +128,12 @@ def _remove_clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdLines:
     return clusters.remove(cond, desk.draft)
 
 
+def _add_federations(request: wire.DbdFederations, desk: Desk) -> None:
+    if desk.keeper.own_cluster:  # no sibling could register here
+        raise desk.keeper.no_daemon()
+    federations.add(request, desk.draft)
+
+
 def _told(number: int) -> Request:
     return Request(Who.DAEMONS, lambda record, desk: controllers.take([Message(number, record)], desk)[0])
 
@@ -167,7 +183,11 @@ REQUESTS: dict[int, Request] = {
     Dbd.DBD_REMOVE_CLUSTERS: Request(Who.ADMINISTRATORS, _remove_clusters, _LINES),
     Dbd.DBD_GET_TRES: Request(Who.ANYBODY, _registry(clusters.get_tres), Dbd.DBD_GOT_TRES),
     Dbd.DBD_ADD_TRES: Request(Who.OPERATORS, _registry(clusters.add_tres)),
-    Dbd.DBD_GET_FEDERATIONS: Request(Who.ANYBODY, lambda *_: wire.DbdFederations([]), Dbd.DBD_GOT_FEDERATIONS),
+
+    Dbd.DBD_GET_FEDERATIONS: Request(Who.ANYBODY, _registry(federations.get), Dbd.DBD_GOT_FEDERATIONS),
+    Dbd.DBD_ADD_FEDERATIONS: Request(Who.ADMINISTRATORS, _add_federations),
+    Dbd.DBD_MODIFY_FEDERATIONS: Request(Who.ADMINISTRATORS, _registry(federations.modify), _LINES),
+    Dbd.DBD_REMOVE_FEDERATIONS: Request(Who.ADMINISTRATORS, _registry(federations.remove), _LINES),
 
     Dbd.DBD_GET_RES: Request(Who.ANYBODY, _registry(resources.get), Dbd.DBD_GOT_RES),
     Dbd.DBD_ADD_RES: Request(Who.ADMINISTRATORS, _registry(resources.add)),
@@ -218,7 +238,7 @@ def _said(number: int, record: Any, desk: Desk) -> Any:
     if number not in REQUESTS:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"FLURM does not serve {message_name(number)}")
     said = desk.decide(partial(_carried_out, REQUESTS[number], record, desk))
-    if number == Dbd.DBD_ADD_TRES:  # a controller reads the new ids back without a commit
+    if number == Dbd.DBD_ADD_TRES or desk.is_controller:  # slurmctld sends no commit, also before it has registered
         desk.commit()
     return said
 

@@ -43,11 +43,12 @@ class Connection:
         *,
         version: int = NEWEST,
         timeout_s: float = DEFAULT_TIMEOUT_S,
+        source: str = "",
     ) -> None:
         self._where = "{}:{}".format(*address)
         self._client = PersistClient(Form.ACCOUNTING, version)
         try:
-            self._socket = socket.create_connection(address, min(timeout_s, DEFAULT_TIMEOUT_S))
+            self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source)
         except OSError as error:
             raise Unreachable(f"{self._where}: {error}") from error
         opened = self._exchange(self._client.initiate(init, signer, time.time()))
@@ -90,13 +91,21 @@ class Connection:
         return event
 
 
-def connect(addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner) -> Connection:
-    """To the first keeper of accounts that answers, in the newest release that it speaks. Raises as Connection does."""
+def _socket_to(address: tuple[str, int], timeout_s: float, source: str) -> socket.socket:
+    if source:
+        with contextlib.suppress(OSError):  # no way may lead there from that address
+            return socket.create_connection(address, timeout_s, (source, 0))
+    return socket.create_connection(address, timeout_s)
+
+
+def connect(addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner, source: str = "") -> Connection:
+    """To the first keeper of accounts that answers, in the newest release that it speaks; from the host `source` where
+    that can be. Raises as Connection does."""
     init, failure = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD), Unreachable("nobody is named")
     for address in addresses:
         for version in sorted(Version, reverse=True):
             try:
-                return Connection(address, init, signer, version=version, timeout_s=ANSWER_S)
+                return Connection(address, init, signer, version=version, timeout_s=ANSWER_S, source=source)
             except TurnedDown as refusal:
                 if refusal.number in _FINAL or version == OLDEST:
                     raise

@@ -34,7 +34,7 @@ StorageUser=slurm
 StoragePass=secret
 """
 DBD_ENV = {"FLURM_CONF": f"{CLUSTER_DIR}/dbd.toml"}
-_LOCATIONS = {
+LOCATIONS = {
     "sqlite": "sqlite:////mnt/db/db",
     "postgresql": "postgresql://postgres@127.0.0.1/postgres",
     "mariadb": "slurm_acct_db",
@@ -100,7 +100,7 @@ class Office(Sandbox):
         self.run("mount -t tmpfs tmpfs /etc/munge")
         self.start_database()
         if not is_embedded:
-            more = [f"StorageLoc={_LOCATIONS[cast.database]}", *(each for each in self.conf if "PrivateData" in each)]
+            more = [f"StorageLoc={LOCATIONS[cast.database]}", *(each for each in self.conf if "PrivateData" in each)]
             self.write("/etc/slurm/slurmdbd.conf", DBD_CONF + "\n".join([*more, ""]), mode=0o600)
             self.write(DBD_ENV["FLURM_CONF"], f'[flurm]\nmunge_key = "{MUNGE_KEY}"\nstate_dir = "{CLUSTER_DIR}/own"\n')
             self.start_keeper(cast.keeper)
@@ -141,7 +141,7 @@ class Office(Sandbox):
             self.run(f"mkdir -p {CLUSTER_DIR}/state")
             self.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=self.foreign)
         else:
-            url = MARIADB_URL if cast.database == "mariadb" else _LOCATIONS[cast.database]
+            url = MARIADB_URL if cast.database == "mariadb" else LOCATIONS[cast.database]
             settings = f'accounting_url = "{url}"\n' if cast.keeper == "embedded" and cast.database != "sqlite" else ""
             start_flurm(self, "", nodes=nodes if cast.nodes == "flurmd" else (), settings=settings)
         self.until("sacctmgr -nP list cluster format=controlport | grep -q 6817")

@@ -155,6 +155,7 @@ def test_slurmctld_hears_of_every_change_and_its_jobs_are_in_the_reports(release
 
 LOOK = f"""
 sacctmgr -P list assoc; sacctmgr -P list qos; sacctmgr -P list user withcoord; sacctmgr -P list resource withclusters
+sacctmgr -P list federation
 sacctmgr -P list wckey | sort; sacctmgr -P list events {SPAN}; sacctmgr -P list transactions; sacct -j 1 -B
 sacct -DP -j 1,2,3,4,5,6,8,12,13 -o ALL
 for span in '{SPAN}' 'start=2024-01-01 end=2024-03-01' 'start=2024-01-30T03:00 end=2024-02-01T17:00'; do
@@ -178,7 +179,7 @@ def test_a_site_moves_from_slurmdbd_as_written_and_every_answer_stays(release):
             "user alice,bob,unknown account=physics,biology,optics defaultaccount=physics",
             "coordinator names=bob account=physics",
             "resource m count=10 type=license cluster=testc percentallowed=50",
-            "federation far",
+            "federation far clusters=testc",
         ):
             office.does(f"sacctmgr -i add {words}")
         office.does(f"python -m tests.accounting.past {release}", host=True)
@@ -190,7 +191,7 @@ def test_a_site_moves_from_slurmdbd_as_written_and_every_answer_stays(release):
         office.until("! sacctmgr list tres")
         assert "flurm import" in office.tries(f"{OWN}; flurmdbd", host=True).stderr
         told = office.does("\n".join([f"set -e; {OWN}", *rest]), host=True)
-        assert "14 jobs" in told and "left: 1 rows of federation_table" in told
+        assert "14 jobs" in told and "1 federations" in told
         assert "testc" in office.does(last)
         assert office.does(LOOK) == before
         again = f"{OWN}; flurm import --accounting {MARIADB_URL}"

@@ -22,7 +22,7 @@ DAILY = {
 
 def casts_of(name):
     if name not in story.WITH_JOBS:
-        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (name != "history")
+        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (name not in ("history", "federations"))
     return [
         *(Cast("embedded", each, "flurm", "flurmd" if each == "sqlite" else "slurmd") for each in DATABASES),
         Cast("flurmdbd", "sqlite", "slurmctld", "slurmd"),

@@ -31,7 +31,9 @@ def registry_of(source: Source, uid_of: Callable[[str], int | None]) -> r.Regist
             its = list(_of_cluster(source, each["name"], accounts, wckeys))
             where = each.get("id") or 0, each["control_host"], each["control_port"], each["rpc_version"], each["flags"]
             last_id = max(one.id for one in its)
-            rows += [*its, r.Site(each["name"], *where, each["classification"], last_id, deleted=bool(each["deleted"]))]
+            site = r.Site(each["name"], *where, each["classification"], last_id, deleted=bool(each["deleted"]))
+            place = {"federation": each["federation"].lower(), "fed_id": each["fed_id"], "fed_state": each["fed_state"]}
+            rows += [*its, site.with_(features=_words(each["features"]), **place)]
     for each in source.rows("acct_coord"):
         if not each["deleted"]:
             coordinated[each["user"].lower()].append(each["acct"].lower())
@@ -56,6 +58,8 @@ def _of_all_clusters(source: Source) -> Iterator[r.Row]:
     for each in source.rows("tres"):
         if not each["deleted"]:
             yield r.Tres(f"{each['type']}/{each['name']}".rstrip("/"), each["id"])
+    for each in source.rows("federation"):
+        yield r.Federation(each["name"].lower(), each["flags"] or 0, deleted=bool(each["deleted"]))
     for each in source.rows("acct"):
         source.left["accounts' flag UsersAreCoords"] += bool((each.get("flags") or 0) & AccountFlag.USER_COORD)
         yield r.Account(each["name"].lower(), each["description"], each["organization"], deleted=bool(each["deleted"]))

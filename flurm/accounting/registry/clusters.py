@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 from flurm.accounting import tres
-from flurm.accounting.registry import associations, shown, wckeys
+from flurm.accounting.registry import associations, federations, shown, wckeys
 from flurm.accounting.registry.draft import Draft, among, lines, listed, name_of
 from flurm.core.records.registry import ROOT, Association, Site, next_tres, with_site
-from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
-from protocol.constants import SELECT_CONS_TRES
 from protocol.constants import DbdMessageType as Dbd
-from protocol.errno import Errno
 
 __all__ = ["add", "add_tres", "get", "get_tres", "modify", "remove"]
 
@@ -21,36 +18,19 @@ def _chosen(cond: wire.DbClusterCond, draft: Draft) -> list[Site]:
         for row in listed(draft.registry.sites, cond.with_deleted)
         if among(row.name, cond.cluster_list)
         and among(row.version, cond.rpc_version_list)
-        and among("", cond.federation_list)
+        and among(row.federation, cond.federation_list)
         and cond.classification in (0, row.classification)
     ]
 
 
 def get(cond: wire.DbClusterCond, draft: Draft) -> list[wire.DbCluster]:
     """What the registry knows of them."""
-    views = shown.Shown(draft.registry)
-    return [
-        wire.DbCluster(
-            classification=row.classification,
-            control_host=row.host,
-            control_port=row.port,
-            dimensions=1,
-            fed_state=0,
-            flags=row.flags,
-            id=row.id,
-            name=row.name,
-            plugin_id_select=SELECT_CONS_TRES,
-            root_assoc=views.association(draft.registry.associations[Association(row.name, ROOT).key]),
-            rpc_version=row.version,
-        )
-        for row in _chosen(cond, draft)
-    ]
+    return [*map(shown.Shown(draft.registry).cluster, _chosen(cond, draft))]
 
 
 def _update(action: int, row: Site, record: wire.DbCluster, draft: Draft) -> None:
-    if record.fed_name or record.fed_feature_list:
-        raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no federations")
-    draft.change(action, row, classification=record.classification or row.classification)
+    place = federations.place_asked_for(row, record, draft)
+    draft.change(action, row, classification=record.classification or row.classification, **place)
 
 
 def add(request: wire.DbdClusters, draft: Draft) -> None:
@@ -79,7 +59,7 @@ def remove(cond: wire.DbClusterCond, draft: Draft) -> wire.DbdLines:
         return in_the_way
     for row in rows.values():
         wckeys.remove(wire.DbWckeyCond([row.name]), draft)
-        draft.change(Dbd.DBD_REMOVE_CLUSTERS, row, deleted=True, host="", port=0)
+        draft.change(Dbd.DBD_REMOVE_CLUSTERS, row, deleted=True, host="", port=0, **federations.OUTSIDE)
     for each in listed(draft.registry.resources):
         draft.put(each.with_(allowed={name: part for name, part in each.allowed.items() if name not in rows}))
     return lines(rows)

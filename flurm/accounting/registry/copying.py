@@ -8,7 +8,18 @@ from typing import Any
 from flurm.accounting import tres
 from flurm.accounting.registry import limits
 from flurm.core.records.bits import bits_of
-from flurm.core.records.registry import Association, Qos, Registry, Row, SharedResource, Site, Tres, User, WcKey
+from flurm.core.records.registry import (
+    Association,
+    Federation,
+    Qos,
+    Registry,
+    Row,
+    SharedResource,
+    Site,
+    Tres,
+    User,
+    WcKey,
+)
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
@@ -16,8 +27,10 @@ from protocol.dbd_constants import AssocCondFlag
 __all__ = ["differences", "rows_of"]
 
 
-def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str], int | None]) -> Iterator[Row]:
-    """`ask` gives the daemon's answer to a request."""
+def rows_of(
+    ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str], int | None], known: Registry
+) -> Iterator[Row]:
+    """`ask` gives the daemon's answer to a request; `known` is the copy so far."""
     own = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
     own.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
     places = ask(Dbd.DBD_GET_ASSOCS, own).items or ()
@@ -25,6 +38,9 @@ def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str]
     accounts = {each.user: {cluster: each.acct} for each in places if each.is_def == 1}
     wckeys = {each.user: {cluster: each.name} for each in keys if each.is_def == 1}
     yield Site(cluster)
+    for each in ask(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([cluster])).items or ():
+        yield Federation(each.name, int(each.flags))
+        yield from (_member(one, each.name, known) for one in each.cluster_list or ())
     for each in ask(Dbd.DBD_GET_TRES, wire.DbTresCond()).items or ():
         yield Tres(tres.name(each.type, each.name), each.id)
     for each in ask(Dbd.DBD_GET_QOS, wire.DbQosCond()).items or ():
@@ -49,6 +65,18 @@ def rows_of(ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str]
     for each in ask(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
         allowed = {part.cluster: part.allowed or part.percent_allowed for part in each.clus_res_list or ()}
         yield SharedResource(f"{each.name}@{each.server}", each.id, count=each.count, flags=each.flags, allowed=allowed)
+
+
+def _member(told: wire.DbCluster, federation: str, known: Registry) -> Site:
+    """One that is away keeps the address that it had."""
+    name = (told.name or "").lower()
+    before = known.sites.get(name, Site(name))
+    where = (told.control_host or "", told.control_port) if told.control_port else (before.host, before.port)
+    return Site(
+        name, told.id, *where, int(told.rpc_version), int(told.flags), is_away=not told.control_port,
+        federation=federation, fed_id=told.fed_id, fed_state=int(told.fed_state),
+        features=tuple(filter(None, told.fed_feature_list or ())),
+    )  # fmt: skip
 
 
 def differences(known: Registry, rows: list[Row]) -> list[Row]:

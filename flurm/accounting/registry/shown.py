@@ -5,9 +5,20 @@ from __future__ import annotations
 from functools import cached_property
 
 from flurm.accounting.registry import limits
-from flurm.core.records.registry import Association, Qos, Registry, SharedResource, Tres, User, WcKey
+from flurm.core.records.registry import (
+    ROOT,
+    Association,
+    Federation,
+    Qos,
+    Registry,
+    SharedResource,
+    Site,
+    Tres,
+    User,
+    WcKey,
+)
 from protocol import messages as wire
-from protocol.constants import NO_VAL
+from protocol.constants import NO_VAL, SELECT_CONS_TRES
 from protocol.dbd_constants import ResourceType
 from protocol.wire import Bits
 
@@ -65,6 +76,30 @@ class Shown:
             user=row.user or None,
             **limits.shown(holding, wire.DbAssocMembers),
         )
+
+    def cluster(self, row: Site) -> wire.DbCluster:
+        """One whose controller is away has no address, so that clients pass it over."""
+        root = self._registry.associations.get(Association(row.name, ROOT).key)
+        return wire.DbCluster(
+            classification=row.classification,
+            control_host="" if row.is_away else row.host,
+            control_port=0 if row.is_away else row.port,
+            dimensions=1,
+            fed_feature_list=[*row.features] or None,
+            fed_name=row.federation,
+            fed_id=row.fed_id,
+            fed_state=row.fed_state,
+            flags=row.flags,
+            id=row.id,
+            name=row.name,
+            plugin_id_select=SELECT_CONS_TRES,
+            root_assoc=wire.DbAssocMembers() if root is None else self.association(root),
+            rpc_version=row.version,
+        )
+
+    def federation(self, row: Federation) -> wire.DbFederation:
+        """With its clusters."""
+        return wire.DbFederation(1, row.name, row.flags, [*map(self.cluster, self._registry.members_of(row.name))])
 
     def coordinated(self, user: User) -> list[wire.DbCoord]:
         """The accounts that a user looks after, those below them too."""

@@ -20,6 +20,8 @@ AS_PARENT = 0x7FFFFFFF
 """The shares of an association that has its parent's."""
 LEVELS = {1: "None", 2: "Operator", 3: "Administrator"}
 """What a user can be made, as sacctmgr calls it."""
+MOST_MEMBERS = 63
+"""Of a federation: their numbers have six bits in a job's id."""
 Limits = dict[str, int | float | dict[int, int]]
 """Those that are set, by their names on the wire; some are amounts by TRES id."""
 
@@ -54,6 +56,21 @@ class Site(_Named, frozen=True):
     classification: int = 0
     last_id: int = 0
     """Of its associations and keys."""
+    is_away: bool = False
+    """Its controller has hung up on the accounting daemon, and none has come since."""
+    federation: str = ""
+    fed_id: int = 0
+    """Its number there, from 1."""
+    fed_state: int = 0
+    """As on the wire: 1 active or 2 inactive, plus 16 while it drains and 32 where it is to leave then."""
+    features: tuple[str, ...] = ()
+    """What `--cluster-constraint` may ask for."""
+
+
+class Federation(_Named, frozen=True):
+    """Clusters that share their jobs. Each says itself that it is a member."""
+
+    flags: int = 0
 
 
 class Account(_Named, frozen=True):
@@ -131,10 +148,10 @@ class WcKey(_Row, frozen=True):
         return _key(self.cluster, self.user, self.name)
 
 
-Row = Tres | Site | Account | User | Qos | SharedResource | Association | WcKey
+Row = Tres | Site | Federation | Account | User | Qos | SharedResource | Association | WcKey
 TABLES: dict[type[Row], str] = {
     Tres: "tres", Site: "sites", Account: "accounts", User: "users", Qos: "qos", SharedResource: "resources",
-    Association: "associations", WcKey: "wckeys",
+    Association: "associations", WcKey: "wckeys", Federation: "federations",
 }  # fmt: skip
 
 
@@ -152,6 +169,7 @@ class Registry(Record, frozen=True):
     wckeys: Map[str, WcKey] = Map()
     names: Map[int, str] = Map()
     """Who has had a uid last."""
+    federations: Map[str, Federation] = Map()
 
     def with_rows(self, rows: Iterable[Row]) -> "Registry":
         """The same, with these in the places of their keys."""
@@ -174,6 +192,16 @@ class Registry(Record, frozen=True):
         """Whether there is one with its key that is not deleted."""
         known = getattr(self, TABLES[type(row)]).get(row.key)
         return known is not None and not known.deleted
+
+    def members_of(self, federation: str) -> tuple[Site, ...]:
+        """The clusters of a federation, by their names."""
+        rows = (row for row in self.sites.values() if federation and row.federation == federation and not row.deleted)
+        return tuple(sorted(rows, key=lambda row: row.name))
+
+    def federation_of(self, cluster: str) -> tuple[Site, ...]:
+        """A cluster and its siblings; none where it is in no federation."""
+        own = self.sites.get(cluster.lower())
+        return self.members_of(own.federation) if own is not None and own.federation and not own.deleted else ()
 
     def user_with(self, uid: int) -> User | None:
         """Whose number that is."""
