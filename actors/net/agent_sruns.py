@@ -37,7 +37,8 @@ def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Step
     leader, waits no more; where somebody has had to wait and is gone, nobody would ever end the job."""
     job = cluster.jobs[task.job_id]
     spec, now_s = job.spec, int(env.clock.time())
-    message, address = allocations.told(cluster, job, HostNames()), (spec.response_host or "", spec.response_port)
+    message = allocations.told(cluster, job, HostNames(), env.config)
+    address = spec.response_host or "", spec.response_port
     commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts),)
     told = Question(address, *message, spec.protocol_version, spec.user_id)
     if not (yield from _is_taken(told)) and job.start_s > job.submit_s + AT_ONCE_S and not (yield from _is_there(job)):

@@ -13,7 +13,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NO_VAL, MessageType
-from protocol.errno import Errno
+from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
 __all__ = ["NO_CHANGE", "STANDBY", "Form", "code_of", "errno_of_unavailable", "is_unchanged", "number", "to_wire"]
@@ -155,7 +155,8 @@ def _killed(results: tuple[Result, ...]) -> wire.KillJobsResponse:
             array_task_id=int(task) if task.isdecimal() else NO_VAL,
             het_job_offset=NO_VAL,
         )
-        jobs.append(wire.KillJobResult(error_code=code_of(each.code), id=chosen, real_job_id=job_id))
+        code = code_of(each.code)
+        jobs.append(wire.KillJobResult(error_code=code, error_msg=errno_text(code), id=chosen, real_job_id=job_id))
     return wire.KillJobsResponse(jobs=jobs)
 
 

@@ -7,17 +7,19 @@ not understood then, it may be made again.
 
 from __future__ import annotations
 
+import copy
 import re
 
 import msgspec
 
+from flurm.client import clusters
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
 from protocol.constants import NO_VAL, NOBODY, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import BuildInfoResponse, JobDescription, ReturnCode
+from protocol.messages import BuildInfoResponse, DbCluster, JobDescription, Reroute, ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -30,6 +32,7 @@ _NOT_UNDERSTOOD = (
     Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR,
     Errno.SLURM_PROTOCOL_VERSION_ERROR,
 )
+_MOST_DETOURS = 4
 _COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task")
 
 
@@ -54,15 +57,36 @@ class AnyRelease(Controller):
         address: tuple[str, int] | None = None,
         version: int = VERSION,
     ) -> Record:
-        """As `Controller.ask`. Where a credential is refused, the error's message says which."""
+        """As `Controller.ask`; what is the matter of another cluster of the federation is asked there."""
+        asked: AnyRelease = self
+        for _ in range(_MOST_DETOURS):
+            answer = asked._ask(msg_type, record, address if asked is self else None, version)
+            if not (isinstance(answer, Reroute) and answer.has_working_cluster_rec):
+                return answer
+            asked = copy.copy(self)
+            asked.turn_to(answer.working_cluster_rec)
+        raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+
+    def turn_to(self, record: DbCluster) -> None:
+        """It may be of another release."""
+        before = self.addresses
+        super().turn_to(record)
+        self.version = self.version if self.addresses == before else None
+
+    def _ask(
+        self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
+    ) -> Record:
+        """Where a credential is refused, the error's message says which."""
         spoken, self._away = max(version, self.version or VERSION), set()
         try:
             answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
         except Refused as error:
+            if error.unreachable and address is None and self._has_moved():
+                return self._ask(msg_type, record, address, version)
             if error.number in _NOT_UNDERSTOOD and self.version is None:
                 self.version = self._understood()
             if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
-                return self.ask(msg_type, record, address=address, version=version)
+                return self._ask(msg_type, record, address, version)
             if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 why = "it has another key, or the clocks differ"
                 error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
@@ -71,6 +95,13 @@ class AnyRelease(Controller):
             raise
         self.version = self.version or (spoken if spoken in SPOKEN else None)
         return _as_in_22_05(answer)
+
+    def _has_moved(self) -> bool:
+        """Whether another controller of a remote cluster has registered meanwhile; then that one is asked."""
+        if not self.is_remote or not self._away:
+            return False
+        before, self.addresses = self.addresses, clusters.addresses_now(self) or self.addresses
+        return self.addresses != before
 
     def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
         if not _has_hung_up(error):

@@ -6,6 +6,7 @@ first one that answers will do.
 
 from __future__ import annotations
 
+import copy
 import sys
 from collections.abc import Sequence
 from typing import TypeVar
@@ -19,7 +20,7 @@ from protocol.auth import FrameSigner
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
-from protocol.messages import BatchScript, JobSbcastCred, ReturnCode, ReturnCodeText, StepCreateResponse
+from protocol.messages import BatchScript, DbCluster, JobSbcastCred, ReturnCode, ReturnCodeText, StepCreateResponse
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -53,6 +54,26 @@ class Controller:
         self._made_with = made_with
         self.is_silent = False
         """Whether nobody has answered the last request."""
+        self.is_remote = False
+        """Whether it is another cluster than the one that `config` describes."""
+        self.federation = ""
+        """As far as that is known."""
+
+    def of_cluster(self, record: DbCluster) -> Controller:
+        """That cluster's controller, asked in the same way."""
+        other = copy.copy(self)
+        other.turn_to(record)
+        return other
+
+    def turn_to(self, record: DbCluster) -> None:
+        """Ask that cluster from now on. Of the own one all controllers are known, of another the one that leads."""
+        self.federation, name = record.fed_name or "", (record.name or "").lower()
+        if name != (self.cluster or "").lower():
+            self.is_remote = name != self.config.cluster_name.lower()
+            own = [(each.host, each.port) for each in self.config.all_controllers]
+            self.addresses = [(record.control_host or "", record.control_port)] if self.is_remote else own
+            self.names = [host for host, _ in self.addresses]
+        self.cluster = name
 
     def ask(
         self,

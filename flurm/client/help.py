@@ -29,7 +29,7 @@ ABOUT = {
     "scancel": About("Cancel or signal jobs and steps.", "[JOB...]"),
     "scontrol": About("Show and change jobs, nodes, partitions and reservations.", "COMMAND [WORDS]"),
     "sacct": About("List jobs and steps, also those that ended long ago."),
-    "sacctmgr": About("List and change accounts, users, QOS and clusters.", "COMMAND ENTITY [WORDS]"),
+    "sacctmgr": About("List and change accounts, users, QOS, clusters, federations.", "COMMAND ENTITY [WORDS]"),
     "sreport": About("Report who has used how much of a cluster.", "AREA REPORT [WORDS]"),
     "sshare": About("List shares and usage along the tree of accounts."),
     "sprio": About("Show what the priorities of waiting jobs are made of."),

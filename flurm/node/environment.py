@@ -118,6 +118,7 @@ def batch_environment(
     variables = batch_variables(spec, node_name, working_cluster, slurm_conf)
     if "SLURM_JOB_NAME" in environment and not spec.job_name:
         del variables["SLURM_JOB_NAME"]
+    environment.pop("SLURM_WORKING_CLUSTER", None)  # that of whoever has submitted it would lead srun astray
     environment.update((name, value) for name, value in variables.items() if value)
     environment.setdefault("TMPDIR", "/tmp")  # noqa: S108 the user's, as in Slurm
     return environment

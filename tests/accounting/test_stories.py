@@ -22,7 +22,8 @@ DAILY = {
 
 def casts_of(name):
     if name not in story.WITH_JOBS:
-        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (name not in ("history", "federations"))
+        needs_a_daemon = name in ("history", "federations")
+        return [Cast("flurmdbd", each) for each in DATABASES] + [Cast("embedded")] * (not needs_a_daemon)
     return [
         *(Cast("embedded", each, "flurm", "flurmd" if each == "sqlite" else "slurmd") for each in DATABASES),
         Cast("flurmdbd", "sqlite", "slurmctld", "slurmd"),

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
 from flurm.bridge.jobs.submission import in_parts, without_script
 from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import Names, allocation
+from flurm.config.records import Config
 from flurm.core.commands import KillJob, SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import Target
@@ -50,6 +52,7 @@ def _command_of(record: wire.JobDescription, context: Context) -> SubmitJob | Re
     if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
     spec = command.spec.with_(response_host=context.peer[0] or record.resp_host, notice_port=record.other_port)
+    spec = spec.with_(origin_cluster=other_cluster(record.origin_cluster, context.cluster))
     x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
     return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)
 
@@ -72,14 +75,16 @@ def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
     job = context.cluster.jobs.get(job_id)
     if job is None or job.state.is_finished:
         return number(Errno.ESLURM_ALREADY_DONE)
-    return told(context.cluster, job, context.names, message)
+    return told(context.cluster, job, context.names, context.config, message)
 
 
-def told(cluster: Cluster, job: Job, names: Names, message: str | None = None) -> Answer:
+def told(cluster: Cluster, job: Job, names: Names, config: Config, message: str | None = None) -> Answer:
     """The message about a job, or about all parts of a heterogeneous one."""
     parts = cluster.parts_of(job)
     waits = parts[0].buffer_stage is Stage.PRE_RUN  # for the variables that tell where its buffer is
     records = [_waiting(e) if waits or e.state is JobState.PENDING else allocation(cluster, e, names) for e in parts]
+    if job.spec.origin_cluster and records[0].node_list:
+        records = [with_the_way(one, each, cluster, config) for one, each in zip(records, parts, strict=True)]
     records[0].job_submit_user_msg = message
     if job.parts:
         return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(records)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from flurm.bridge import rights
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import steps as show_steps
 from flurm.bridge.shown.jobs import in_listing_order
@@ -169,7 +170,7 @@ def allocation_info(request: wire.AllocationInfoRequest, context: Context) -> An
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
-    return MessageType.RESPONSE_JOB_ALLOCATION_INFO, show_steps.allocation(context.cluster, job, context.names)
+    return MessageType.RESPONSE_JOB_ALLOCATION_INFO, _allocation(job, request, context)
 
 
 def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -> Answer:
@@ -178,8 +179,14 @@ def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
-    parts = [show_steps.allocation(context.cluster, each, context.names) for each in context.cluster.parts_of(job)]
+    parts = [_allocation(each, request, context) for each in context.cluster.parts_of(job)]
     return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(parts)
+
+
+def _allocation(job: Job, request: wire.AllocationInfoRequest, context: Context) -> wire.Allocation:
+    cluster = context.cluster
+    told = show_steps.allocation(cluster, job, context.names)
+    return with_the_way(told, job, cluster, context.config) if other_cluster(request.req_cluster, cluster) else told
 
 
 def _no_allocation(job: Job | None) -> Answer | None:

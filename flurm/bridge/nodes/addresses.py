@@ -13,6 +13,7 @@ from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.replies import number
 from flurm.core.records.nodes import Node
+from flurm.threads import step_aside
 from protocol import messages as wire
 from protocol.constants import MessageType, PrivateData
 from protocol.credential import net_credential
@@ -20,7 +21,7 @@ from protocol.errno import Errno
 from protocol.hostlist import HostlistError, count, expand, fold
 from protocol.wire import Address
 
-__all__ = ["answer"]
+__all__ = ["address_of", "answer"]
 
 
 def answer(request: wire.NodeAliasAddrs, context: Context) -> Answer:
@@ -37,7 +38,7 @@ def answer(request: wire.NodeAliasAddrs, context: Context) -> Answer:
         return number(Errno.ESLURM_INVALID_NODE_NAME)
     if rights.hides(context, PrivateData.NODES) and not all(_has_a_job_on(node, context) for node in nodes):
         return number(Errno.ESLURM_ACCESS_DENIED)
-    told = wire.NodeAliasAddrs([*map(_address, nodes)], len(nodes), fold(names))
+    told = wire.NodeAliasAddrs([*map(address_of, nodes)], len(nodes), fold(names))
     signed = net_credential(told, context.version, signer, context.now_s)
     return MessageType.RESPONSE_NODE_ALIAS_ADDRS, wire.NodeAliasAddrsResponse(signed)
 
@@ -46,8 +47,9 @@ def _has_a_job_on(node: Node, context: Context) -> bool:
     return any(context.cluster.jobs[job_id].spec.user_id == context.uid for job_id in node.jobs)
 
 
-def _address(node: Node) -> Address:
+def address_of(node: Node) -> Address:
     """No address for a name that nobody knows: the other nodes are reached all the same."""
+    step_aside()
     try:
         found = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):

@@ -52,6 +52,10 @@ class Accounts:
         """Names by id."""
         return {each.id: each.name for each in self.items(Dbd.DBD_GET_QOS, wire.DbQosCond(with_deleted=1, flags=1))}
 
+    def federation(self) -> wire.DbFederation | None:
+        """That of the own cluster."""
+        return next(iter(self.items(Dbd.DBD_GET_FEDERATIONS, wire.DbFederationCond([self.cluster]))), None)
+
     def id_of(self, kind: str, name: str) -> int:
         """Of a "qos" or a "tres"."""
         for number, known in getattr(self, kind).items():

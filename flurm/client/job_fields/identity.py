@@ -99,6 +99,10 @@ def _nice_typed(given: str, now_s: float) -> int:
     return _nice(given, now_s)
 
 
+def _numbers(siblings: int) -> str:
+    return ",".join(str(bit + 1) for bit in range(siblings.bit_length()) if siblings >> bit & 1) or "NA"
+
+
 FIELDS = (
     JobField("job_id", squeue=Column("JOBID", "A", order=True), show=line("JobId")),
     JobField(squeue=Column("JOBID", "i", jobs.job_id_text, words="jobarrayid", order=_number)),
@@ -165,9 +169,9 @@ FIELDS = (
     JobField("fed_siblings_active_str",
         squeue=Column("ACTIVE_SIBLINGS", write=lambda names: names or "NA", words="siblingsactive")),
     JobField("fed_siblings_active",
-        squeue=Column("ACTIVE_SIBLINGS_RAW", write=lambda mask: "NA", words="siblingsactiveraw")),
+        squeue=Column("ACTIVE_SIBLINGS_RAW", write=_numbers, words="siblingsactiveraw")),
     JobField("fed_siblings_viable_str",
         squeue=Column("VIABLE_SIBLINGS", write=lambda names: names or "NA", words="siblingsviable")),
     JobField("fed_siblings_viable",
-        squeue=Column("VIALBLE_SIBLINGS_RAW", write=lambda mask: "NA", words="siblingsviableraw")),
+        squeue=Column("VIALBLE_SIBLINGS_RAW", write=_numbers, words="siblingsviableraw")),
 )  # fmt: skip

@@ -12,6 +12,7 @@ from flurm.client.job_fields.writing import or_empty, or_none, plain
 from flurm.client.options import takes
 from protocol.constants import JobFlag
 from protocol.hostlist import expand, fold
+from protocol.messages import JobInfo
 
 __all__ = ["FIELDS"]
 
@@ -28,6 +29,13 @@ def _nodes_in_file(given: str, now_s: float) -> str:
             f"sbatch: error: slurm_allocate_resources error opening file {given}, {error.strerror}\n"
             "sbatch: error: Invalid --nodefile node file", 255,
         ) from None  # fmt: skip
+
+
+def _siblings(job: JobInfo) -> str | None:
+    if not job.fed_siblings_viable and not job.fed_siblings_active:
+        return None
+    viable, active = plain(job.fed_siblings_viable_str), plain(job.fed_siblings_active_str)
+    return f"FedOrigin={plain(job.fed_origin_str)} FedViableSiblings={viable} FedActiveSiblings={active}"
 
 
 FIELDS = (
@@ -51,4 +59,5 @@ FIELDS = (
     JobField("batch_features", option=takes("batch"), show=only("BatchFeatures")),
     JobField("batch_host", squeue=Column("EXEC_HOST", "B", lambda name: name or "n/a", words="batchhost", order=True),
         show=only("BatchHost")),
+    JobField(show=line("", text=lambda job, view: _siblings(job))),
 )  # fmt: skip

@@ -8,6 +8,7 @@ import sys
 from collections.abc import Callable
 
 from flurm.bridge import states
+from flurm.client import clusters
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, accounts, moment, parts, uid_of
 from flurm.client.connection import Controller
@@ -26,7 +27,8 @@ OPTIONS = (
     flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), takes("jobs", "j"),
     takes("user", "u", "user", "uid"), takes("accounts", "A"), takes("partition", "r"), takes("name"),
     takes("state", "s"), takes("qos", "q"), takes("nodelist", "N"), takes("clusters", "M"), takes("wckeys", "W"),
-    takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"), *DOCUMENTS,
+    takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"), flag("federation"), flag("local"),
+    *DOCUMENTS,
 )  # fmt: skip
 _USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
@@ -52,6 +54,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     with accounts("sacct", controller()) as asked:
         usual = _BRIEF if "brief" in options else os.environ.get("SACCT_FORMAT", _USUAL)
         columns = table.chosen(options.get("format") or usual, COLUMNS)
+        if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
+            options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())
         jobs = asked.items(Dbd.DBD_GET_JOBS_COND, _filter(options, asked))
         jobs.sort(key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
         if options.keys() & {"json", "yaml"}:
@@ -67,12 +71,13 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
-    users, clusters = parts(options.get("user")), parts(options.get("clusters")) or [asked.cluster]
+    users = parts(options.get("user"))
+    names = parts(options.get("clusters")) or [asked.cluster]
     if not (users or options.keys() & {"allusers", "jobs"}) and os.getuid():
         users = [str(os.getuid())]
     return wire.DbJobCond(
         acct_list=parts(options.get("accounts")),
-        cluster_list=None if "allclusters" in options or {"all", "-1"} & {*clusters} else clusters,
+        cluster_list=None if "allclusters" in options or {"all", "-1"} & {*names} else names,
         constraint_list=parts(options.get("constraints")),
         flags=sum(its for name, its in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC,
         jobname_list=parts(options.get("name")),

@@ -1,4 +1,4 @@
-"""sacctmgr: accounts, users, coordinators, QOS and clusters are listed, added, modified and deleted."""
+"""sacctmgr: accounts, users, coordinators, QOS, clusters and federations are listed, added, modified and deleted."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from flurm.client.sacctmgr.sentence import Sentence
 from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
-from protocol.errno import errno_text
+from protocol.errno import Errno, errno_text
 
 __all__ = ["OPTIONS", "run"]
 
@@ -47,7 +47,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             listing.show(said, options)
             return 0
         if said.kind == "association" or said.thing.names not in said.which:
-            raise ValueError(f"name the accounts, users, QOS or clusters to {verb}")
+            raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
         if not (done := {"add": _add, "modify": _modify, "delete": _delete}[verb](said)):
             raise ValueError(f"nothing to {verb}")
         if "quiet" not in options:
@@ -81,8 +81,13 @@ def _add(said: Sentence) -> str:
         case "qos":
             records = [replace(said.record, name=n, description=said.record.description or n) for n in names]
             ask(Dbd.DBD_ADD_QOS, wire.DbdQosList(records))
+        case "federation":
+            if names[1:] and said.record.cluster_list:
+                raise ValueError(errno_text(Errno.ESLURM_FED_CLUSTER_MULTIPLE_ASSIGNMENT))
+            ask(Dbd.DBD_ADD_FEDERATIONS, wire.DbdFederations([replace(said.record, name=n) for n in names]))
         case _:
-            ask(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters([wire.DbCluster(name=n, root_assoc=said.limits) for n in names]))
+            records = [replace(said.record, name=n, root_assoc=said.limits) for n in names]
+            ask(Dbd.DBD_ADD_CLUSTERS, wire.DbdClusters(records))
     return _lines(f"Adding {said.kind}", wire.DbdLines(names))
 
 

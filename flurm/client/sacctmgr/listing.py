@@ -5,6 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from flurm.client.accounting import table
+from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.sacctmgr.values import OF_ASSOCIATIONS, Value
 from protocol.dbd_constants import AccountFlag
@@ -13,14 +14,20 @@ __all__ = ["found", "show"]
 
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
 _CONTROLLER = Value("ControlHost", "control_host", width=15), Value("ControlPort", "control_port", width=12)
+_FED_ID = Value("ID", "fed_id", width=2)
 
 
 def show(said: Sentence, options: dict[str, str | None]) -> None:
     """Print what a sentence names."""
+    if said.kind == "federation":
+        federations.show(said, found(said, options), options)
+        return
     has_places = _has_places(said, options)
     rows, thing = _rows(said, found(said, options), has_places), said.thing
     own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
-    own += _CONTROLLER * (said.kind == "cluster")
+    if said.kind == "cluster":
+        place = [thing.own[0], _FED_ID, *thing.own[1:]] if "withfed" in said.wishes or "format" in said.which else []
+        own = [own[0], *_CONTROLLER, *place]
     others = [each for each in (*_PLACE, *OF_ASSOCIATIONS) if thing.has_associations and each.word != thing.title]
 
     def column(value: Value, part: int) -> table.Column:

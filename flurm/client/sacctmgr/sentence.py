@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, NamedTuple
 
 from flurm.client.accounting.asking import Accounts, parts
@@ -25,12 +26,14 @@ class Thing(NamedTuple):
     has_associations: bool = True
 
 
+_federation = partial(wire.DbFederation, 1)
 _PLACES = "accounts users clusters partitions"
 THINGS = {
     "account": Thing("Account", "accounts", "ACCOUNTS", wire.DbAccount, "accounts clusters", v.OF_ACCOUNTS),
     "association": Thing("Association", "accounts", "ASSOCS", wire.DbAssocMembers, _PLACES),
-    "cluster": Thing("Cluster", "clusters", "CLUSTERS", wire.DbCluster, "clusters"),
+    "cluster": Thing("Cluster", "clusters", "CLUSTERS", wire.DbCluster, "clusters federations", v.OF_CLUSTERS),
     "coordinator": Thing("Coordinator", "users", "ACCOUNT_COORDS", wire.DbUser, "accounts users", (), False),
+    "federation": Thing("Federation", "federations", "FEDERATIONS", _federation, "clusters", v.OF_FEDERATIONS, False),
     "qos": Thing("Name", "qos", "QOS", wire.DbQos, "", v.OF_QOS, False),
     "user": Thing("User", "users", "USERS", wire.DbUser, _PLACES, v.OF_USERS),
 }
@@ -49,7 +52,7 @@ class Sentence:
         for word in words[1:]:
             if word.lower() in ("set", "where"):
                 sets = word.lower() == "set"
-            elif verb == "list" and word.lower().startswith(("withassoc", "withcoord")):
+            elif verb == "list" and word.lower().startswith(("withassoc", "withcoord", "withfed")):
                 self.wishes.add(word.lower()[:9])
             else:
                 key, _, text = word.partition("=") if "=" in word else ("names", "", word)
@@ -60,10 +63,11 @@ class Sentence:
         if chooses:
             known = {"names": thing.names, "format": "format"} | {each: each for each in thing.filters.split()}
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
+            known = {word: it for word, it in known.items() if word not in (each.word.lower(), f"{each.word.lower()}s")}
             known |= dict.fromkeys((each.word, each.title or each.word), each)
         found = named(key.rstrip("+-"), known, "option")
-        if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) is not v.SOME_QOS:
-            raise ValueError(f"{sign}= is for QOS alone")
+        if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
+            raise ValueError(f"{sign}= is for QOS, features and a federation's clusters")
         if isinstance(found, v.Value):
             setattr(
                 self.record if found in thing.own else self.limits,
@@ -93,7 +97,8 @@ class Sentence:
         return {
             "account": wire.DbAccountCond(self.places()),
             "association": self.places(),
-            "cluster": wire.DbClusterCond(cluster_list=self.which.get("clusters")),
+            "cluster": wire.DbClusterCond(0, self.which.get("clusters"), self.which.get("federations")),
+            "federation": wire.DbFederationCond(self.which.get("clusters"), self.which.get("federations")),
             "coordinator": wire.DbdAccountCoords(self.which.get("accounts", []), wire.DbUserCond(0, self.places())),
             "qos": wire.DbQosCond(name_list=self.which.get("qos")),
             "user": wire.DbUserCond(0, self.places()),

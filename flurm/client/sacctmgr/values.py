@@ -1,4 +1,4 @@
-"""What can be set and shown of associations, accounts, users and QOS: a row for each word."""
+"""What can be set and shown of associations, accounts, users, QOS and clusters: a row for each word."""
 
 from __future__ import annotations
 
@@ -9,11 +9,24 @@ from typing import Any, NamedTuple
 from flurm.bridge.times import full_span, parse_minutes
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
+from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, LEVELS
 from protocol.constants import INFINITE, NO_VAL
+from protocol.messages import DbCluster
 
-__all__ = ["OF_ACCOUNTS", "OF_ASSOCIATIONS", "OF_QOS", "OF_USERS", "Value"]
+__all__ = [
+    "FEATURES",
+    "FED_STATE",
+    "OF_ACCOUNTS",
+    "OF_ASSOCIATIONS",
+    "OF_CLUSTERS",
+    "OF_FEDERATIONS",
+    "OF_QOS",
+    "OF_USERS",
+    "SIGNED",
+    "Value",
+]
 
 _LEVELS = {name: level for level, name in LEVELS.items()}
 
@@ -36,6 +49,13 @@ def _tres(text: str, asked: Accounts) -> str:
     return ",".join(f"{asked.id_of('tres', name)}={n if n == '-1' else memory_mib(n)}" for name, _, n in pairs)
 
 
+def _signed(text: str, asked: Accounts) -> list[str]:
+    sign = text[0] if text.startswith(("+", "-")) else ""
+    if sign and not parts(text[1:]):
+        raise ValueError(f"{sign}= names nothing")
+    return [f"{sign}{each}" for each in parts(text[len(sign) :])]
+
+
 def _qos(text: str, asked: Accounts) -> list[str]:
     sign = text[0] if text.startswith(("+", "-")) else ""
     return [f"{sign}{asked.id_of('qos', each)}" for each in parts(text[len(sign) :])] or [""]
@@ -55,6 +75,11 @@ TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
 QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
 SOME_QOS = Kind(_qos, lambda ids, asked: ",".join(sorted(asked.qos.get(int(each), each) for each in ids or ())))
 LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: LEVELS.get(value, "Not Set"))
+FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
+MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
+FED_STATE = Kind(lambda text, _: named(text, STATES, "federation state"), lambda state, _: state_text(state))
+SIGNED = (SOME_QOS, FEATURES, MEMBERS)
+"""Lists that `+=` and `-=` change."""
 
 
 class Value(NamedTuple):
@@ -99,6 +124,12 @@ OF_USERS = (
     Value("DefaultAccount", "default_acct", TEXT, 10, "Def Acct"),
     Value("AdminLevel", "admin_level", LEVEL, 9, "Admin"),
 )
+OF_CLUSTERS = (
+    Value("Federation", "fed_name"),
+    Value("Features", "fed_feature_list", FEATURES, 20),
+    Value("FedState", "fed_state", FED_STATE, 12),
+)
+OF_FEDERATIONS = (Value("Clusters", "cluster_list", MEMBERS),)
 OF_QOS = (
     _PRIORITY,
     Value("UsageFactor", "usage_factor", FACTOR, 11),

@@ -52,12 +52,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     options = with_enough_tasks(settled(dict(from_environment(os.environ, OPTIONS)), dict(given), "salloc"), voice)
     job = described(options, "no-shell" if "no_shell" in options else "interactive", argv, voice)
     at_end = _signal_at_end(options, voice)
-    clusters.check("salloc", options.get("clusters"), controller)
-    inbox = Inbox(controller())
+    asked = clusters.choose("salloc", clusters.named("salloc", options, controller), [job], controller)
+    inbox = Inbox(asked)
     job.other_port = 0 if "no_shell" in options else inbox.port
     try:
         got = allocation.obtain(
-            job, controller(), inbox, voice, number(options, "immediate", voice),
+            job, asked, inbox, voice, number(options, "immediate", voice),
             lambda job_id: voice.tell(f"Pending job allocation {job_id}"),
         )  # fmt: skip
     except Refused as error:
@@ -68,7 +68,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         print("\a", end="", flush=True)
     if "no_shell" in options:
         return 0
-    return _Stay(got, controller(), inbox, voice, at_end).run(command or _shell(controller().config), job)
+    return _Stay(got, asked, inbox, voice, at_end).run(command or _shell(asked.config), job)
 
 
 class _Stay:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from pathlib import Path
 
-from flurm.client import clusters
+from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_over
@@ -18,14 +18,12 @@ from flurm.client.sbatch.directives import from_script, parts_of
 from flurm.client.sbatch.options import OPTIONS, from_environment, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.texts import moment
-from protocol.constants import JobState, MessageType
+from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages import (
     JobDescription,
     JobDescriptionList,
-    JobIdRequest,
     JobInfo,
-    JobInfoResponse,
     ReturnCodeText,
     SubmitResponse,
     WillRunResponse,
@@ -53,7 +51,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     script = _script(typed, operands)
     every = _options_by_part(script, parts)
     options = {name: value for part in every[::-1] for name, value in part.items()}
-    clusters.check("sbatch", options.get("clusters"), controller)
+    named = clusters.named("sbatch", options, controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
             raise CommandError(f"sbatch: error: --{option} only permitted by root user", 255)
@@ -62,9 +60,10 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     jobs = [describe(each, script, " ".join(["sbatch", *argv]), time.time()) for each in every]
     for job in jobs:
         _become(job, options.get("uid"), options.get("gid"))
+    chosen = clusters.choose("sbatch", named, jobs, controller)
     if "test_only" in options:
-        return max(_test(job, controller()) for job in jobs)
-    return _submit(jobs, options, controller())
+        return max(_test(job, chosen) for job in jobs)
+    return _submit(jobs, options, chosen, chosen.cluster if named else None)
 
 
 def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list[Options]:
@@ -164,7 +163,7 @@ def _ask(
     return answer
 
 
-def _submit(jobs: list[JobDescription], options: Options, controller: Controller) -> int:
+def _submit(jobs: list[JobDescription], options: Options, controller: Controller, where: str | None) -> int:
     failure = "sbatch: error: Batch job submission failed: "
     if len(jobs) == 1:
         answer = _ask(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, failure)
@@ -180,9 +179,9 @@ def _submit(jobs: list[JobDescription], options: Options, controller: Controller
     for line in (answer.job_submit_user_msg or "").splitlines():
         print(f"sbatch: {line}", file=sys.stderr)
     if "parsable" in options:
-        print(answer.job_id)
+        print(f"{answer.job_id};{where}" if where else answer.job_id)
     elif "quiet" not in options:
-        print(f"Submitted batch job {answer.job_id}")
+        print(f"Submitted batch job {answer.job_id}" + (f" on cluster {where}" if where else ""))
     if "wait" in options:
         sys.stdout.flush()
         return _wait(answer.job_id, controller)
@@ -209,8 +208,7 @@ def _wait(job_id: int, controller: Controller) -> int:
         pause_s = min(pause_s * 2, _LONGEST_POLL_S)
         time.sleep(pause_s)
         try:
-            asked = JobIdRequest(job_id=job_id, show_flags=1)
-            found = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
+            found = federation.job(job_id, controller, ShowFlag.ALL)
         except Refused as error:
             if error.number == Errno.ESLURM_INVALID_JOB_ID:
                 return 0

@@ -12,7 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from flurm.bridge.states import job_state_named
-from flurm.client import clusters
+from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import job_id_text, on_node
@@ -74,6 +74,8 @@ class Request(msgspec.Struct):
     targets: list[str]
     signal: int
     flags: int
+    is_local: bool = False
+    """Whether the jobs of siblings are not looked at."""
 
     @property
     def filters(self) -> bool:
@@ -84,10 +86,15 @@ class Request(msgspec.Struct):
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Cancel or signal and return the exit status."""
     request = understand(argv)
-    clusters.check("scancel", request.options.get("clusters"), controller)
+    named = clusters.named("scancel", request.options, controller)
+    request.is_local = bool(named)
+    return max([_cancel(request, each) for each in named or [controller()]])
+
+
+def _cancel(request: Request, controller: Controller) -> int:
     steps = [target for target in request.targets if "." in target]
-    worst = max([_step(request, target, controller()) for target in steps], default=0)
-    request.targets = [target for target in request.targets if "." not in target]
+    worst = max([_step(request, target, controller) for target in steps], default=0)
+    request = msgspec.structs.replace(request, targets=[target for target in request.targets if "." not in target])
     return worst if steps and not request.targets else max(worst, _jobs(request, controller))
 
 
@@ -103,14 +110,16 @@ def _step(request: Request, target: str, controller: Controller) -> int:
     return max([_one(request, f"{each.job_id}.{step}", controller) for each in chosen], default=0)
 
 
-def _jobs(request: Request, controller: Callable[[], Controller]) -> int:
+def _jobs(request: Request, controller: Controller) -> int:
     if not request.filters:
-        return max([_one(request, target, controller()) for target in request.targets], default=0)
-    chosen = _matching(request, controller())
+        return max([_one(request, target, controller) for target in request.targets], default=0)
+    chosen = _matching(request, controller)
     if "interactive" in request.options:
-        return max([_one(request, _target_of(job), controller()) for job in chosen if _confirmed(job)], default=0)
+        return max([_one(request, _target_of(job), controller) for job in chosen if _confirmed(job)], default=0)
+    if "sibling" in request.options or any(job.fed_origin_str for job in chosen):  # each has to find its origin
+        return max([_one(request, _target_of(job), controller) for job in chosen], default=0)
     parts = [chosen[first : first + AT_ONCE] for first in range(0, len(chosen), AT_ONCE)]
-    return max([_together(request, [_target_of(job) for job in part], controller()) for part in parts], default=0)
+    return max([_together(request, [_target_of(job) for job in part], controller) for part in parts], default=0)
 
 
 def understand(argv: list[str]) -> Request:
@@ -173,7 +182,9 @@ def _signal(word: str | None) -> int:
 def _matching(request: Request, controller: Controller) -> list[JobInfo]:
     try:
         asked = JobInfoRequest(show_flags=int(ShowFlag.ALL | ShowFlag.LOCAL))
-        found = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, asked).jobs
+        members = ([] if request.is_local else clusters.with_siblings(controller)) or [controller]
+        kind = MessageType.REQUEST_JOB_INFO
+        found = federation.jobs_of(members, lambda each: each.fetch(JobInfoResponse, kind, asked).jobs)
     except Refused as error:
         raise CommandError(f"scancel: error: slurm_load_jobs error: {error}") from error
     return [job for job in found if _fits(request, job)]
@@ -239,6 +250,7 @@ def _one(request: Request, target: str, controller: Controller) -> int:
         else:
             flags = request.flags | (KillFlag.JOB_BATCH if dot else 0)
             record = KillStep(step_id=nothing, sjob_id=job, signal=request.signal, flags=int(flags))
+            record.sibling = request.options.get("sibling")
             controller.ask(MessageType.REQUEST_KILL_JOB, record)
     except Refused as error:
         return _refused(error, target, request)

@@ -39,7 +39,7 @@ OPTIONS = (
     flag("all", "a"),
     takes("clusters", "M", "clusters", "cluster"),
     flag("details", "d"),
-    flag("federation", "F"),
+    flag("federation", ""),
     flag("future", "F"),
     flag("help", "h"),
     flag("hide", ""),
@@ -62,8 +62,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Carry the command out and return the exit status."""
     given, words = parse("scontrol", OPTIONS, argv)
     named = dict(given)
-    clusters.check("scontrol", named.get("clusters"), controller)
-    settings = Settings("oneliner" in named, "details" in named, "all" in named, "verbose" in named)
+    controller = clusters.one("scontrol", named, controller)
+    settings = Settings("oneliner" in named, "details" in named, "all" in named, "verbose" in named, named)
     for word in ("oneliner", "details", "all"):
         if words[:1] == [word]:
             words.pop(0)

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import msgspec
 
+from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
@@ -26,7 +27,6 @@ from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
 from protocol.messages import (
     BuildInfoResponse,
-    JobIdRequest,
     JobInfo,
     JobInfoRequest,
     JobInfoResponse,
@@ -50,6 +50,8 @@ class Settings(msgspec.Struct):
     details: bool = False
     all: bool = False
     verbose: bool = False
+    options: dict[str, str | None] = {}
+    """For what they say of clusters."""
 
 
 def show(words: list[str], settings: Settings, controller: Ask) -> int:
@@ -76,12 +78,7 @@ def _flags(settings: Settings) -> int:
 def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
     selector = _selector(which)
     try:
-        if selector is None:
-            asked = JobInfoRequest(show_flags=_flags(settings))
-            found = controller().fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, asked).jobs
-        else:
-            one = JobIdRequest(job_id=selector.job_id, show_flags=_flags(settings))
-            found = controller().fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, one).jobs
+        found = _load_jobs(selector, settings, controller())
     except Refused as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
     if selector is not None:
@@ -96,6 +93,19 @@ def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
         text = job_text(job, time.time(), one_line=settings.one_line, details=settings.details, threads=threads)
         sys.stdout.write(text)
     return 0
+
+
+def _load_jobs(selector: JobSelector | None, settings: Settings, controller: Controller) -> list[JobInfo]:
+    options, flags = settings.options, _flags(settings)
+    every_copy = "sibling" in options or "SCONTROL_SIBLING" in os.environ
+    if selector is not None:
+        is_local = "local" in options or "clusters" in options
+        return federation.job(selector.job_id, controller, flags, is_local=is_local, every_copy=every_copy)
+    members = clusters.with_siblings(controller) if clusters.wants_federation("scontrol", options, controller) else []
+    asked, kind = JobInfoRequest(show_flags=flags), MessageType.REQUEST_JOB_INFO
+    return federation.jobs_of(
+        members or [controller], lambda each: each.fetch(JobInfoResponse, kind, asked).jobs, every_copy=every_copy
+    )
 
 
 def _selector(which: str | None) -> JobSelector | None:
@@ -261,15 +271,6 @@ def _aliases(which: str | None) -> int:
     return 0
 
 
-def _empty(text: str) -> Callable[[str | None, Settings, Ask], int]:
-    def command(which: str | None, settings: Settings, controller: Ask) -> int:
-        if text:
-            print(text)
-        return 0
-
-    return command
-
-
 def _licenses(which: str | None, settings: Settings, controller: Ask) -> int:
     return show_features.licenses(which, controller(), one_line=settings.one_line)
 
@@ -301,7 +302,7 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "p[artitions] partitionname": _partitions,
     "c[onfig]": _config,
     "b[urstbuffer]": _buffers,
-    "f[ederation]": _empty(""),
+    "f[ederation]": lambda which, settings, controller: federation.show(controller()),
     "l[icenses]": _licenses,
     "r[eservations] reservationname": _reservations,
     "t[opology]": _topology,

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 
-from flurm.client import clusters
+from msgspec.structs import replace
+
+from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.layout import Column, every_field, long_format, render, short_format
@@ -75,18 +78,23 @@ _FORMATS = {
 }
 _OWN_FORMAT = ("Node", "list_reasons", "summarize", "Format")
 """Options beside which SINFO_FORMAT doesn't count."""
+Loaded = tuple[Sequence[PartitionInfo], Sequence[NodeInfo]]
 _COMPLAINT = "Invalid node format specification"
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print what was asked for and return the exit status."""
     request = understand(argv)
-    clusters.check("sinfo", request.options.get("clusters"), controller)
     while True:
-        _show(request, controller())
+        if named := clusters.named("sinfo", request.options, controller):
+            header = not any(map(request.has, ("noheader", "json", "yaml")))
+            status = clusters.in_turn(named, partial(_show, request, is_named=True), header=header)
+        else:
+            _show(request, controller())
+            status = 0
         period_s = request.options.get("iterate")
         if period_s is None:
-            return 0
+            return status
         print(flush=True)
         time.sleep(int(period_s))
 
@@ -106,32 +114,35 @@ def understand(argv: list[str]) -> Request:
     return understood(options | dict(given))
 
 
-def _show(request: Request, controller: Controller) -> None:
+def _show(request: Request, controller: Controller, *, is_named: bool = False) -> None:
     if request.has("reservation"):
         from flurm.client.scontrol.reservations import listing
 
         listing(controller, header=not request.has("noheader"))
         return
     flags = int(ShowFlag.ALL) if request.has("all") else 0
-    parts, nodes = _load(controller, flags)
+    is_wide = clusters.wants_federation("sinfo", request.options, controller)
+    members = clusters.with_siblings(controller) if is_wide else []
+    try:
+        answers = federation.from_all(members or [controller], lambda each: _load(each, flags))
+    except Refused as error:
+        raise CommandError(f"slurm_load_partitions: {error}") from error
     if request.has("json") or request.has("yaml"):
         from flurm.client.json_out import nodes_document, print_document
 
+        parts, nodes = answers[0][1]
         print_document(nodes_document(nodes, parts), as_yaml=request.has("yaml"))
         return
     if request.has("long") and not request.has("noheader"):
         print(clock(time.time()))
-    for line in lines(request, parts, nodes):
+    by_cluster = {each.cluster if members or is_named else None: answer for each, answer in answers}
+    for line in _lines(request, by_cluster, is_federation=bool(members)):
         print(line)
 
 
-def _load(controller: Controller, flags: int) -> tuple[list[PartitionInfo], list[NodeInfo]]:
-    try:
-        parts = controller.fetch(
-            PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, PartitionInfoRequest(show_flags=flags)
-        ).partition_array
-    except Refused as error:
-        raise CommandError(f"slurm_load_partitions: {error}") from error
+def _load(controller: Controller, flags: int) -> Loaded:
+    asked = PartitionInfoRequest(show_flags=flags)
+    parts = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, asked).partition_array
     try:
         return parts, load_nodes(controller, flags | ShowFlag.ALL)
     except Refused as error:
@@ -140,12 +151,22 @@ def _load(controller: Controller, flags: int) -> tuple[list[PartitionInfo], list
 
 def lines(request: Request, parts: Sequence[PartitionInfo], nodes: Sequence[NodeInfo]) -> list[str]:
     """What is printed below the date line."""
-    wanted = [part for part in parts if request.partitions is None or part.name in request.partitions]
+    return _lines(request, {None: (parts, nodes)})
+
+
+def _lines(request: Request, by_cluster: Mapping[str | None, Loaded], *, is_federation: bool = False) -> list[str]:
+    """Nodes of different clusters share no line."""
     kind = _kind(request)
-    columns = _columns(request, kind, nodes)
+    every_node = [node for _, nodes in by_cluster.values() for node in nodes]
+    usual = _FORMATS[kind].replace("%9P ", "%9P %8V ") if is_federation and kind != "summary" else _FORMATS[kind]
+    columns = _columns(request, usual, every_node)
     by_node = request.has("Node")
     alike = nodes_alike(columns, by_node=by_node, exact=request.has("exact"))
-    groups = group_nodes(wanted, nodes, request.shows, alike, parts_alike(columns, by_node=by_node))
+    groups = []
+    for name, (parts, nodes) in by_cluster.items():
+        wanted = [part for part in parts if request.partitions is None or part.name in request.partitions]
+        its = group_nodes(wanted, nodes, request.shows, alike, parts_alike(columns, by_node=by_node))
+        groups += [replace(group, cluster=name) for group in its]
     if by_node or request.has("list_reasons"):
         groups = [group for group in groups if group.nodes]
     order = request.options.get("sort")
@@ -164,7 +185,7 @@ def _kind(request: Request) -> str:
     return "long" if long else "short"
 
 
-def _columns(request: Request, kind: str, nodes: Sequence[NodeInfo]) -> list[Column]:
+def _columns(request: Request, usual: str, nodes: Sequence[NodeInfo]) -> list[Column]:
     if (words := request.options.get("Format")) is not None:
         if words.lower() == "all":
             return every_field(LETTERS, "|")
@@ -172,5 +193,5 @@ def _columns(request: Request, kind: str, nodes: Sequence[NodeInfo]) -> list[Col
     text = request.options.get("format")
     if text is None:
         widest = max([len(node.name or "") for node in nodes] + [9])
-        text = _FORMATS[kind].replace("%N|", f"%{widest}N ")
+        text = usual.replace("%N|", f"%{widest}N ")
     return short_format(text, LETTERS, _COMPLAINT)

@@ -141,7 +141,7 @@ LETTERS = {
     "u": _node("USER", lambda node: _reason_user(node, long=False), "Unknown"),
     "U": _node("USER", lambda node: _reason_user(node, long=True), "Unknown"),
     "v": _node("VERSION", lambda node: node.version or "N/A", "N/A"),
-    "V": _field("CLUSTER", lambda group: "N/A"),
+    "V": _field("CLUSTER", lambda group: group.cluster or "N/A"),
     "w": _number("WEIGHT", lambda node: node.weight),
     "X": _SOCKETS,
     "Y": _CORES,

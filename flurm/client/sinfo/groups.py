@@ -24,6 +24,7 @@ class Group(msgspec.Struct):
     part: PartitionInfo
     part_index: int
     nodes: list[NodeInfo] = []
+    cluster: str | None = None
 
     @property
     def first(self) -> NodeInfo | None:
@@ -145,6 +146,7 @@ _ORDERS: dict[str, Callable[[Group], Any]] = {
     "T": _of_first(lambda node: node.node_state),
     "u": _of_first(lambda node: node.reason_uid),
     "U": _of_first(lambda node: node.reason_uid),
+    "V": lambda group: group.cluster or "",
     "w": _of_first(lambda node: node.weight),
     "X": _of_first(lambda node: node.sockets),
     "Y": _of_first(lambda node: node.cores),

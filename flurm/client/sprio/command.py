@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping
 from operator import itemgetter
 from typing import Any
 
-from flurm.client import texts
+from flurm.client import clusters, federation, texts
 from flurm.client.accounting.asking import parts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -20,6 +20,10 @@ from protocol.messages.stats import PriorityFactorsObject as Row
 __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
+    takes("clusters", "M", "clusters", "cluster"),
+    flag("federation"),
+    flag("local"),
+    flag("sibling"),
     takes("format", "o"),
     takes("jobs", "j"),
     flag("long", "l"),
@@ -35,7 +39,7 @@ _FACTORS = {
     "P": ("PARTITION", "part"), "Q": ("QOS", "qos"),
 }  # fmt: skip
 _HEADINGS = {
-    "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
+    "c": "CLUSTER", "i": "JOBID", "r": "PARTITION", "u": "USER", "Y": "PRIORITY", "y": "PRIORITY",
     "S": "SITE", "N": "NICE", "T": "TRES", "t": "TRES",
     **{each: title for letter, (title, _) in _FACTORS.items() for each in (letter, letter.lower())},
 }  # fmt: skip
@@ -45,11 +49,10 @@ _LONG = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a line for each job and partition, or the weights."""
     options = dict(parse("sprio", OPTIONS, argv)[0])
+    asked = clusters.one("sprio", options, controller)()
     try:
-        config: Any = controller().ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
-        answer = controller().fetch(
-            PriorityFactorsResponse, MessageType.REQUEST_PRIORITY_FACTORS, PriorityFactorsRequest()
-        )
+        config: Any = asked.ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
+        found = _load(asked, options)
     except Refused as error:
         raise CommandError(f"sprio: error: {error}") from error
     if config.priority_type != "priority/multifactor":
@@ -59,7 +62,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         )
     weights = {letter: getattr(config, f"priority_weight_{name}") for letter, (_, name) in _FACTORS.items()}
     weights["T"] = config.priority_weight_tres or ""
-    rows = _chosen([_values(each, weights) for each in answer.priority_factors_list or ()], options)
+    rows = _chosen([_values(each, weights) | {"c": name} for name, each in found], options)
     if "weights" in options:
         rows = [{"i": "Weights", "S": 1, **weights, **{letter.lower(): each for letter, each in weights.items()}}]
     columns = short_format(
@@ -72,9 +75,30 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
+def _load(controller: Controller, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:
+    """Each with its cluster; of a job that waits on several the first, unless all are wanted."""
+    members = clusters.with_siblings(controller) if clusters.wants_federation("sprio", options, controller) else []
+    asked, kind = PriorityFactorsRequest(), MessageType.REQUEST_PRIORITY_FACTORS
+    answers = federation.from_all(
+        members or [controller], lambda each: each.fetch(PriorityFactorsResponse, kind, asked)
+    )
+    found: dict[object, tuple[str, Row]] = {}
+    for each, answer in answers:
+        for row in answer.priority_factors_list or ():
+            if each is answers[0][0] or federation.is_federated(row.job_id):
+                key = row.job_id, row.partition, _shows_siblings(options) and each.cluster
+                found.setdefault(key, (f"{each.cluster}" if members else "(null)", row))
+    return list(found.values())
+
+
+def _shows_siblings(options: Mapping[str, str | None]) -> bool:
+    return "sibling" in options or "SPRIO_SIBLING" in os.environ
+
+
 def _format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
     used = "".join(f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight)
     usual = _LONG if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{used}"
+    usual = usual.replace("%9r", "%9r %.8c") if _shows_siblings(options) else usual
     usual = usual.translate(str.maketrans("YABFJPQT", "yabfjpqt")) if "norm" in options else usual
     return options.get("format") or os.environ.get("SPRIO_FORMAT") or usual
 

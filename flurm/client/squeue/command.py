@@ -6,10 +6,11 @@ import os
 import sys
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 
 import msgspec
 
-from flurm.client import clusters
+from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_pending
@@ -30,7 +31,6 @@ from flurm.client.texts import clock
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.hostlist import expand, fold_sorted
 from protocol.messages import (
-    JobIdRequest,
     JobInfo,
     JobInfoRequest,
     JobInfoResponse,
@@ -92,6 +92,8 @@ _ENVIRONMENT = {
     "SQUEUE_PARTITION": "partitions",
     "SQUEUE_PRIORITY": "priority",
     "SQUEUE_QOS": "qos",
+    "SQUEUE_LOCAL": "local",
+    "SQUEUE_SIBLING": "sibling",
     "SQUEUE_SORT": "sort",
     "SQUEUE_STATES": "states",
     "SQUEUE_USERS": "users",
@@ -123,12 +125,16 @@ class Request(msgspec.Struct):
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print what was asked for and return the exit status."""
     request = understand(argv)
-    clusters.check("squeue", request.text("clusters"), controller)
     period_s = request.text("iterate")
     while True:
-        _show(request, controller(), View(time.time(), keeps_units=request.has("noconvert")))
+        if named := clusters.named("squeue", request.options, controller):
+            is_text = not (request.has("json") or request.has("yaml"))
+            status = clusters.in_turn(named, partial(_show, request, is_named=True), header=request.header and is_text)
+        else:
+            _show(request, controller())
+            status = 0
         if period_s is None:
-            return 0
+            return status
         print(flush=True)
         time.sleep(int(period_s))
 
@@ -196,8 +202,11 @@ def _step_selectors(text: str) -> list[JobSelector]:
     return _selectors(text)
 
 
-def _show(request: Request, controller: Controller, view: View) -> None:
-    if request.filter.nodes is not None:
+def _show(request: Request, controller: Controller, *, is_named: bool = False) -> None:
+    view = View(time.time(), keeps_units=request.has("noconvert"))
+    is_wide = clusters.wants_federation("squeue", request.options, controller)
+    members = (clusters.with_siblings(controller) if is_wide else None) or [controller]
+    if request.filter.nodes is not None and not is_named and not members[1:]:
         _check_nodes(request.filter.nodes, controller)
     if request.text("json") or request.text("yaml"):
         from flurm.client.documents import Printer
@@ -211,12 +220,14 @@ def _show(request: Request, controller: Controller, view: View) -> None:
         from flurm.client.json_out import jobs_document, print_document
 
         everything = Request({"all": None, "details": None}, Filter())
-        print_document(jobs_document(_load_jobs(everything, controller)), as_yaml=request.has("yaml"))
+        print_document(jobs_document(_load_jobs(everything, members)), as_yaml=request.has("yaml"))
         return
     if request.has("steps"):
-        lines = render(*step_lines(request, _load_steps(request, controller), view), header=request.header)
+        lines = render(*step_lines(request, _load_steps(request, members), view), header=request.header)
     else:
-        lines = render(*job_lines(request, _load_jobs(request, controller), view), header=request.header)
+        lines = render(
+            *job_lines(request, _load_jobs(request, members, is_named=is_named), view), header=request.header
+        )
     if request.has("long") and request.header:
         print(clock(view.now_s))
     for line in lines:
@@ -273,31 +284,36 @@ def _show_flags(request: Request) -> int:
     return int(ShowFlag.LOCAL | more)
 
 
-def _load_jobs(request: Request, controller: Controller) -> list[JobInfo]:
-    flags = _show_flags(request)
-    selectors, users = request.filter.selectors, request.filter.users
+def _load_jobs(request: Request, members: list[Controller], *, is_named: bool = False) -> list[JobInfo]:
+    selectors, every_copy = request.filter.selectors, request.has("sibling")
     try:
         if selectors is not None and len(selectors) == 1:
-            one = JobIdRequest(job_id=selectors[0].job_id, show_flags=flags)
-            return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, one).jobs
-        if users is not None and len(users - {NO_VAL}) == 1:
-            (uid,) = users - {NO_VAL}
-            mine = UserJobsRequest(user_id=uid, show_flags=flags)
-            return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, mine).jobs
-        everything = JobInfoRequest(show_flags=flags)
-        return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, everything).jobs
+            is_local, flags = is_named or request.has("local"), _show_flags(request)
+            return federation.job(selectors[0].job_id, members[0], flags, is_local=is_local, every_copy=every_copy)
+        return federation.jobs_of(members, partial(_jobs_of, request), every_copy=every_copy)
     except Refused as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
 
 
-def _load_steps(request: Request, controller: Controller) -> list[StepInfo]:
+def _jobs_of(request: Request, controller: Controller) -> list[JobInfo]:
+    flags, users = _show_flags(request), request.filter.users
+    if users is not None and len(users - {NO_VAL}) == 1:
+        (uid,) = users - {NO_VAL}
+        mine = UserJobsRequest(user_id=uid, show_flags=flags)
+        return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_USER_INFO, mine).jobs
+    return controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, JobInfoRequest(show_flags=flags)).jobs
+
+
+def _load_steps(request: Request, members: list[Controller]) -> list[StepInfo]:
     step_id = StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
     selectors = request.filter.selectors
     if selectors is not None and len(selectors) == 1:
         step_id.job_id = selectors[0].job_id
     asked = StepInfoRequest(step_id=step_id, show_flags=_show_flags(request))
     try:
-        return controller.fetch(StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, asked).job_steps
+        kind = MessageType.REQUEST_JOB_STEP_INFO
+        answers = federation.from_all(members, lambda each: each.fetch(StepInfoResponse, kind, asked))
+        return [step for _, answer in answers for step in answer.job_steps]
     except Refused as error:
         raise CommandError(f"slurm_load_job_steps error: {error}") from error
 

@@ -47,12 +47,16 @@ def sort_steps(items: Sequence[Any], order: str, view: View) -> list[Any]:
 
 def _sorted(items: Sequence[Any], order: str, view: View, keys: Mapping[str, Key], *, strict: bool = True) -> list[Any]:
     result = list(items)
-    for sign, letter in reversed(re.findall(r"([+-]?)([^-+,\s])", order.replace("cluster", ""))):
-        if (key := keys.get(letter)) is not None:
+    for sign, letter in reversed(re.findall(r"([+-]?)(cluster|[^-+,\s])", order)):
+        if (key := _cluster if letter == "cluster" else keys.get(letter)) is not None:
             result = _by([(key(item, view), item) for item in result], reverse=sign == "-")
         elif strict:
             raise CommandError(f"squeue: error: Invalid sort specification: {letter}")
     return result
+
+
+def _cluster(item: Any, view: View) -> str:
+    return item.cluster or ""
 
 
 def _by(keyed: Sequence[tuple[Any, Any]], *, reverse: bool) -> list[Any]:

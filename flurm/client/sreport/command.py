@@ -10,11 +10,11 @@ from operator import itemgetter
 from typing import Any
 
 from flurm.accounting.periods import day_of
-from flurm.client import texts
+from flurm.client import clusters, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import Accounts, accounts, moment, parts
 from flurm.client.connection import Controller
-from flurm.client.options import parse, takes
+from flurm.client.options import flag, parse, takes
 from flurm.core.records.registry import ENERGY
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
@@ -22,7 +22,14 @@ from protocol.dbd_constants import AssocCondFlag
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = (*table.LAYOUTS, takes("unit", "t"), takes("tres", "T"), takes("cluster", "M"))
+OPTIONS = (
+    *table.LAYOUTS,
+    takes("unit", "t"),
+    takes("tres", "T"),
+    takes("clusters", "M", "cluster", "clusters"),
+    flag("federation"),
+    flag("local"),
+)
 _UNITS = {"Seconds": 1, "Minutes": 60, "Hours": 3600}
 _TIMES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "Idle": "idle", "Planned": "plan"}
 _WIDTHS = {"Cluster": 9, "Account": 15, "Login": 9, "Proper Name": 15, "TRES Name": 14}
@@ -33,7 +40,9 @@ Row = dict[str, Any]
 class _Report:
     """What was asked for; each report gives its rows."""
 
-    def __init__(self, asked: Accounts, options: dict[str, str | None], words: list[str]) -> None:
+    def __init__(
+        self, asked: Accounts, options: dict[str, str | None], words: list[str], federation: wire.DbFederation | None
+    ) -> None:
         keys = {name: name for name in ("start", "end", "accounts", "users", "clusters", "format", "topcount")}
         self.said = {
             table.named(key, keys, "option"): value for key, _, value in (each.partition("=") for each in words)
@@ -43,16 +52,30 @@ class _Report:
         self.end_s = moment(self.said.get("end")) or day_of(now_s)
         self.unit = table.named(options.get("unit") or "minutes", {name: name for name in _UNITS}, "unit")
         self._kinds = [asked.id_of("tres", each) for each in parts(options.get("tres") or "cpu")]
-        clusters = parts(self.said.get("clusters") or options.get("cluster")) or [asked.cluster]
+        names = parts(self.said.get("clusters") or options.get("clusters")) or [asked.cluster]
+        self._federation = None if "clusters" in self.said else federation
+        if self._federation is not None:
+            names = [each.name for each in self._federation.cluster_list or ()]
         self._cond: Row = {"usage_start": self.start_s, "usage_end": self.end_s, "with_usage": 1, "with_deleted": 1}
-        self._cond["cluster_list"] = None if clusters == ["all"] else clusters
+        self._cond["cluster_list"] = None if names == ["all"] else names
 
     def _sum(self, record: Any, kind: int, *what: str) -> int:
         periods = [each for each in record.accounting_list or () if each.tres_rec.id == kind]
         return round(sum(getattr(each, f"{one}_secs") for each in periods for one in what) / _UNITS[self.unit])
 
+    def _merged(self, rows: list[Row]) -> list[Row]:
+        """A federation is reported as one cluster."""
+        if self._federation is None:
+            return rows
+        sums: dict[tuple[object, ...], Row] = {}
+        for row in (each | {"Cluster": f"FED:{self._federation.name}"} for each in rows):
+            amounts = {title: value for title, value in row.items() if isinstance(value, int)}
+            key = tuple(value for title, value in row.items() if title not in amounts)
+            sums[key] = row | {title: value + sums.get(key, {}).get(title, 0) for title, value in amounts.items()}
+        return list(sums.values())
+
     def utilization(self) -> list[Row]:
-        return [
+        rows = [
             {
                 "Cluster": each.name,
                 "TRES Name": self.asked.tres[kind],
@@ -63,12 +86,13 @@ class _Report:
             for kind in self._kinds
             if each.accounting_list
         ]
+        return self._merged(rows)
 
     def by_account(self) -> list[Row]:
         flags = AssocCondFlag.WITH_USAGE | AssocCondFlag.WITH_DELETED | AssocCondFlag.SUB_ACCTS
         cond = wire.DbAssocCond(parts(self.said.get("accounts")), with_sub_accts=1, flags=flags, **self._cond)
         cond.user_list = parts(self.said.get("users")) or None
-        return [
+        rows = [
             {"Cluster": each.cluster, "Account": each.acct, "Login": each.user, "Proper Name": _proper_name(each.user)}
             | {
                 "TRES Name": self.asked.tres[kind],
@@ -79,6 +103,7 @@ class _Report:
             for kind in self._kinds
             if each.accounting_list
         ]
+        return self._merged(rows)
 
     def by_user(self) -> list[Row]:
         return sorted((row for row in self.by_account() if row["Login"]), key=lambda row: (-row["Used"], row["Login"]))
@@ -110,7 +135,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     options, (area, name) = dict(given), [*words, "", ""][:2]
     with accounts("sreport", controller()) as asked:
         make, before, behind = table.named(name, table.named(area, REPORTS, "report"), "report")
-        report = _Report(asked, options, words[2:])
+        is_wide = clusters.wants_federation("sreport", options, controller())
+        report = _Report(asked, options, words[2:], asked.federation() if is_wide else None)
         rows = make(report)
         usual = f"{before},tres,{behind}" if "tres" in options else f"{before},{behind.replace('used', 'used,energy')}"
         titles = rows[0] if rows else (*_WIDTHS, *_TIMES, "Reported", "Used", "Energy")

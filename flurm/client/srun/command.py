@@ -62,13 +62,15 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if "pty" in options and not os.isatty(0):
         voice.complain("Not using a pseudo-terminal, disregarding --pty option")
         options = {name: value for name, value in options.items() if name != "pty"}
-    clusters.check("srun", options.get("clusters"), controller)
-    got = None
+    got = asked = None
     if (job_id := number(options, "jobid", voice)) is not None:
-        got = _job(job_id, controller(), voice)
+        asked = clusters.of_the_allocation(dict(given), controller)
+        got = _job(job_id, asked, voice)
         options = step.within(got, options, dict(given), voice)
     options = with_enough_tasks(options, voice)
-    srun = _Srun(described(options, Path(command[0]).name, argv, voice), command, options, controller(), voice)
+    job = described(options, Path(command[0]).name, argv, voice)
+    asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), [job], controller)
+    srun = _Srun(job, command, options, asked, voice)
     return ends.exit_status(srun.alone() if got is None else srun.within(got))
 
 

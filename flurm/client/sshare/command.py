@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from functools import partial
 
-from flurm.client import texts
+from flurm.client import clusters, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
 from flurm.client.accounting.table import Column
@@ -26,6 +27,7 @@ OPTIONS = (
     takes("users", "u"),
     takes("accounts", "A"),
     takes("format", "o"),
+    takes("clusters", "M", "clusters", "cluster"),
 )
 _USUAL = "account,user,rawshares,normshares,rawusage,effectvusage,fairshare"
 
@@ -51,18 +53,24 @@ COLUMNS = (
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print the accounts, and the user's own places in them."""
     options = dict(parse("sshare", OPTIONS, argv)[0])
+    if named := clusters.named("sshare", options, controller):
+        return clusters.in_turn(named, partial(_show, options), header=not options.keys() & {"json", "yaml"})
+    return _show(options, controller())
+
+
+def _show(options: dict[str, str | None], controller: Controller) -> int:
     users = None if "all" in options else parts(options.get("users")) or [texts.user_name(os.getuid())]
     if options.keys() & {"json", "yaml"}:
         from flurm.client.documents import Printer
 
         whose = {"users": users, "accounts": options.get("accounts")}
-        return Printer("sshare", options, controller()).answer("shares", whose)
+        return Printer("sshare", options, controller).answer("shares", whose)
     depths: dict[str | None, int] = {}
     account = Column("Account", -20, lambda r: " " * depths.get(r.parent, 0) + (r.parent if r.user else r.name))
     try:
         columns = table.chosen(options.get("format") or _USUAL, (account, *COLUMNS))
         request = SharesRequest(parts(options.get("accounts")) or None, users)
-        rows = controller().fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request).assoc_shares_list or []
+        rows = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request).assoc_shares_list or []
     except (Refused, ValueError) as error:
         raise CommandError(f"sshare: error: {error}") from error
     rows = [row for row in rows if row.user or "Users" not in options]

@@ -10,6 +10,7 @@ from functools import partial
 
 import msgspec
 
+from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps import x11
@@ -44,6 +45,7 @@ def obtain(
     inbox.catch(*ENDING)
     inbox.display = partial(x11.connect, job) if job.x11 else None
     asked = msgspec.structs.replace(job, environment=[], alloc_resp_port=inbox.port, immediate=int(patience_s == 1))
+    asked.origin_cluster = controller.config.cluster_name.lower()
     got = controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked)
     voice.tell(got.job_submit_user_msg)
     try:
@@ -53,6 +55,7 @@ def obtain(
             voice.tell(f"job {got.job_id} queued and waiting for resources")
             got = _granted(got.job_id, controller, inbox, voice, time.monotonic() + (patience_s or float("inf")))
             voice.tell(f"job {got.job_id} has been allocated resources")
+        _follow(got, controller)
         while not _is_ready(got.job_id, controller):
             _wait(got.job_id, inbox, voice, time.monotonic() + 0.2)
     except (Refused, CommandError):
@@ -62,10 +65,9 @@ def obtain(
 
 
 def look_up(job_id: int, controller: Controller) -> wire.Allocation:
-    """What a running job has. Raises Refused."""
-    return controller.fetch(
-        wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, wire.AllocationInfoRequest(job_id)
-    )
+    """What a running job has; `controller` is then that of the cluster where it runs. Raises Refused."""
+    asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
+    return _follow(controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, asked), controller)
 
 
 def give_back(job_id: int, wait_status: int, controller: Controller, voice: Voice) -> None:
@@ -99,8 +101,17 @@ def variables_of(got: wire.Allocation, controller: Controller) -> dict[str, str]
         "JOB_RESERVATION": got.resv_name, "CLUSTER_NAME": controller.cluster, "CONF": controller.config.slurm_conf,
         memory: got.pn_min_memory & ~MEM_PER_CPU,
     }  # fmt: skip
+    if controller.is_remote:
+        told["WORKING_CLUSTER"] = clusters.working_cluster(controller)
     given = dict(each.split("=", 1) for each in got.environment if each and "=" in each)
     return given | {f"SLURM_{name}": str(value) for name, value in told.items() if value}
+
+
+def _follow(got: wire.Allocation, controller: Controller) -> wire.Allocation:
+    """A job of a federation may have started on a sibling."""
+    if got.has_working_cluster_rec:
+        controller.turn_to(got.working_cluster_rec)
+    return got
 
 
 def _granted(job_id: int, controller: Controller, inbox: Inbox, voice: Voice, until_s: float) -> wire.Allocation:

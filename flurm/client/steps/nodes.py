@@ -65,7 +65,8 @@ class Nodes:
             return dict(zip(self.names, answers, strict=True))
 
     def _address(self, name: str) -> tuple[str, int]:
-        if (node := self._controller.config.node(name)) is not None and node.state.upper() != "CLOUD":
+        node = None if self._controller.is_remote else self._controller.config.node(name)
+        if node is not None and node.state.upper() != "CLOUD":
             return node.address or node.hostname or name, node.port
         told = self._told_of(name)
         return told.node_addr or told.node_hostname or name, told.port

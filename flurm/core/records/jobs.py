@@ -145,6 +145,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """Where somebody waits for the allocation of a job without a script."""
     notice_port: int = 0
     """Where he hears of its end."""
+    origin_cluster: str | None = None
+    """The cluster on which he sits, where that is another one."""
     x11: X11 | None = None
     protocol_version: int = 0
     """Wire version of the submission; callbacks to the submitter use it."""
