@@ -24,11 +24,11 @@ _ID = re.compile(r"\b([12]00\d\d|\d{8,9})\b")
 _MOMENT = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d")
 
 
-def members(alpha: str, beta: str, controllers: int = 1) -> list[Member]:
-    """The clusters of all stories, by what they run; `controllers` are beta's."""
+def members(alpha: str, beta: str) -> list[Member]:
+    """The clusters of all stories, by what they run."""
     return [
         Member("alpha", alpha, conf=(*_PRIORITIES, "FirstJobId=10001")),
-        Member("beta", beta, controllers, nodes=2, conf=(*_PRIORITIES, "FirstJobId=20001")),
+        Member("beta", beta, nodes=2, conf=(*_PRIORITIES, "FirstJobId=20001")),
     ]
 
 

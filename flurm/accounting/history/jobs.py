@@ -67,6 +67,8 @@ class _Search:
         query = sa.select(job.jobid, job.submit, job.cluster, job.end_state).where(*conditions(self._cond, self._draft))
         wants_all = bool(self._cond.flags & (JobCondFlag.DUP | JobCondFlag.RUNAWAY))
         for jobid, submit, cluster, state in sorted(map(tuple, self._connection.execute(query))):
+            if state == JobStateFlag.REVOKED and not wants_all:  # another cluster of the federation has run it
+                continue
             last[jobid, cluster, (wants_all or state == JobStateFlag.RESIZING) and submit] = jobid, submit, cluster
         return list(last.values())
 

@@ -1,0 +1,57 @@
+"""Where FLURM's commands send a job, and which of its copies they show."""
+
+import pytest
+
+from flurm.client import clusters, federation
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError, Refused
+from protocol import messages as w
+from protocol.constants import JobState, JobStateFlag
+from protocol.errno import Errno
+
+FEDERATED = 1 << 26 | 7
+
+
+class Answering(Controller):
+    def __init__(self, name, answer, *, is_remote=True, federation=""):
+        super().__init__([], None, cluster=name)
+        self.answer, self.is_remote, self.federation, self.asked = answer, is_remote, federation, 0
+
+    def ask(self, *request, **how):
+        self.asked += 1
+        if isinstance(self.answer, Refused):
+            raise self.answer
+        return self.answer
+
+
+def starting(name, at_s, preempts=None, **more):
+    return Answering(name, w.WillRunResponse(start_time=at_s, preemptee_job_id=preempts), **more)
+
+
+def chosen(*found):
+    return clusters.choose("sbatch", found, [w.JobDescription()], None).cluster
+
+
+def test_a_job_goes_where_it_starts_first_then_where_it_preempts_least_then_home():
+    assert chosen(starting("home", 20, is_remote=False), starting("far", 10, [1, 2])) == "far"
+    assert chosen(starting("home", 10, [1], is_remote=False), starting("far", 10)) == "far"
+    assert chosen(starting("far", 10), starting("home", 10, is_remote=False)) == "home"
+
+
+def test_the_first_of_a_federation_that_answers_speaks_for_it():
+    away = Answering("a", Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR), federation="f")
+    last = starting("c", 5, federation="f")
+    assert (chosen(away, starting("b", 10, federation="f"), last), last.asked) == ("b", 0)
+    with pytest.raises(CommandError, match="Can't run on any"):
+        chosen(away, away)
+
+
+def test_of_a_job_the_copy_that_runs_is_shown_and_nothing_of_a_siblings_own_past():
+    revoked = w.JobInfo(job_id=FEDERATED, job_state=JobState.PENDING | JobStateFlag.REVOKED)
+    running, here, there = (
+        w.JobInfo(job_id=FEDERATED, job_state=JobState.RUNNING),
+        *(w.JobInfo(job_id=n) for n in (1, 2)),
+    )
+    members = [Answering("a", [revoked, here]), Answering("b", [there, running])]
+    assert federation.jobs_of(members, Answering.ask) == [running, here]
+    assert federation.jobs_of(members, Answering.ask, every_copy=True) == [revoked, here, running]
