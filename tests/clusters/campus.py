@@ -192,7 +192,9 @@ class Campus(Office):
             f'{{ name = "{each}", host = "{host}", port = {port}, raft_port = {port - 1} }}'
             for each, host in addresses.items()
         )
-        text += _toml({"controller_name": name, "slurmctld_host": addresses[name]} | files | CALM)
+        text += _toml(
+            {"controller_name": name, "slurmctld_host": addresses[name], "raft_port": port - 1} | files | CALM
+        )
         return f"{text}controllers = [{all_of_them}]\n"
 
     def _slurm_conf(self, member: Member, directory: str) -> str:
