@@ -89,7 +89,7 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacct -S never", "Invalid time"),
         ("sacctmgr -i delete user", "name the"),
         ("sacctmgr -i delete user bob account=", "names nothing"),
-        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS alone"),
+        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, features"),
         ("sreport job sizes", "there are cluster, user"),
     ],
 )

@@ -4,7 +4,7 @@ import re
 
 import pytest
 
-from tests.accounting.office import REPO
+from tests.accounting.office import REPO, Cast, Office
 from tests.clusters.campus import FLURM, NEWER, OLDER, Campus, Member
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
@@ -75,3 +75,14 @@ def test_the_manuals_two_clusters_run_as_they_stand():
         assert typed(first).endswith("on cluster north\n")
         typed("until squeue -h -t running | grep -q wrap; do sleep 0.1; done")
         assert typed(second) == "south\n"
+
+
+def test_our_sreport_reports_a_federation_as_slurms_does():
+    with Office(Cast("flurmdbd", "sqlite", "slurmctld"), nodes=()) as office:
+        office.does("sacctmgr -i add account physics,biology; sacctmgr -i add user alice,bob account=physics")
+        office.does("python -m tests.accounting.past 24.11; sacctmgr -i rollup 2024-01-30 2024-02-03")
+        office.does("sacctmgr -i add federation far clusters=testc")
+        office.until("scontrol show federation | grep -q far")
+        for report in ("utilization", "AccountUtilizationByUser"):
+            command = f"sreport -nP --federation cluster {report} start=2024-01-30 end=2024-02-03"
+            assert office.does(f"flurm {command}") == office.does(command) != ""
