@@ -19,7 +19,7 @@ from flurm.net import rpc
 from protocol.constants import NO_VAL, NOBODY, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import BuildInfoResponse, DbCluster, JobDescription, Reroute, ReturnCode
+from protocol.messages import BuildInfoResponse, DbCluster, JobDescription, JobDescriptionList, Reroute, ReturnCode
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -81,7 +81,8 @@ class AnyRelease(Controller):
         try:
             answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
         except Refused as error:
-            if error.unreachable and address is None and self._has_moved():
+            may_be_repeated = not isinstance(record, JobDescription | JobDescriptionList)
+            if error.unreachable and address is None and self._has_moved() and may_be_repeated:
                 return self._ask(msg_type, record, address, version)
             if error.number in _NOT_UNDERSTOOD and self.version is None:
                 self.version = self._understood()

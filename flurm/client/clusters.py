@@ -44,9 +44,9 @@ def named(program: str, options: Options, home: Home) -> list[Controller]:
     text = options.get("clusters") or os.environ.get(_VARIABLE)
     if not text:
         return []
-    from flurm.config.accounting import accounting_of
+    from flurm.config.accounting import keeper_of
 
-    if not accounting_of(home().config).is_named:
+    if home().config.accounting_storage_type is None or keeper_of(home().config) == "nobody":
         check(program, options.get("clusters"), home)
         return []
     found = [home().of_cluster(each) for each in _registered(program, text, home())]
@@ -131,12 +131,10 @@ def with_siblings(controller: Controller) -> list[Controller]:
 def addresses_now(controller: Controller) -> list[tuple[str, int]]:
     """Where the accounting daemon has that cluster's controller; nowhere where it does not say."""
     try:
-        return [
-            (each.control_host or "", each.control_port)
-            for each in _registered("", controller.cluster or "", controller)
-        ]
+        found = _registered("flurm", controller.cluster or "", controller)
     except CommandError:
         return []
+    return [(each.control_host or "", each.control_port) for each in found]
 
 
 def check(program: str, given: str | None, home: Home) -> None:

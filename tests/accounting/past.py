@@ -39,11 +39,12 @@ def used(scale):
 
 
 class Controller:
-    def __init__(self, release):
+    def __init__(self, release, cluster="testc"):
         signer = Signer(MungeKey(Path(MUNGE_KEY).read_bytes()), 0, 0)
-        init = w.PersistInit(cluster_name="testc", persist_type=PersistType.DBD)
+        init = w.PersistInit(cluster_name=cluster, persist_type=PersistType.DBD)
         self.ask = Connection(("127.0.0.1", 6819), init, signer, version=versions.by_name(release)).ask
-        self.ids = {(each.user, each.acct): each.id for each in self.ask(Dbd.DBD_GET_ASSOCS, w.DbAssocCond()).items}
+        own = w.DbAssocCond(cluster_list=[cluster])
+        self.ids = {(each.user, each.acct): each.id for each in self.ask(Dbd.DBD_GET_ASSOCS, own).items}
         self.numbers = iter(range(1000, 2000) if release != "22.05" else [0] * 1000)
 
     def node(self, name, down, up, reason):
@@ -86,8 +87,8 @@ class Controller:
             self.ask(Dbd.DBD_JOB_COMPLETE, w.DbdJobComplete(**same, **key, **place, **over))
 
 
-def main(release):
-    c = Controller(release)
+def main(release, cluster="testc"):
+    c = Controller(release, cluster)
     for hour, nodes in ((0, 4), (60.5, 5)):
         try:
             tres = f"1={4 * nodes},2={1000 * nodes},3=0,4={nodes},5={4 * nodes}"
@@ -113,7 +114,7 @@ def main(release):
     c.job(10, "bob/biology", (55, 55, 56, None), RUNNING, 2)
     c.job(11, "bob/biology", (57, None, None, None), PENDING)
     c.job(12, "bob/nowhere", (58, 58, 58, 59), COMPLETED)
-    held = {"cluster": "testc", "nodes": "n3", "node_inx": "2", "tres_str": "1=4"}
+    held = {"cluster": cluster, "nodes": "n3", "node_inx": "2", "tres_str": "1=4"}
     whose = f",{c.ids['alice', 'physics']},{c.ids['bob', 'physics']},"
     c.ask(Dbd.DBD_ADD_RESV, w.DbReservation(whose, id=1, name="class", time_start=at(62), time_end=at(65), **held))
     c.job(13, "alice/physics", (62, 62, 62.5, 63.5), COMPLETED, 2, resv_id=1)
@@ -124,4 +125,4 @@ def main(release):
 
 
 if __name__ == "__main__":
-    main(sys.argv[1])
+    main(*sys.argv[1:])

@@ -79,10 +79,13 @@ def test_the_manuals_two_clusters_run_as_they_stand():
 
 def test_our_sreport_reports_a_federation_as_slurms_does():
     with Office(Cast("flurmdbd", "sqlite", "slurmctld"), nodes=()) as office:
+        office.does("sacctmgr -i add cluster other")
         office.does("sacctmgr -i add account physics,biology; sacctmgr -i add user alice,bob account=physics")
-        office.does("python -m tests.accounting.past 24.11; sacctmgr -i rollup 2024-01-30 2024-02-03")
-        office.does("sacctmgr -i add federation far clusters=testc")
+        office.does("python -m tests.accounting.past 24.11; python -m tests.accounting.past 24.11 other")
+        office.does("sacctmgr -i rollup 2024-01-30 2024-02-03")
+        office.does("sacctmgr -i add federation far clusters=testc,other")
         office.until("scontrol show federation | grep -q far")
         for report in ("utilization", "AccountUtilizationByUser"):
             command = f"sreport -nP --federation cluster {report} start=2024-01-30 end=2024-02-03"
-            assert office.does(f"flurm {command}") == office.does(command) != ""
+            ours = office.does(f"flurm {command}")
+            assert ours == office.does(command) and ours.startswith("FED:far|")

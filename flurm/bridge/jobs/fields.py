@@ -165,6 +165,7 @@ ELSEWHERE = {
     "memory_per_cpu_mib": "one number on the wire for both kinds of memory",
     "memory_per_node_mib": "one number on the wire for both kinds of memory",
     "notice_port": "where an allocation's end is told",
+    "origin_cluster": "where an allocation is answered",
     "partitions": "a list; of a job that runs, one is shown",
     "protocol_version": "of the request",
     "requested_priority": "a priority of 0 holds",

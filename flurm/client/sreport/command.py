@@ -64,8 +64,8 @@ class _Report:
         return round(sum(getattr(each, f"{one}_secs") for each in periods for one in what) / _UNITS[self.unit])
 
     def _merged(self, rows: list[Row]) -> list[Row]:
-        """A federation is reported as one cluster."""
-        if self._federation is None:
+        """A federation is reported as one cluster, where several of its members have something to report."""
+        if self._federation is None or len({row["Cluster"] for row in rows}) < 2:
             return rows
         sums: dict[tuple[object, ...], Row] = {}
         for row in (each | {"Cluster": f"FED:{self._federation.name}"} for each in rows):

@@ -36,6 +36,10 @@ DIFFERING = (
         Key("BurstBufferType", TEXT, "bb_type", sets="burst_buffer_type"),
     ),
     *block(
+        State.ACTS, "FLURM's own commands know fed_display: see clusters.md",
+        Key("FederationParameters", TEXT, "fed_params", sets="federation_parameters"),
+    ),
+    *block(
         State.ACTS, "see resources.md",
         Key("AccountingStorageTRES", TEXT, default="cpu,mem,energy,node,billing,fs/disk,vmem,pages",
             sets="accounting_storage_tres"),
@@ -144,7 +148,6 @@ TAKEN = (
         Key("InteractiveStepOptions", TEXT, "interactive_step_opts", "--interactive --preserve-env --pty $SHELL",
             sets="interactive_step_options"),
         Key("KillOnBadExit", U16, "kill_on_bad_exit", sets="kill_on_bad_exit", told=ALWAYS, same=("0",)),
-        Key("FederationParameters", TEXT, "fed_params", sets="federation_parameters"),
         Key("LaunchParameters", TEXT, "launch_params", sets="launch_parameters"),
         Key("LaunchType", TEXT, "launch_type", "launch/slurm"),
         Key("MpiDefault", TEXT, "mpi_default", was("none"), sets="mpi_default"),
