@@ -22,9 +22,9 @@ if TYPE_CHECKING:
 
 __all__ = [
     "addresses_now",
-    "check",
     "choose",
     "federation_of",
+    "first_other",
     "in_turn",
     "named",
     "of_the_allocation",
@@ -47,7 +47,8 @@ def named(program: str, options: Options, home: Home) -> list[Controller]:
     from flurm.config.accounting import keeper_of
 
     if home().config.accounting_storage_type is None or keeper_of(home().config) == "nobody":
-        check(program, options.get("clusters"), home)
+        if other := first_other(text, home()):
+            raise _not_reached(program, other, bool(options.get("clusters")))
         return []
     found = [home().of_cluster(each) for each in _registered(program, text, home())]
     if not found:
@@ -137,13 +138,10 @@ def addresses_now(controller: Controller) -> list[tuple[str, int]]:
     return [(each.control_host or "", each.control_port) for each in found]
 
 
-def check(program: str, given: str | None, home: Home) -> None:
-    """For who stays with the own cluster. Raises CommandError where another one is named."""
-    if text := given or os.environ.get(_VARIABLE):
-        own = home().cluster
-        for name in text.split(","):
-            if own is not None and name not in (own, "all"):
-                raise _not_reached(program, name, bool(given))
+def first_other(given: str | None, home: Controller) -> str | None:
+    """For who stays with the own cluster: the first other one that `-M` or the variable names."""
+    names = (given or os.environ.get(_VARIABLE) or "").split(",")
+    return next((name for name in names if name and home.cluster and name not in (home.cluster, "all")), None)
 
 
 def _soonest(program: str, found: Sequence[Controller], jobs: Sequence[JobDescription]) -> Controller:

@@ -47,7 +47,8 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
         raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
     options = settled(weaker, dict(given))
-    clusters.check("sbatch", options.get("clusters"), lambda: controller)
+    if other := clusters.first_other(options.get("clusters"), controller):
+        raise CommandError(f"{script.name}: '{other}' is another cluster: sbatch alone submits there")
     return describe(options, script, submit_line, time.time())
 
 

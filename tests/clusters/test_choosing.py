@@ -2,9 +2,10 @@
 
 import pytest
 
-from flurm.client import clusters, federation
+from flurm.client import clusters, federation, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.sbatch.request import Script
 from protocol import messages as w
 from protocol.constants import JobState, JobStateFlag
 from protocol.errno import Errno
@@ -55,3 +56,8 @@ def test_of_a_job_the_copy_that_runs_is_shown_and_nothing_of_a_siblings_own_past
     members = [Answering("a", [revoked, here]), Answering("b", [there, running])]
     assert federation.jobs_of(members, Answering.ask) == [running, here]
     assert federation.jobs_of(members, Answering.ask, every_copy=True) == [revoked, here, running]
+
+
+def test_who_cannot_follow_a_job_elsewhere_refuses_a_script_that_names_another_cluster():
+    with pytest.raises(CommandError, match="'far' is another cluster"):
+        submitting.described(Script("#!/bin/sh\n#SBATCH -M home,far\n", "job", []), [], "", Answering("home", None))
