@@ -12,6 +12,7 @@ import msgspec
 
 from flurm.config.accounting import texts_for_clients
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
+from flurm.config.plugstack import plugstack_file
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import RecordKind, Told
@@ -83,6 +84,7 @@ def _made_of_several(config: Config) -> dict[str, str | None]:
         "CommunicationParameters": _communication(config),
         "CredType": "auth/slurm" if config.has_launch_tokens else config.slurm.get("CredType"),
         "GresTypes": _gres_types(config),
+        "PlugStackConfig": plugstack_file(config) or config.plug_stack_config,
         "SlurmctldPort": str(first) if first == last else f"{first}-{last}",
     }
 

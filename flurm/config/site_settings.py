@@ -57,6 +57,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     reboot_program: str | None = None
     resume_timeout: int = 60
     task_plugin: str | None = None
+    plugin_dir: str | None = None
+    plug_stack_config: str | None = None
 
     interactive_step_options: str = "--interactive --preserve-env --pty $SHELL"
     launch_parameters: str | None = None

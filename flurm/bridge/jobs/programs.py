@@ -21,6 +21,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
 from protocol.hostlist import expand, fold
+from protocol.spank import control_variables
 
 __all__ = ["order_of"]
 
@@ -69,6 +70,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
     """The variables of a job, and those whose value is the name of a user or group that is to be looked up."""
     spec, script = job.spec, job.script
     found: dict[str, object] = {
+        **control_variables(spec.spank_environment),
         "SLURM_CLUSTER_NAME": cluster.settings.cluster_name,
         "SLURM_JOB_ACCOUNT": spec.account or "(null)",
         "SLURM_JOB_COMMENT": script.comment,

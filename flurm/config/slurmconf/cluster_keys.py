@@ -119,6 +119,11 @@ ACTED_ON = (
         Key("UnkillableStepTimeout", LIMIT, "unkillable_timeout", 60, sets="unkillable_step_timeout"),
     ),
     *block(
+        State.ACTS, "for SPANK plugins, on FLURM's own nodes and in its commands, see spank.md",
+        Key("PluginDir", TEXT, "plugindir", "/usr/lib/x86_64-linux-gnu/slurm-wlm", sets="plugin_dir"),
+        Key("PlugStackConfig", TEXT, "plugstack", sets="plug_stack_config"),
+    ),
+    *block(
         State.ACTS, "under the names slurmctld and slurmd, see migrating.md",
         Key("SlurmctldDebug", LEVEL, "slurmctld_debug", "info", sets="slurmctld_debug", told=NEVER),
         Key("SlurmctldLogFile", OPTIONAL, "slurmctld_logfile", sets="slurmctld_log_file", told=NEVER, restart=True),

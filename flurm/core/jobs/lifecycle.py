@@ -65,6 +65,8 @@ OUT_OF_MEMORY = 253
 """What nodes tell in place of the wait status of what was killed for its memory."""
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
+_OF_PLUGINS = (1011, 4020)
+"""What a node reports whose required SPANK plugin has failed before the script: the job tries another."""
 _ENDED_FROM_OUTSIDE = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, JobState.PREEMPTED)
 """The script's exit status comes after the job's end in these, and is noted then."""
 
@@ -139,6 +141,8 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     if command.slurm_rc:
         if command.drain_reason and command.node in cluster.nodes:
             cluster = _drain(cluster, command.node, command.drain_reason, command.now_s)
+        if command.slurm_rc in _OF_PLUGINS:
+            return requeue(cluster, job, command.now_s)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
     job = job.with_(exit_status=command.exit_status)
     if job.preempted_s:
