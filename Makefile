@@ -32,7 +32,7 @@ $(RUNS): pyproject.toml .ci/setup-python
 	@.ci/setup-python $(VENV) observer
 	@touch $@ $(NATIVE)
 
-$(NATIVE): $(wildcard protocol/native/*.[ch]) flurm/node/starter.c protocol/native/build.py | $(RUNS)
+$(NATIVE): $(wildcard protocol/native/*.[ch]) flurm/node/starter.c flurm/node/spank/interface.c protocol/native/build.py | $(RUNS)
 	@$(PY) protocol/native/build.py
 	@touch $@
 
@@ -120,4 +120,4 @@ tla: $(READY) ## the TLA+ specs on their models (MODEL=large for larger ones), b
 	$(PY) -m specs --all --model $(MODEL)
 
 clean: ## remove what the targets made here
-	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist protocol/native/*.so flurm/node/_starter
+	rm -rf $(VENV) .demo .pytest_cache .mypy_cache .ruff_cache .hypothesis dist protocol/native/*.so flurm/node/_starter flurm/node/spank/*.so

@@ -24,7 +24,7 @@ class Nesting(BuildHookInterface):
             return
         runpy.run_path(str(root / "flurm" / "nesting.py"))["copy"](root, place, nested=True)
         native, node = place / "flurm" / "protocol" / "native", place / "flurm" / "node"
-        for of_the_tree in (*native.glob("*.so"), *node.glob("_starter")):
+        for of_the_tree in (*native.glob("*.so"), *node.glob("_starter"), *node.glob("spank/*.so")):
             of_the_tree.unlink()
         if self._build(native, node):
             build_data |= {"pure_python": False, "infer_tag": True}
@@ -40,6 +40,10 @@ class Nesting(BuildHookInterface):
                 built.append(builder[make](directory))
             except builder["BuildError"] as error:
                 self.app.display_warning(f"no {what}, its work will be done in Python: {error}")
+        try:
+            built.append(builder["build_spank"](node / "spank"))
+        except builder["BuildError"] as error:
+            self.app.display_warning(f"no SPANK plugins can be loaded: {error}")
         return any(built)
 
     def finalize(self, version: str, build_data: dict[str, Any], artifact_path: str) -> None:

@@ -23,6 +23,7 @@ from actors.node_daemon.controllers import Controllers
 from actors.node_daemon.displays import Displays
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.lingering import LAUNCHES, LAUNCHES_OF_ONE_USER, Lingering
+from actors.node_daemon.plugins import with_plugins
 from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.settings import Settings, settings_of
 from actors.node_daemon.upkeep import Upkeep
@@ -30,6 +31,7 @@ from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of
 from flurm.node import inventory
 from flurm.node.daemon import SpoolLock, port_refused
+from flurm.node.spank.around import Resident
 from flurm.otp import OtpError, RuntimeEvent, System
 from flurm.threads import helper, take_name
 from protocol.auth import Authority, Signer
@@ -67,6 +69,7 @@ class NodeDaemon:
         self._joins_with = joins_with
         self._take_files = take_files
         self._stop = threading.Event()
+        self._plugins = Resident()
         self.system: System[NodeEnvironment] | None = None
         self.listener: Listener | None = None
         self.munge: MungeService | None = None
@@ -85,6 +88,7 @@ class NodeDaemon:
             )
         except OSError as error:
             raise port_refused(config, settings.port, error, settings.bind) from error
+        settings = with_plugins(settings, config, self._plugins)
         if config.munge_socket is not None and isinstance(authority.signer, Signer):
             self.munge = MungeService.of(config, authority.signer.key)
         if self.munge is not None:
@@ -117,6 +121,7 @@ class NodeDaemon:
             self.listener.close()
         if self.munge is not None:
             self.munge.close()
+        self._plugins.stop()
         if self.lock is not None:
             self.lock.release()
         log.info("node daemon stopped")
@@ -128,7 +133,8 @@ class NodeDaemon:
         try:
             if sent is not None and self._take_files is not None:
                 self._take_files(sent)
-            settings = self._settings(self._read_config())
+            config = self._read_config()
+            settings = with_plugins(self._settings(config), config, self._plugins)
         except (ConfigError, OSError) as error:
             log.error("reconfigure refused", reason=str(error))
             return

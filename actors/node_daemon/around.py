@@ -7,6 +7,7 @@ prolog or epilog that was not seen to end is run again, as slurmd does.
 
 from __future__ import annotations
 
+import contextlib
 import threading
 import time
 from collections import OrderedDict
@@ -15,9 +16,11 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
-from flurm.node.programs import Programs
+from flurm.node.programs import PLUGINS, Programs
 from flurm.node.run_program import run_all
+from flurm.node.spank.around import Broken, run_hook
 from flurm.threads import helper
+from protocol.spank import without_options
 
 REMEMBERED = 10_000
 LONG_S = 5.0
@@ -35,6 +38,8 @@ class PrologRan(msgspec.Struct, frozen=True):
     failure: str | None
     reported: bool = False
     """Whether the controller has asked for it by itself, and is to be told."""
+    is_the_nodes_fault: bool = True
+    """Not so where a plugin has crashed or hung: that costs this job alone."""
 
 
 class EpilogRan(msgspec.Struct, frozen=True):
@@ -66,8 +71,8 @@ class Around:
         programs = self._programs()
 
         def work() -> None:
-            failure = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
-            self._tell(PrologRan(*run, failure, reported))
+            failure, broken = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
+            self._tell(PrologRan(*run, failure or broken, reported, is_the_nodes_fault=failure is not None))
 
         helper(f"prolog of job {run[0]}", work).start()
 
@@ -87,7 +92,7 @@ class Around:
         programs = self._programs()
 
         def work() -> None:
-            failure = self._run("epilog", job_id, programs.epilog, environment, programs.epilog_timeout_s)
+            failure, _ = self._run("epilog", job_id, programs.epilog, environment, programs.epilog_timeout_s)
             self._tell(EpilogRan(job_id, failure))
 
         helper(f"epilog of job {job_id}", work).start()
@@ -106,23 +111,28 @@ class Around:
 
     def _run(
         self, what: str, job_id: int, patterns: tuple[str, ...], environment: dict[str, str], timeout_s: float | None
-    ) -> str | None:
-        began_s = time.monotonic()
+    ) -> tuple[str | None, str | None]:
+        """What has failed, and what has become of plugins that are broken. Programs run whatever plugins do."""
+        began_s, failure, broken = time.monotonic(), None, None
         try:
-            if self._programs().serial:
-                with self._one_at_a_time:
-                    failure = run_all(patterns, environment, timeout_s)
-            else:
-                failure = run_all(patterns, environment, timeout_s)
+            with self._one_at_a_time if self._programs().serial else contextlib.nullcontext():
+                if patterns[:1] == (PLUGINS,):
+                    patterns, stack = patterns[1:], self._programs().spank
+                    try:
+                        if stack and not run_hook(stack, f"job_{what}", environment, timeout_s):
+                            failure = f"a required SPANK plugin has failed in job_{what}()"
+                    except Broken as error:
+                        broken = str(error)
+                failure = run_all(patterns, without_options(environment), timeout_s) or failure
         except Exception as error:
             log.exception("program crashed here", program=what, job=job_id)
             failure = repr(error)
         took_s = time.monotonic() - began_s
-        if failure is not None:
-            log.error(f"{what} failed", job=job_id, reason=failure)
+        if failure or broken:
+            log.error(f"{what} failed", job=job_id, reason=failure or broken)
         elif took_s > LONG_S:
             log.info(f"{what} took long", job=job_id, seconds=round(took_s, 1))
-        return failure
+        return failure, broken
 
 
 def _remember(table: OrderedDict, key: object, value: object) -> None:

@@ -29,6 +29,7 @@ from flurm.node import from_wire, inventory
 from flurm.node.cards.granted import CardsDiffer, sight_of
 from flurm.node.extern_plan import ExternSpec, extern_spec
 from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
+from flurm.node.spank import wishes
 from flurm.node.spec import EXTERN_STEP, SignalTarget
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
 from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
@@ -124,8 +125,9 @@ def _launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
         return code(Errno.ESLURMD_INVALID_JOB_CREDENTIAL)
     job_id = credential.step_id.job_id
     facts = from_wire.job_facts(
-        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
-    )
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,
+        control=record.spank_job_env,
+    )  # fmt: skip
     allocated_s = credential.ctime or int(time.time())
     if displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
         system.env.displays.open(job_id, facts.uid, record)
@@ -181,8 +183,11 @@ def _launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
         return code(Errno.ESLURM_INVALID_GRES)
     allocated_s = credential.ctime or int(time.time())
     facts = from_wire.job_facts(
-        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
-    )
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,
+        control=record.spank_job_env,
+    )  # fmt: skip
+    if stack := settings.programs.spank:
+        spec = msgspec.structs.replace(spec, spank=wishes.of_batch(stack, spec, credential))
     request = m.Launch(spec, allocated_s, _prolog(facts, settings), ends_at_once=record.profile == ENDS_AT_ONCE)
     return code(system.call(m.STEPS, request, CALL_TIMEOUT_S))
 
@@ -265,8 +270,9 @@ def _with_epilog(request: m.Terminate, exchange: Exchange, system: NodeSystem) -
     if credential is None:
         return request
     facts = from_wire.job_facts(
-        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name
-    )
+        credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,
+        control=record.spank_job_env,
+    )  # fmt: skip
     environment = epilog_environment(
         facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf,
         exit_status=record.exit_code, derived_status=record.derived_ec,

@@ -19,6 +19,7 @@ from flurm.node import from_wire, srun_from_wire
 from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
 from flurm.node.programs import prolog_environment
+from flurm.node.spank import wishes
 from protocol.auth import CredentialError, MalformedCredential
 from protocol.constants import MessageType
 from protocol.credential import open_launch_credential
@@ -89,9 +90,12 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         return Errno.ESLURM_BAD_TASK_COUNT
     if displays.is_wanted(credential.job_x11, credential.job_hostlist, settings.node_name):
         spec = msgspec.structs.replace(spec, display=system.env.displays.of(spec.job_id, waits=waits))
+    if stack := settings.programs.spank:
+        spec = msgspec.structs.replace(spec, spank=wishes.of_srun(stack, spec, record, credential, settings.node_name))
     facts = from_wire.job_facts(
-        credential, work_dir=record.cwd, cards=settings.equipment.cards, node=settings.node_name
-    )
+        credential, work_dir=record.cwd, cards=settings.equipment.cards, node=settings.node_name,
+        control=record.spank_job_env,
+    )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(spec, credential.ctime, prolog, waits)
     answer: int = system.call(m.STEPS, request, PROLOG_PATIENCE_S if waits else CALL_TIMEOUT_S)

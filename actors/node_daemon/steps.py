@@ -302,12 +302,12 @@ class Steps(GenServer[NodeEnvironment]):
             return
         failed = ran.failure is not None and not job.ending
         waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
-        if ran.failure is not None:
+        if drains := ran.failure is not None and ran.is_the_nodes_fault:
             self.cast(m.REGISTRAR, PROLOG_FAILED)
-            if failed and all(key.step_id == EXTERN_STEP for key in waiting):
-                self.cast(m.REPORTER, self._launch_failed(ran.job_id, ran.restart_count))
+        if failed and all(key.step_id == EXTERN_STEP for key in waiting):
+            self.cast(m.REPORTER, self._launch_failed(ran.job_id, ran.restart_count))
         if ran.reported:
-            rc = Errno.ESLURMD_PROLOG_FAILED if ran.failure is not None else 0
+            rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
             self.cast(m.REPORTER, reports.prolog_complete(ran.job_id, state.settings.node_name, rc))
         for key in waiting:
             job.waiting.discard(key)

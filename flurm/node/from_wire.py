@@ -18,6 +18,7 @@ from flurm.node.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMod
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import BatchLaunch, LaunchTasks
+from protocol.spank import control_variables
 from protocol.versions import Version
 
 _UNSET_CPUS = (0, 0xFFFE, 0xFFFF)
@@ -91,8 +92,9 @@ def launch_spec(
 
 
 def job_facts(
-    credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = ""
-) -> JobFacts:
+    credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = "",
+    control: Sequence[str | None] = (),
+) -> JobFacts:  # fmt: skip
     """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about."""
     identity = credential.id
     uid, gid = owner_of(credential)
@@ -121,6 +123,7 @@ def job_facts(
         std_in=credential.job_std_in or "",
         std_out=credential.job_std_out or "",
         std_err=credential.job_std_err or "",
+        control=control_variables(control),
         **limits,
     )
 

@@ -79,15 +79,19 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
             resource.setrlimit(kind, (soft, hard))
 
 
-def become_user(plan: dict[str, Any]) -> None:
-    """Takes the user's identity on, with no way back; until it executes something, nobody may trace this process.
+def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:
+    """Takes the user's identity on, with no way back where that is `for_good`; until it executes something, nobody may
+    trace this process.
 
     Raises OSError where the kernel refuses.
     """
     if os.getuid() == 0:
         os.setgroups(plan["gids"])
         os.setgid(plan["gid"])
-        os.setuid(plan["uid"])
+        if for_good:
+            os.setuid(plan["uid"])
+        else:
+            os.setresuid(plan["uid"], plan["uid"], 0)
     kernel.forbid_tracing()
     os.umask(plan["umask"])
 

@@ -31,6 +31,7 @@ def label_files(label: str, handles: list[int]) -> int:
     task, (told, tell) = own_end(), os.pipe()
     if (between := os.fork()) == 0:
         try:
+            os.setreuid(os.getuid(), os.getuid())  # a task with plugins still has a way back to root
             signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
             if os.fork() == 0:
                 os.write(tell, b"%d" % os.getpid())

@@ -92,6 +92,7 @@ def make_plan(
         "cgroup_root": cgroup_root,
         "programs": msgspec.structs.asdict(programs),
         **container_of(spec.container, programs),
+        **({"spank": spec.spank} if spec.spank else {}),
     }
 
 

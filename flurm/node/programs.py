@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import glob
 from pathlib import Path
+from typing import Any
 
 import msgspec
 
@@ -16,6 +17,7 @@ from flurm.config import Config
 from flurm.node.environment import compress_counts, expand_counts
 
 __all__ = [
+    "PLUGINS",
     "JobFacts",
     "NoSuchProgram",
     "Programs",
@@ -28,6 +30,8 @@ __all__ = [
 
 HEALTH_CHECK_TIMEOUT_S = 60.0
 USUAL_UNKILLABLE_S = 60.0
+PLUGINS = "SPANK"
+"""Stands first among the prologs, or the epilogs, where a plugin has such a hook."""
 
 
 class NoSuchProgram(Exception):
@@ -60,6 +64,8 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     holds: bool = True
     login_required: bool = False
     appends: bool = False
+    spank: dict[str, Any] = {}
+    """Where the site has plugins: `plugins` (see `flurm.config.plugstack`), `slurm_conf`, the `level` of the log."""
 
 
 class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
@@ -88,6 +94,8 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     cards: dict[str, str] = {}
+    control: dict[str, str] = {}
+    """What SPANK plugins in the user's command have set."""
 
 
 def programs_of(config: Config) -> Programs:
@@ -182,4 +190,4 @@ def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf:
         "SLURM_JOB_STDOUT": facts.std_out,
         "SLURM_JOB_WORK_DIR": facts.work_dir,
     }
-    return always | facts.cards | {name: value for name, value in told.items() if value}
+    return facts.control | always | facts.cards | {name: value for name, value in told.items() if value}

@@ -8,7 +8,7 @@ wire's launch request, the `Launcher` carries it out. What happened comes back a
 from __future__ import annotations
 
 import enum
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -156,6 +156,8 @@ class LaunchSpec(msgspec.Struct, frozen=True, kw_only=True):
     start_s: int = 0
     end_s: int = 0
     sight: Sight = Sight()
+    spank: dict[str, Any] = {}
+    """For the site's plugins, where it has some (see `spank.wishes`)."""
 
     @property
     def key(self) -> StepKey:

@@ -66,6 +66,7 @@ def make_srun_plan(
         "scratch": (spec.pmix or spec.display) and scratch.new_name(),
         "display": spec.display and msgspec.structs.asdict(spec.display),
         **container_of(spec.container, programs),
+        **({"spank": spec.spank} if spec.spank else {}),
         "srun": {
             "host": srun.host,
             "io_port": srun.io_port,

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
@@ -124,6 +126,8 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     oom_kill_step: bool | None = None
     sight: Sight = Sight()
     job_memory_mib: int = 0
+    spank: dict[str, Any] = {}
+    """For the site's plugins, where it has some (see `spank.wishes`)."""
 
     script = None
     """A step of srun has none."""

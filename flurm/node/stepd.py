@@ -32,7 +32,7 @@ from flurm.node.control import Control
 from flurm.node.course import Course
 from flurm.node.ending import Ending
 from flurm.node.loop import Loop
-from flurm.node.meter import Meter
+from flurm.node.meter import Meter, Reading
 from flurm.node.step_socket import StepSocket
 from flurm.portable.machine import boot_id
 from flurm.portable.processes import orphans_of
@@ -188,17 +188,19 @@ class StepManager:
         """Takes note of who has ended; whether anybody is left."""
         try:
             while (ended := self.meter.reap()) is not None:
-                pid, status, used = ended
-                if pid == self.epilog_pid:
-                    self.epilog_pid = 0
-                for child in self.tasks:
-                    if child.pid == pid and child.wait_status is None:
-                        child.wait_status = status
-                        self.meter.note(pid, used)
-                        self._has_ended(child)
+                self._note_end(*ended)
         except ChildProcessError:
             return False
         return True
+
+    def _note_end(self, pid: int, wait_status: int, used: Reading) -> None:
+        if pid == self.epilog_pid:
+            self.epilog_pid = 0
+        for child in self.tasks:
+            if child.pid == pid and child.wait_status is None:
+                child.wait_status = wait_status
+                self.meter.note(pid, used)
+                self._has_ended(child)
 
     def _obey(self, command: dict[str, Any]) -> None:
         match command:
@@ -329,8 +331,11 @@ class StepManager:
 
     def _log(self, text: str) -> None:
         """Says something in the job's own error output, unless nobody was reading there a moment ago."""
+        self._write(f"{task.speaker_of(self.plan)}: error: {text}\n".encode(errors="surrogateescape"))
+
+    def _write(self, data: bytes) -> None:
         stderr = self.tasks[0].stderr
         if stderr >= 0 and time.monotonic() >= self.mute_until_s:
             with contextlib.suppress(OSError):
-                if not task.say(self.plan, stderr, text):
+                if not task.say(self.plan, stderr, data):
                     self.mute_until_s = time.monotonic() + MUTE_S

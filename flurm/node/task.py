@@ -29,7 +29,7 @@ import subprocess
 import sys
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any, NoReturn
+from typing import Any, NoReturn, Protocol
 
 from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
@@ -54,6 +54,20 @@ _MOST_TEXT = 4096
 _SAY_PATIENCE_S = 1.0
 
 
+class Plugins(Protocol):
+    """A site's SPANK plugins in a task (see `spank.host`). They change the environment that they are given, and end
+    the task where they fail."""
+
+    def let_go(self) -> None:
+        """Closes what is not the task's; what plugins have open stays."""
+
+    def privileged(self, environment: dict[str, str]) -> None:
+        """They are root once more, and then the task is the user's for good."""
+
+    def unprivileged(self, environment: dict[str, str]) -> list[str]:
+        """The words that are to stand before the task's command."""
+
+
 def tasks_of(plan: dict[str, Any], script: Path) -> list[dict[str, Any]]:
     """What each task of a step on this node has of its own, such as where its input and output are. A batch step has
     one task, its script. A file that is None is one of the `Streams` that the task is given."""
@@ -64,8 +78,9 @@ def tasks_of(plan: dict[str, Any], script: Path) -> list[dict[str, Any]]:
 
 
 def spawn(
-    plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None, streams: Streams = NO_STREAMS
-) -> tuple[int, socket.socket]:
+    plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None, streams: Streams = NO_STREAMS,
+    plugins: Plugins | None = None,
+) -> tuple[int, socket.socket]:  # fmt: skip
     """Starts a task in a child of its own process group: its process number, and the socket on which it tells. What is
     open in `streams`, and its `pmi` (see `pmi`), is the task's alone from then on."""
     ours, theirs = message_pair()
@@ -77,14 +92,16 @@ def spawn(
             _close((*streams, own.get("pmi", -1)))
             raise
         if pid == 0:
-            _be_the_task(plan, own, cgroup, theirs, streams)
+            ours.close()
+            _be_the_task(plan, own, cgroup, theirs, streams, plugins)
         _close((*streams, own.get("pmi", -1)))
     return pid, ours
 
 
 def _be_the_task(
-    plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None, manager: socket.socket, streams: Streams
-) -> NoReturn:
+    plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None, manager: socket.socket, streams: Streams,
+    plugins: Plugins | None,
+) -> NoReturn:  # fmt: skip
     stage, status = "setup", 1
     program, speaker = "", speaker_of(plan)
     try:
@@ -92,14 +109,16 @@ def _be_the_task(
             take_as_own(streams[0])
         else:
             os.setpgid(0, 0)
-        kept = {*streams, own.get("pmi", -1)} - {-1}
-        let_go(manager.fileno(), *kept)
+        if plugins:
+            plugins.let_go()
+        else:
+            let_go(manager.fileno(), *{*streams, own.get("pmi", -1)} - {-1})
         if "pmi" in own:
             os.set_inheritable(own["pmi"], True)
         _enter(plan, cgroup)
         bind_cpus(own.get("cpu_ids", []))
         stage = "identity"
-        become_user(plan)
+        become_user(plan, for_good=plugins is None)
         stage = "io"
         if "tasks" not in plan:
             _await_go(manager)
@@ -112,6 +131,9 @@ def _be_the_task(
         _tell(manager, {"opened": environment.get("TMPDIR", "")}, 2)
         if "tasks" in plan:
             _await_go(manager)
+        if plugins:
+            stage = "spank"
+            plugins.privileged(environment)
         if own.get("notice"):
             os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
         environment |= _grant_wishes(plan, own)
@@ -121,13 +143,18 @@ def _be_the_task(
         stage = "exec"
         _tell(manager, {"begins": True})
         environment["SLURM_TASK_PID"] = str(os.getpid())
-        programs = plan.get("programs", {})
+        programs, before = plan.get("programs", {}), []
+        if plugins:
+            manager.close()
+            before = plugins.unprivileged(environment)
         for name, path in (("TaskProlog", programs.get("task_prolog")), ("--task-prolog", plan.get("task_prolog"))):
             if path:
                 manager.close()  # the job has begun: nobody waits for the program itself
                 environment = _prepared(name, path, plan, environment)
         command, *arguments = _command(plan, own)
         command = file_in(command, plan["job_id"], plan["step"], plan["node"])
+        if before:
+            command, arguments = before[0], [*before[1:], command, *arguments]
         if plan.get("container"):
             (command, *arguments), environment = _in_container(plan, own, [command, *arguments], environment)
         program = find_program(command, environment)
@@ -290,7 +317,7 @@ def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) ->
         complain(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", speaker_of(plan))
 
 
-def say(plan: dict[str, Any], stderr: int, text: str) -> bool:
+def say(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
     """Has a child with the user's identity say something in the job's error output. A pipe that nobody reads keeps that
     child waiting, and its manager for a second at most: then it is False."""
     reader, writer = os.pipe()
@@ -300,7 +327,7 @@ def say(plan: dict[str, Any], stderr: int, text: str) -> bool:
             try:
                 let_go(stderr, writer)
                 become_user(plan)
-                complain(stderr, text, speaker_of(plan))
+                os.write(stderr, data)
             finally:
                 os._exit(0)
     finally:

@@ -74,6 +74,10 @@ def _manage(directory: Path, daemon: socket.socket) -> tuple[bool, bool]:
     if plan is None:
         raise RuntimeError(f"{directory} holds no plan")
     kind = SrunStep if "srun" in plan else ExternStep if plan.get("step") == "extern" else StepManager
+    if "spank" in plan:
+        from flurm.node.spank.steps import SrunStepWithPlugins, StepWithPlugins
+
+        kind = SrunStepWithPlugins if "srun" in plan else StepWithPlugins
     manager = kind(plan, directory, daemon)
     manager.run()
     is_clean = manager.close()

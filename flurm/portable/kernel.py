@@ -6,17 +6,19 @@ from __future__ import annotations
 import ctypes
 import os
 import resource
+import signal
 
 from flurm.portable import IS_LINUX
 
 __all__ = [
     "TELLS_MEMORY",
-    "adopt_orphans", "bind_cpus", "forbid_tracing", "is_clock_kept", "leave_keyring", "limit_files_of",
+    "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "is_clock_kept", "leave_keyring",
+    "limit_files_of",
 ]  # fmt: skip
 
 TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
 """The limit that binds nothing, for programs that read it. On a Mac it is another name for that of address space."""
-_PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 4, 36
+_PR_SET_PDEATHSIG, _PR_SET_DUMPABLE, _PR_SET_CHILD_SUBREAPER = 1, 4, 36
 _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
 _KEYCTL_ELSEWHERE = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
@@ -27,6 +29,11 @@ _libc = ctypes.CDLL(None, use_errno=True)
 def adopt_orphans() -> None:
     """Makes orphans of this process's descendants its own children."""
     _prctl(_PR_SET_CHILD_SUBREAPER, 1)
+
+
+def end_with_parent() -> None:
+    """Has this process killed when its parent ends; that holds until it changes its user."""
+    _prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
 
 def forbid_tracing() -> None:

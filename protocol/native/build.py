@@ -1,5 +1,5 @@
 """Builds the native core for the Python that runs this, with one call of the C compiler (`CC`, `CFLAGS`, `ARCHFLAGS`),
-and with another the starter (`flurm/node/starter.py`).
+and with another the starter (`flurm/node/starter.py`), and the interface of SPANK plugins (`flurm/node/spank`).
 
 Run as a script, by `make native`, it builds in place and writes the digest of the sources into the Python that uses
 them. Standard library only: the wheel is built by this.
@@ -18,7 +18,7 @@ import sysconfig
 from collections.abc import Iterable
 from pathlib import Path
 
-__all__ = ["BuildError", "build", "build_starter", "digest"]
+__all__ = ["BuildError", "build", "build_spank", "build_starter", "digest"]
 
 HERE = Path(__file__).parent
 NODE = HERE.parents[1] / "flurm" / "node"
@@ -53,6 +53,13 @@ def build_starter(directory: Path = NODE, flags: Iterable[str] = ()) -> Path | N
     return _compile(directory / "_starter", [*defined, *flags, str(directory / "starter.c")])
 
 
+def build_spank(directory: Path = NODE / "spank") -> Path | None:
+    """Make the library that SPANK plugins call, beside its source; it is for Linux. Raises BuildError."""
+    if sys.platform != "linux":
+        return None
+    return _compile(directory / "libspank.so", [str(directory / "interface.c"), "-shared"])
+
+
 def _compile(target: Path, arguments: list[str]) -> Path:
     draft = target.with_name(f"draft-{os.getpid()}.so")  # whoever runs the old file keeps it
     own = shlex.split(f"{os.environ.get('CFLAGS', '')} {os.environ.get('ARCHFLAGS', '')}")
@@ -84,6 +91,10 @@ def _main() -> None:
             make()
         except BuildError as error:
             print(f"no {what}, its work is done in Python: {error}", file=sys.stderr)
+    try:
+        build_spank()
+    except BuildError as error:
+        print(f"no SPANK plugins can be loaded: {error}", file=sys.stderr)
 
 
 if __name__ == "__main__":
