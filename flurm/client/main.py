@@ -6,11 +6,13 @@ with the words that Slurm's program has for it.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from importlib import import_module
 from typing import TYPE_CHECKING
 
+from flurm.client import plugins
 from flurm.client.errors import CommandError, NotSetUp
 from flurm.client.help import ABOUT, help_text, options_of
 from flurm.client.hints import for_people
@@ -22,6 +24,7 @@ from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
     from flurm.client.connection import Controller
+    from flurm.config import Config
 
 __all__ = ["COMMANDS", "run"]
 
@@ -49,14 +52,15 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
         if argv[:1] in (["--version"], ["-V"]):
             print(VERSION_TEXT, flush=True)
             return 0
-        if argv[:1] in (["--help"], ["--usage"]):
-            print(help_text(name), flush=True)
-            return 0
-        if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
-            _check_time_format(name, wanted)
-        status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
-        sys.stdout.flush()
-        return status
+        with plugins.loaded(name, controller.config() if name in plugins.COMMANDS else None):
+            if argv[:1] in (["--help"], ["--usage"]):
+                print(help_text(name), *plugins.present().help_lines(), sep="\n", flush=True)
+                return 0
+            if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
+                _check_time_format(name, wanted)
+            status: int = import_module(f"flurm.client.{name}.command").run(argv, controller)
+            sys.stdout.flush()
+            return status
     except UsageError as error:
         print(error, file=sys.stderr)
         return _USAGE_STATUS.get(name, 1)
@@ -113,13 +117,23 @@ class _Once:
 
     def __init__(self) -> None:
         self.found: Controller | None = None
+        self._config: Config | None = None
+
+    def config(self) -> Config | None:
+        """None where it is faulty, which is told when the controller is needed."""
+        from flurm.config import ConfigError
+        from flurm.config.nearby import load_nearest
+
+        with contextlib.suppress(ConfigError):
+            self._config = load_nearest()
+        return self._config
 
     def __call__(self) -> Controller:
         if self.found is None:
             from flurm.client.any_release import AnyRelease
             from flurm.client.connection import configured
 
-            self.found = AnyRelease(configured(), tells_of_the_key=True)
+            self.found = AnyRelease(configured(self._config), tells_of_the_key=True)
         return self.found
 
 

@@ -10,7 +10,7 @@ import sys
 import time
 from collections.abc import Callable
 
-from flurm.client import clusters
+from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.options import flag, maybe, parse
@@ -45,7 +45,8 @@ _NOT_FOUND = 1 << 8
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the command."""
-    given, command = parse("salloc", OPTIONS, argv, operands_end=True)
+    given, command = parse("salloc", OPTIONS + plugins.present().options, argv, operands_end=True)
+    plugins.present().settle(given)
     voice = Voice("salloc", "quiet" in dict(given))
     if command[:1] == [":"]:
         raise voice.failure("heterogeneous jobs are not supported by this salloc: use Slurm's own")

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from pathlib import Path
 
-from flurm.client import clusters, federation
+from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_over
@@ -39,9 +39,10 @@ _SIZES = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_", "SLURM_GPUS", "SLUR
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Submit and return the exit status."""
-    parts, operands = [], [":", *argv]
+    parts, in_order, operands = [], [], [":", *argv]
     while operands[:1] == [":"]:
-        given, operands = parse("sbatch", OPTIONS, operands[1:], operands_end=True)
+        given, operands = parse("sbatch", OPTIONS + plugins.present().options, operands[1:], operands_end=True)
+        in_order += given
         parts.append(dict(given))
     typed = {name: value for part in parts[::-1] for name, value in part.items()}
     if "version" in typed or "help" in typed or "usage" in typed:
@@ -50,6 +51,9 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         return run_command("sbatch", ["--version" if "version" in typed else "--help"])
     script = _script(typed, operands)
     every = _options_by_part(script, parts)
+    if plugins.present() is not plugins.NONE:
+        written = [each for text in parts_of(script.text) for each in from_script(text, script.name)]
+        plugins.present().settle(written + in_order)
     options = {name: value for part in every[::-1] for name, value in part.items()}
     named = clusters.named("sbatch", options, controller)
     for option in ("uid", "gid"):

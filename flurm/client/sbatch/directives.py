@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from flurm.client import plugins
 from flurm.client.errors import CommandError
 from flurm.client.options import Given, parse
 from flurm.client.sbatch.options import OPTIONS
@@ -26,7 +27,7 @@ def from_script(script: str, name: str = "-") -> Given:
     """The options that a script gives; `name` is what it is called in complaints. Raises CommandError, UsageError."""
     given: Given = []
     for words in _directives(script, "#SBATCH", name):
-        found, strays = parse("sbatch", OPTIONS, words)
+        found, strays = parse("sbatch", OPTIONS + plugins.present().options, words)
         if strays:
             raise CommandError(f"sbatch: error: Invalid directive found in batch script: {strays[0]}", 255)
         given += found

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
+from flurm.client import plugins
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.reading import sbatch_complains
 from flurm.client.job_fields.row import Options
@@ -56,6 +57,7 @@ def describe(options: Options, script: Script, submit_line: str, now_s: float) -
         theirs = exported(os.environ, options.get("export"))
     variables = theirs | own_variables(options, job.name or "", tasks) | told
     job.environment = [f"{key}={value}" for key, value in variables.items()]
+    plugins.present().put_into(job)
     return job
 
 

@@ -12,7 +12,7 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.client import clusters
+from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import parse
@@ -50,7 +50,8 @@ _OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the tasks."""
-    given, command = parse("srun", OPTIONS, argv, operands_end=True)
+    given, command = parse("srun", OPTIONS + plugins.present().options, argv, operands_end=True)
+    plugins.present().settle(given)
     options, voice = in_force(given), Voice("srun", "quiet" in dict(given))
     if options.get("mpi") == "list":
         print("MPI plugin types are...", *mpi.PLUGINS, sep="\n\t")
@@ -154,6 +155,7 @@ class _Srun:
         environment |= step_variables(own.step_id, layout, self._inbox.port, "preserve_env" in self._options)
         try:
             request.argv = list(self._sent(program, own) if "bcast" in self._options else program)
+            environment = _changed(environment, plugins.present().before_launch(request, program))
             files = self._files(own, layout.task_cnt, environment)
         except CommandError:  # no node knows of the step, so none will say that it is over
             self._controller.ask(MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(own, 0, layout.node_cnt - 1, 256))
@@ -226,6 +228,10 @@ class _Srun:
                 subprocess.run([path, *self._command], env=os.environ | environment, check=False)
         except OSError as error:
             self._voice.complain(f"{which} {path}: {error.strerror}")
+
+
+def _changed(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:
+    return {name: value for name, value in (environment | changes).items() if value is not None}
 
 
 def _make_room(nodes: int) -> None:
