@@ -61,6 +61,7 @@ PARTS = {
     ),
     "buffers": Part("burst buffers: a site's script beside slurmctld, and while leaders die", 2, "buffers"),
     "logins": Part("pam_slurm_adopt behind a real sshd, and scontrol listpids, beside Slurm", 3, "logins"),
+    "plugins": Part("SPANK plugins beside Slurm, public ones, and those that crash or hang", 3, "plugins"),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
         13,

@@ -138,8 +138,10 @@ def test_the_main_job_runs_from_an_empty_folder(environment, built, source, tmp_
 
 def test_the_wheel_has_a_native_core_of_its_own_and_the_controller_uses_it(built, installed, tmp_path):
     names = zipfile.ZipFile(built["wheel"]).namelist()
-    assert len([name for name in names if name.endswith(".so")]) == 1 and "none-any" not in built["wheel"].name
+    assert len([name for name in names if "/_core." in name and name.endswith(".so")]) == 1
+    assert "none-any" not in built["wheel"].name
     assert os.access(installed.packages / "flurm/node/_starter", os.X_OK)
+    assert (installed.packages / "flurm/node/spank/libspank.so").exists()
     assert "\nnative core in use\n" in installed.runs(f"{STARTED}; flurm status", tmp_path / "work")
 
 

@@ -26,6 +26,7 @@ ACTING = (
     "membership",
     "munge_key",
     "nodes",
+    "plugstack",
     "power",
     "scheduling",
 )

@@ -73,6 +73,7 @@ class Root(NamedTuple):
 
 
 _RESTD = "usr/sbin/slurmrestd"
+_SPANK = "usr/include/slurm/spank.h"
 TRIXIE = Root(
     "trixie",
     "24.11",
@@ -87,8 +88,9 @@ TRIXIE = Root(
         "xauth",
         "slurmdbd",
         "slurmrestd",
+        "libslurm-dev",
     ),
-    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth", "usr/sbin/slurmdbd", _RESTD),
+    ("usr/bin/sbatch", "usr/sbin/slurmctld", "usr/sbin/slurmd", "usr/bin/xauth", "usr/sbin/slurmdbd", _RESTD, _SPANK),
 )
 SID = Root(
     "sid",
