@@ -17,6 +17,7 @@ from protocol.auth import MungeKey, Signer
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, JobFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages import (
+    DbFederation,
     JobDescription,
     JobInfo,
     JobInfoRequest,
@@ -140,6 +141,8 @@ class Holder(Submissions):
         """Jobs are listed; whatever else is asked is kept."""
         if isinstance(record, JobInfoRequest):
             return JobInfoResponse(jobs=self.jobs)
+        if msg_type is MessageType.REQUEST_FED_INFO:
+            return DbFederation()
         if isinstance(record, KillJobs) and not self.knows:
             raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
         self.kept.append(record)
