@@ -1,8 +1,8 @@
 """Whether the folder of a job's output is still to be made.
 
-Its name may have the job's number in it, which whoever submits has only just been told. FLURM's node daemons wait for
-it; a real slurmd ends the job, so its launch is held back. The look is a child's, as the job's user, and is given up
-where the file system does not answer.
+Its name may have the job's number in it, which whoever submits has only just been told. FLURM's node daemons make
+it; slurmd 22.05 ends the job, so a launch on slurmd is held back. The look is a child's, as the job's user, and is
+given up where the file system does not answer.
 """
 
 from __future__ import annotations
@@ -15,10 +15,11 @@ from pathlib import Path
 from flurm.core.records.jobs import Job
 from flurm.node.filenames import expand
 from flurm.node.spec import NO_VAL, LaunchSpec
-from flurm.node.task_files import FOLDER_S
 
 __all__ = ["is_to_come"]
 
+FOLDER_S = 5.0
+"""So long after its submission a job waits for the folder: Slurm takes its time to start a job, FLURM does not."""
 _LOOK_S = 0.5
 _IS_THERE = '[ -d "$1" ] || [ ! -d "$2" ]'
 

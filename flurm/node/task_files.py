@@ -9,15 +9,11 @@ from __future__ import annotations
 
 import contextlib
 import os
-import time
 from typing import Any
 
-__all__ = ["SetupError", "complain", "enter_directory", "make_tmpdir", "open_files", "writing"]
+__all__ = ["SetupError", "complain", "enter_directory", "make_folder_of", "make_tmpdir", "open_files", "writing"]
 
 IO_SETUP_FAILED = 4021
-FOLDER_S = 5.0
-"""So long a job waits for the folder of its output. Its name may have the job's number in it, which whoever submits has
-only just been told: Slurm takes its time to start a job, FLURM does not."""
 _FALLBACK_DIR = "/tmp"  # noqa: S108 the user's, as in Slurm
 
 
@@ -81,6 +77,12 @@ def make_tmpdir(path: str, speaker: str) -> str:
     return path
 
 
+def make_folder_of(path: str) -> None:
+    """With those above it, where that can be done: who opens the file then learns whether it could."""
+    with contextlib.suppress(OSError, ValueError):
+        os.makedirs(path.rpartition("/")[0], exist_ok=True)  # noqa: PTH103 (a task starts without pathlib)
+
+
 def complain(stderr: int, text: str, speaker: str) -> None:
     """Says something in the job's error output, under the name that people look for."""
     with contextlib.suppress(OSError):
@@ -88,14 +90,14 @@ def complain(stderr: int, text: str, speaker: str) -> None:
 
 
 def _open_output(role: str, path: str, flags: int) -> int:
-    last_s = time.monotonic() + FOLDER_S
-    while True:
-        try:
-            return _open(role, path, flags)
-        except SetupError as error:
-            if not isinstance(error.__cause__, FileNotFoundError) or time.monotonic() > last_s:
-                raise
-        time.sleep(0.05)
+    """Folders that are missing are made, as by slurmd from 23.02 on."""
+    try:
+        return _open(role, path, flags)
+    except SetupError as error:
+        if not isinstance(error.__cause__, FileNotFoundError):
+            raise
+    make_folder_of(path)
+    return _open(role, path, flags)
 
 
 def _open(role: str, path: str, flags: int) -> int:

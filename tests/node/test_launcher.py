@@ -2,7 +2,6 @@
 
 import os
 import signal
-import time
 
 import pytest
 
@@ -112,12 +111,10 @@ def test_a_missing_tmpdir_is_made_for_the_job_or_replaced(node):
     ]
 
 
-def test_a_folder_for_the_output_is_waited_for(node):
+def test_folders_for_the_output_are_made_and_are_the_users(node):
     node.launcher.launch(batch(1, "echo here", node.work, std_out="logs/%j/out"))
-    time.sleep(0.3)
-    (node.work / "logs" / "1").mkdir(parents=True)
-    os.chown(node.work / "logs" / "1", USER.pw_uid, USER.pw_gid)
     assert node.wait_for(StepEnded, 1).wait_status == 0
+    assert (node.work / "logs").stat().st_uid == USER.pw_uid
     assert (node.work / "logs" / "1" / "out").read_text() == "here\n"
 
 
@@ -134,7 +131,9 @@ def test_a_file_that_only_root_may_write_is_not_written_for_a_user(node):
     (node.place / "roots").mkdir(0o755)
     node.launcher.launch(batch(1, "true", node.work, std_out=str(node.place / "roots/out")))
     assert "Permission denied" in node.wait_for(StepFailedToStart, 1).error
-    assert not (node.place / "roots/out").exists()
+    node.launcher.launch(batch(2, "true", node.work, std_out=str(node.place / "roots/logs/out")))
+    assert "No such file" in node.wait_for(StepFailedToStart, 2).error
+    assert not list((node.place / "roots").iterdir())
 
 
 @as_root

@@ -88,7 +88,7 @@ def test_input_and_output_go_where_they_are_wanted(slurm, command, printed):
 
 def test_a_file_that_cannot_be_opened_launches_no_task(slurm):
     said = "".join(f"srun: error: task {task} launch failed: Slurmd could not connect IO\n" for task in (0, 1))
-    assert srun(slurm, "srun -n2 -o /no/such/%t hostname; true") == ("", said, 0)
+    assert srun(slurm, "srun -n2 -o /proc/none/%t hostname; true") == ("", said, 0)
 
 
 def test_one_bad_exit_ends_the_others(slurm):

@@ -54,6 +54,11 @@ def test_output_is_its_owners_and_is_read_with_his_rights(site):
 
 
 @thorough_only
+def test_our_srun_makes_the_folder_of_its_output(site):
+    assert site.does("flurm srun -o new/folder/out echo here && cat new/folder/out") == "here\n"
+
+
+@thorough_only
 @pytest.mark.parametrize(
     ("command", "status", "said"),
     [
@@ -68,7 +73,7 @@ def test_output_is_its_owners_and_is_read_with_his_rights(site):
         ("srun -n x true", 1, 'srun: error: Invalid numeric value "x" for --ntasks.'),
         ("srun --cpu-bind=odd true", 1, 'unrecognized --cpu-bind argument "odd"'),
         ("srun --mpi=odd true", 1, "Invalid MPI type 'odd'"),
-        ("srun -o /no/where true", 1, "Could not open stdout file: No such file"),
+        ("srun -o /proc/none/out true", 1, "Could not open stdout file: No such file"),
         ("srun -o /dev/full seq 100000", 1, "No space left on device"),
         ("srun --multi-prog nothing", 1, "No such file"),
         ("srun -i no.%t true", 181, "task 0 launch failed"),

@@ -16,6 +16,7 @@ from flurm.client.steps.streams import End
 from flurm.client.steps.voice import Voice
 from flurm.node import filenames
 from flurm.node.spec import LaunchSpec
+from flurm.node.task_files import make_folder_of
 
 __all__ = ["Stream", "streams_of"]
 
@@ -48,8 +49,11 @@ def streams_of(
             return Stream(End(handle), os.devnull)
         if "\\" not in given and {*re.findall(r"%\d*(.)", given)} & {*"tnN"}:
             return Stream(End(handle), filenames.expand(given, names, "", kept="tnN%"))
+        path = filenames.expand(given, names, "")
+        if handle:
+            make_folder_of(path)
         try:
-            return Stream(End(os.open(filenames.expand(given, names, ""), writing if handle else os.O_RDONLY, 0o666)))
+            return Stream(End(os.open(path, writing if handle else os.O_RDONLY, 0o666)))
         except OSError as error:
             raise voice.failure(f"Could not open {role} file: {error.strerror}") from error
 

@@ -82,7 +82,7 @@ wait $A COMPLETED
 alice: cat slurm-$A.out; scontrol show job $A | grep Std
 
 ## output_to_a_directory_that_is_not_there [22.05]
-A = alice: sbatch -o /mnt/alice/no/such/file.txt --wrap true
+A = alice: sbatch -o /mnt/bob/no/such/file.txt --wrap true
 until over in alice: squeue -h -t CD,F,CA -j $A -o 'over %T'
 alice: squeue -h -t all -j $A -o '%T %r'; scontrol show job $A | grep -E 'JobState|ExitCode'
 
