@@ -68,5 +68,5 @@ def _node_list(command: c.AnyCommand) -> str | None:
             return partition.nodes
         case c.UpdatePartition(changes=changes):
             nodes = changes.get("nodes")
-            return nodes if isinstance(nodes, str) else None
+            return nodes if isinstance(nodes, str) and not nodes.startswith(partitions.SIGNS) else None
     return None

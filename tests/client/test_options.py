@@ -13,6 +13,8 @@ from flurm.client.main import run
 from flurm.client.options import UsageError, parse
 from flurm.client.sbatch.directives import from_script
 from flurm.client.sbatch.options import OPTIONS
+from flurm.client.scontrol.pairs import Pair
+from flurm.client.scontrol.update_partition import partition_change
 from flurm.client.squeue.command import OPTIONS as SQUEUE
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType
@@ -207,3 +209,8 @@ def test_a_number_that_the_wire_has_no_room_for_is_told_by_name():
     controller = Controller([("127.0.0.1", 1)], Signer(MungeKey(bytes(64)), 0, 0))
     with pytest.raises(CommandError, match="time limit is out of range"):
         controller.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription(time_limit=99999999999))
+
+
+@pytest.mark.parametrize(("sign", "sent"), [("", "a,b[1,3]"), ("+", "+a,+b[1,3]"), ("-", "-a,-b[1,3]")])
+def test_each_part_of_a_list_that_a_partition_gains_or_loses_is_sent_with_its_sign(sign, sent):
+    assert partition_change(Pair("PartitionName", "p"), [Pair("Nodes", "a,b[1,3]", sign)]).nodes == sent

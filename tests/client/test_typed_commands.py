@@ -32,6 +32,7 @@ NAMED = "the value is told, not that nothing else is to change"
 WRONG = "a value that makes no sense is refused, not sent or taken for 0"
 ABSENT = "FLURM has none, and says so before anybody is asked"
 NOBODY = "where no node is, root has set no reason"
+LATER = "later releases take it"
 DIFFERENT = {
     "squeue": {
         "squeue -l --start -o %i": FIRST,
@@ -97,6 +98,7 @@ DIFFERENT = {
         "scontrol update jobid=70005 nice=x": WRONG,
         "scontrol update jobid=70038 arraytaskthrottle=x": WRONG,
         "scontrol update partitionname=debug maxnodes=x": WRONG,
+        "scontrol update partitionname=debug nodes+=n5": LATER,
         "scontrol update nodename=n1 state=alloc": WRONG,
         "scontrol update stepid=70000.x timelimit=10": WRONG,
         "scontrol update stepid=70000.0 timelimit=+5": "a step without a limit has none to add to",

@@ -339,3 +339,14 @@ def test_a_feature_given_to_a_node_is_known_to_the_next_submission():
     name = world.cluster.node_order[0]
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names=name, changes={"features": ["new"]}))
     assert world.submit(features="new")
+
+
+@pytest.mark.parametrize(
+    ("change", "names"), [("-n[1-2]", "n3"), ("-n1,+n1,-n3", "n1 n2"), ("+n9", None), ("-n1,n2", None), ("+", None)]
+)
+def test_nodes_are_added_to_a_partition_and_taken_out(change, names):
+    world = World(nodes=3)
+    reply = world.do(c.UpdatePartition(now_s=world.now_s, user_id=0, name="debug", changes={"nodes": change}))
+    has = " ".join(world.cluster.names_in(world.cluster.partitions["debug"].node_mask))
+    assert has == (names or "n1 n2 n3")
+    assert names or code(reply) is Refusal.INVALID_NODE_NAME

@@ -155,11 +155,18 @@ _KEYS: dict[str, Setter] = {
 }
 
 
+def _with_signs(pair: Pair) -> Pair:
+    """`Nodes+=a,b[1,3]` is `Nodes=+a,+b[1,3]`."""
+    if not pair.sign or pair.name.lower() != "nodes":
+        return pair
+    return Pair(pair.name, pair.sign + re.sub(r",(?![^\[]*\])", f",{pair.sign}", pair.value))
+
+
 def partition_change(named: Pair, pairs: Sequence[Pair]) -> PartitionUpdate:
     """A change to a partition. Raises CommandError."""
     record = PartitionUpdate(name=named.value)
     try:
-        set_all(record, pairs, _KEYS, _unsupported)
+        set_all(record, [_with_signs(pair) for pair in pairs], _KEYS, _unsupported)
     except CommandError as error:
         raise CommandError(f"{error}\n{_NOT_SENT}") from None
     if not pairs:

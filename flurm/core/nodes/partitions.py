@@ -4,12 +4,15 @@ from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartitio
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.nodes.numbering import members
 from flurm.core.outcome import Outcome, is_administrator, rejected
-from flurm.core.places.names import BadNodeList, expand
+from flurm.core.places.names import BadNodeList, compress, expand, split
 from flurm.core.policy.terms import qos_named
 from flurm.core.policy.tres import weights_in
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
+
+SIGNS = ("+", "-")
+"""Before the parts of a list that adds nodes to a partition, and takes others out."""
 
 
 def resolve_nodes(cluster: Cluster, text: str) -> int | None:
@@ -43,7 +46,26 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     if command.state is not None:
         partition = partition.with_(state=command.state)
-    return _stored(cluster, partition.with_(**command.changes), command.now_s)
+    changed = partition.with_(**command.changes)
+    if changed.nodes.startswith(SIGNS) and cluster.machine_version >= 2:
+        if (nodes := _added_and_removed(cluster, partition.nodes, changed.nodes)) is None:
+            return rejected(cluster, Refusal.INVALID_NODE_NAME)
+        changed = changed.with_(nodes=nodes)
+    return _stored(cluster, changed, command.now_s)
+
+
+def _added_and_removed(cluster: Cluster, nodes: str, change: str) -> str | None:
+    """A partition's list after `+n[1-2],-n4`; None unless each part has its sign, and names nodes."""
+    mask = members(cluster, Partition("", nodes=nodes), {})
+    try:
+        parts = split(change)
+    except BadNodeList:
+        return None
+    for part in parts:
+        if part[0] not in SIGNS or not (named := resolve_nodes(cluster, part[1:])):
+            return None
+        mask = mask | named if part[0] == "+" else mask & ~named
+    return compress(cluster.names_in(mask))
 
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
