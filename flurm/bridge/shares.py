@@ -9,6 +9,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+from msgspec.structs import replace
+
 from flurm.accounting import tres
 from flurm.accounting.registry.draft import among, listed
 from flurm.accounting.registry.shown import Shown
@@ -20,7 +22,7 @@ from flurm.core.policy.tally import Tally
 from flurm.core.policy.terms import groups_in
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import up_to_date
-from flurm.core.records.registry import BILLING, STANDARD_TRES, Association, Registry
+from flurm.core.records.registry import BILLING, NODE, STANDARD_TRES, Association, Registry
 from flurm.sched.shares import ShareTree, shares_of
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, NO_VAL64, MessageType, PrivateData
@@ -47,17 +49,33 @@ class _View:
 
     def usage(self, kind: str, number: int) -> dict[str, Any]:
         """The fields that the usage of an association has in common with that of a QOS."""
-        bill, sums = (
-            self._bills[kind].get(number, {}),
-            [self._tally.sums((kind, number, None), each) for each in self.tres],
-        )
+        bill, (held, seconds) = self._bills[kind].get(number, {}), self._held((kind, number, None))
         return {
-            "grp_used_tres": [held for held, *_ in sums],
-            "grp_used_tres_run_secs": [round(60 * left) for _, _, left, _ in sums],
+            "grp_used_tres": held,
+            "grp_used_tres_run_secs": seconds,
             "grp_used_wall": bill.get(WALL, 0),
             "usage_raw": f"{bill.get(BILLING, 0):.0f}",
             "usage_tres_raw": [f"{bill.get(each, 0):.0f}" for each in self.tres],
         }
+
+    def _held(self, group: Group) -> tuple[list[int], list[int]]:
+        """By TRES: what its jobs have, a node counted once as limits do, and the seconds of that to come."""
+        sums = {each: self._tally.sums(group, each) for each in self.tres}
+        held = [nodes.bit_count() if each == NODE else amount for each, (amount, nodes, _, _) in sums.items()]
+        return held, [round(60 * left) for _, _, left, _ in sums.values()]
+
+    def within(self, qos: int) -> dict[str, Any]:
+        """What each user and each account with jobs in a QOS has of it; only his own where users are private."""
+        users, accounts, hides = [], [], rights.hides(self.context, PrivateData.USERS)
+        for group in sorted((each for each in self._submitted if each[:2] == ("qos", qos)), key=str):
+            who, (held, seconds) = group[2], self._held(group)
+            running, submitted = self._tally.sums(group, WALL)[0], self._submitted[group]
+            its = wire.DbUsedLimits(jobs=running, submit_jobs=submitted, tres=held, tres_run_secs=seconds)
+            if isinstance(who, int) and (who == self.context.uid or not hides):
+                users.append(replace(its, uid=who))
+            elif isinstance(who, str) and who and not hides:
+                accounts.append(replace(its, acct=who))
+        return {"user_limit_list": users or None, "acct_limit_list": accounts or None}
 
     def counts(self, kind: str, number: int) -> tuple[int, int]:
         """Its jobs that run, and those with the ones that wait."""
@@ -125,7 +143,8 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
     for qos in listed(view.registry.qos) if request.flags & _QOS else ():
         if among(qos.name, request.qos_list):
             number = 0 if rights.hides(context, PrivateData.USAGE) else qos.id
-            used = wire.DbQosUsage(0, *view.counts("qos", number), **view.usage("qos", number))
+            fields = view.usage("qos", number) | view.within(number)
+            used = wire.DbQosUsage(0, *view.counts("qos", number), **fields)
             answer.qos_list.append(_with_limits(view, wire.DbQosWithUsage, view.shown.qos(qos), used))
     for user in listed(view.registry.users) if request.flags & _USERS else ():
         if among(user.name, request.user_list) and (

@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.bridge.shares import assoc_mgr_info
 from flurm.bridge.shown.jobs import REASONS
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target, parse_array
@@ -10,7 +11,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
 from flurm.sched.plan import plan
 from protocol.dbd_constants import QosFlag
-from protocol.messages import DbAssocMembers, DbQos
+from protocol.messages import AssocMgrInfoRequest, DbAssocMembers, DbQos
 from tests.scheduling.site import ALICE, BOB, ROWS, Site
 
 LIMITS = "AccountingStorageEnforce=limits"
@@ -129,3 +130,18 @@ def test_a_job_that_waits_falls_below_a_usage_threshold_as_its_owner_uses_more()
     assert site.reason(job) == "Resources"
     site.wait(1800)
     assert site.reason(job) == "QOSUsageThreshold"
+
+
+@pytest.mark.parametrize(
+    ("private", "users", "accounts"), [("jobs", [ALICE, BOB], ["arts", "physics"]), ("users", [ALICE], [])]
+)
+def test_a_qos_tells_what_each_user_and_account_has_of_it(private, users, accounts):
+    site = Site(f"PrivateData={private}", "AccountingStorageEnforce=limits", nodes=1, cpus=3)
+    site.qos("small", max_jobs_pu=2)
+    for user in (ALICE, ALICE, ALICE, BOB):
+        site.run(user=user, qos="small")
+    (qos,) = assoc_mgr_info(AssocMgrInfoRequest(flags=4, qos_list=["small"]), site.context(ALICE))[1].qos_list
+    hers = qos.usage.user_limit_list[0]
+    assert (hers.jobs, hers.submit_jobs, hers.tres[CPU - 1], hers.tres[NODE - 1]) == (2, 3, 2, 1)
+    assert [each.uid for each in qos.usage.user_limit_list] == users
+    assert [each.acct for each in qos.usage.acct_limit_list or ()] == accounts
