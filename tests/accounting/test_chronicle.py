@@ -65,6 +65,15 @@ def test_a_job_on_one_node_has_the_energy_of_its_script(ledger):
     assert {"1=1", "3=70"} < {*ledger.sacct()[0].tres_alloc_str.split(",")}
 
 
+@pytest.mark.parametrize(
+    ("asked", "told"),
+    [({}, "/work/slurm-%j.out"), ({"array": "0-1"}, "/work/slurm-%A_%a.out"), ({"std_out": "o"}, "o")],
+)
+def test_the_history_says_where_the_output_is_also_of_a_job_that_named_no_file(ledger, asked, told):
+    ledger.submit(digest="script", work_dir="/work", **asked)
+    assert ledger.sacct()[0].std_out == told
+
+
 def test_runs_of_one_second_are_records_of_their_own(ledger):
     job = ledger.start(digest="script")
     ledger.requeue(job)

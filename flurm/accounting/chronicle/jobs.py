@@ -128,7 +128,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         sluid=sluid_of(job, NEWEST),
         std_err=script.std_err,
         std_in=script.std_in,
-        std_out=script.std_out,
+        std_out=script.std_out or _usual_output(job),
         submit_line=script.submit_line,
         submit_time=queued_s,
         timelimit=shown.time_limit_min(job, partition),
@@ -147,6 +147,11 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     _tell_array(told, job)
     _tell_allocation(told, cluster, job)
     return told
+
+
+def _usual_output(job: Job) -> str | None:
+    name = "slurm-%A_%a.out" if job.array else "slurm-%j.out"
+    return f"{job.script.work_dir}/{name}" if job.is_batch and job.script.work_dir else None
 
 
 @lru_cache(1)
