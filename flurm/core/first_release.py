@@ -23,7 +23,7 @@ from flurm.core.records.jobs import Script
 _encoder = encoding.encoder()
 _TARGET = re.compile(r"\d+(?:_(?:\d+|\*|\[[^\]]*\]))?")
 """What named a job then; other names that do today were refused, and stay so."""
-_JOB_ALONE = re.compile(r"(?:^|[,?])\s*[0-9]")
+_NEW_FORMS = re.compile(r"(?:^|[,?])\s*[0-9]|[\[(]")
 """What no dependency had then, and some have today."""
 _ANY_DEPENDENCY = msgspec.msgpack.encode("dependency")
 
@@ -67,7 +67,7 @@ def _array(text: str) -> targets.ArrayRequest:
 
 
 def _read_dependency(command: dict[str, Any], text: str | None) -> None:
-    found = (None if _JOB_ALONE.search(text) else dependencies.parse(text)) if text else ()
+    found = (None if _NEW_FORMS.search(text) else dependencies.parse(text)) if text else ()
     if found is not None:
         command["dependencies"] = found
     elif "spec" in command:

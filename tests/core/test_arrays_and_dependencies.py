@@ -7,7 +7,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done, Result, Results
-from flurm.core.jobs import arrays, dependencies
+from flurm.core.jobs import arrays, dependencies, futile
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Settings
@@ -122,6 +122,72 @@ def test_a_job_alone_is_one_to_wait_for_however_it_ends(text, meant):
     """As slurmctld 22.05 takes them."""
     found = dependencies.parse(text)
     assert (dependencies.describe(found) if found is not None else None) == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "same"),
+    [
+        ("afterok:7_[1-2,5]:8", "afterok:7_1:7_2:7_5:8"),
+        ("after:7_[1-2]+5?afterany:8_[3]", "after:7_1+5:7_2+5?afterany:8_3"),
+        ("afterok:7_*(failed),singleton(unfulfilled)", "afterok:7,singleton"),
+        ("afterok:7_[]", None),
+        ("afterok:7_[2-1]", None),
+        ("afterok:7_[0-10000]", None),
+        ("afterok" + ":7_[3999999]" * 17, None),
+    ],
+)
+def test_tasks_may_be_listed_in_brackets_and_what_is_shown_may_be_given_back(text, same):
+    assert dependencies.parse(text) == (same and dependencies.parse(same))
+
+
+@pytest.mark.parametrize(
+    ("asked", "runs"),
+    [("afterok:{}", False), ("afterok:{}_1", False), ("afterok:{}_[0,2]", True), ("afternotok:{}", True)],
+)
+def test_a_task_that_was_cancelled_while_it_waited_has_not_gone_well(asked, runs):
+    world = World()
+    array = world.submit(array="0-2")
+    after = world.submit(dependency=asked.format(array))
+    world.kill(f"{array}_1")
+    assert (world.job(after).reason is Reason.DEPENDENCY_NEVER_SATISFIED) is not runs
+    for task in world.schedule():
+        world.end(task)
+    assert world.schedule() == [after] * runs
+
+
+def test_the_counterpart_of_a_cancelled_task_alone_never_runs():
+    world = World()
+    first = world.submit(array="0-2")
+    second = world.submit(array="0-2", dependency=f"aftercorr:{first}")
+    world.kill(f"{first}_1")
+    for task in world.schedule():
+        world.end(task)
+    assert sorted(arrays.label(world.job(each)) for each in world.schedule()) == [f"{second}_0", f"{second}_2"]
+
+
+def test_newer_clients_cannot_ask_how_a_job_has_ended_that_nobody_knows():
+    world = World(settings=Settings(default_memory_per_cpu_mib=100, min_job_age_s=1))
+    array, failed = world.submit(array="0-1", hold=True), world.start()
+    world.end(failed, 256)
+    world.do(c.PurgeJobs(now_s=world.now_s + 10, ids=(failed,)))
+    assert failed not in world.cluster.jobs
+    for asked in (f"afterok:{failed}", f"afternotok:{failed}", f"afterok:{array}_2"):
+        assert world.refused(dependency=asked, strict=True) is Refusal.DEPENDENCY
+    assert world.job(world.submit(dependency=f"afterany:{failed}", strict=True)).dependencies == ()
+
+
+def test_a_job_cannot_wait_for_one_that_waits_for_it():
+    world = World()
+    first = world.submit(hold=True)
+    array = world.submit(array="0-1", dependency=f"afterok:{first}")
+    last, other = world.submit(dependency=f"afterok:{array}"), world.submit(hold=True)
+
+    def circular(job_id, asked):
+        return futile.circular(world.cluster, [world.job(job_id)], dependencies.parse(asked))
+
+    for each in (first, array, f"{array}_1", last):
+        assert code(circular(first, f"afterany:{other}:{each}")) is Refusal.CIRCULAR_DEPENDENCY
+    assert (circular(first, f"afterany:{other},singleton"), circular(last, f"afterok:{first}")) == (None, None)
 
 
 def test_a_refused_action_on_a_task_does_not_split_it_off():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 
-from flurm.bridge import users
+from flurm.bridge import releases, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.admission import keep_open_partitions
@@ -15,12 +15,13 @@ from flurm.bridge.orders import Notify
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
+from flurm.core.jobs import futile
 from flurm.core.jobs.arrays import records_named
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import NO_STEPS
 from protocol import messages as wire
@@ -54,6 +55,8 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
     changes = _changes(record, target, context)
     if isinstance(changes, Rejected) or isinstance(dependencies, Rejected):
         return changes if isinstance(changes, Rejected) else Rejected(Refusal.DEPENDENCY)
+    if dependencies and (refusal := _check_dependencies(dependencies, target, context)):
+        return refusal
     limit = _THROTTLE.fullmatch(record.array_inx or "")
     return for_jobs(
         UpdateJob(
@@ -67,6 +70,16 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
             array_limit=int(limit[1]) if limit else None,
         )
     )
+
+
+def _check_dependencies(asked_for: tuple[Dependency, ...], target: Target, context: Context) -> Rejected | None:
+    """Who may not change the jobs learns nothing here: he is refused for that."""
+    cluster = context.cluster
+    jobs = [job for job in records_named(cluster, target) if may_touch(cluster, job, context.uid)]
+    if not jobs:
+        return None
+    is_strict = releases.refuses_what_never_fits(context.version)
+    return futile.circular(cluster, jobs, asked_for) or (futile.unknown(cluster, asked_for) if is_strict else None)
 
 
 def _to_change(record: wire.JobDescription, context: Context) -> Target | None:

@@ -5,7 +5,7 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs import dependencies, entitlement
+from flurm.core.jobs import dependencies, entitlement, futile
 from flurm.core.jobs.defaults import least_minutes, partition_names
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
@@ -24,6 +24,7 @@ def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         check_rules(cluster, command)
         or _check_wishes(cluster, command)
         or _check_count(cluster, command)
+        or (futile.unknown(cluster, command.dependencies) if command.strict and command.dependencies else None)
         or _check_can_run(cluster, command)
         or next(filter(None, [check(cluster, each) for each in command.followers]), None)
     )

@@ -7,6 +7,7 @@ free job id; the last one keeps the array's own id, so it needs no new one. (Beh
 from flurm.core.jobs.targets import ArrayRequest, Target, describe
 from flurm.core.records.bits import EMPTY, bits_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job
 from flurm.core.records.tables import give_id, put, put_all
 
@@ -43,16 +44,31 @@ def split(cluster: Cluster, meta: Job, task_id: int) -> tuple[Cluster, Job]:
 def split_all(cluster: Cluster, meta: Job, tasks: int) -> tuple[Cluster, list[Job]]:
     """The same for some of the waiting tasks, of which others stay."""
     assert meta.array is not None
-    own = []
+    own, bare = [], meta.array.with_(cancelled=EMPTY) if meta.array.cancelled else meta.array
     for task_id in bits_of(tasks):
         cluster, job_id = give_id(cluster)
-        own.append(meta.with_(id=job_id, array=_alone(meta.array, task_id)))
+        own.append(meta.with_(id=job_id, array=_alone(bare, task_id)))
     cluster = put(cluster, meta.with_(array=meta.array.with_(waiting=meta.array.waiting & ~tasks)))
     return put_all(cluster, own), own
 
 
 def _alone(array: ArrayTask, task_id: int) -> ArrayTask:
     return array.with_(task_id=task_id, waiting=EMPTY)
+
+
+def without(cluster: Cluster, array: ArrayTask, tasks: int) -> ArrayTask:
+    """The waiting rest once these of its tasks are cancelled."""
+    cancelled = array.cancelled | array.waiting & tasks if cluster.machine_version >= 2 else EMPTY
+    return array.with_(waiting=array.waiting & ~tasks, cancelled=cancelled)
+
+
+def cancelled_of(cluster: Cluster, array_job_id: int) -> list[Job]:
+    """What stands for the cancelled tasks that have no record, if there are any: for those who wait for them."""
+    job = cluster.jobs.get(array_job_id)
+    if job is None or job.array is None or not job.array.cancelled:
+        return []
+    array = job.array.with_(task_id=None, waiting=job.array.cancelled)
+    return [Job(job.id, job.spec, state=JobState.CANCELLED, array=array, end_s=job.submit_s)]
 
 
 def records_of(cluster: Cluster, array_job_id: int) -> list[Job]:

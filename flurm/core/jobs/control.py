@@ -285,7 +285,7 @@ def _drop_waiting_tasks(cluster: Cluster, command: KillJob) -> Cluster:
             continue
         rest = array.waiting & ~target.tasks
         if rest and rest != array.waiting and may_touch(cluster, job, command.user_id):
-            cluster = put(cluster, job.with_(array=array.with_(waiting=rest)))
+            cluster = put(cluster, job.with_(array=arrays.without(cluster, array, target.tasks)))
     return cluster
 
 

@@ -2,10 +2,11 @@
 
 import re
 
-from flurm.core.jobs.arrays import records_of, tasks_of
-from flurm.core.jobs.targets import MOST_TASKS
+from flurm.core.jobs.arrays import cancelled_of, records_of, tasks_of
+from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
 from flurm.core.records.awaiting import HAS_CHANGED, SINGLETON, Stirred, awaited_by
+from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -18,13 +19,34 @@ AFTERCORR = "aftercorr"
 KINDS = ("after", "afterany", "afterok", "afternotok", AFTERCORR, "afterburstbuffer", "expand", SINGLETON)
 _ALONE = re.compile(r"[0-9]{1,10}(?:_(?:[0-9]{1,10}|\*))?")
 _JOB = re.compile(r"([0-9]{1,10})(?:_([0-9]{1,10}|\*))?(?:\+([0-9]{1,10}))?")
+_TASKS = re.compile(r"(?<=:)([0-9]{1,10})_\[([-,0-9]+)\]((?:\+[0-9]{1,10})?)")
+_MOST_BRACKETS, _MOST_IN_BRACKETS = 16, 10_000
+"""Lists of tasks in one text, and tasks in them: each becomes a condition of its own."""
+_AS_SHOWN = re.compile(rf"\((?:{UNFULFILLED}|{FULFILLED}|{FAILED})\)")
 
 
 def parse(text: str) -> tuple[Dependency, ...] | None:
     """Read `afterok:1:2_3,after:4+5?singleton`, before there is a command; None where it is not one.
 
-    A job alone means afterany, and only such ones may follow it.
+    A job alone means afterany, and only such ones may follow it. What clients show may be given back as it is.
     """
+    spelt = _task_by_task(_AS_SHOWN.sub("", text))
+    return None if spelt is None else _parse(spelt)
+
+
+def _task_by_task(text: str) -> str | None:
+    """`afterok:7_[1-2]` as `afterok:7_1:7_2`."""
+    pieces, room = _TASKS.split(text), _MOST_IN_BRACKETS
+    spelt = [pieces[0]]
+    for job, listed, delay, rest in zip(*[iter(pieces[1:])] * 4, strict=True):
+        tasks = parse_tasks(listed, MOST_TASKS)
+        if tasks is None or (room := room - tasks.bit_count()) < 0 or len(spelt) > _MOST_BRACKETS:
+            return None
+        spelt.append(":".join(f"{job}_{task}{delay}" for task in bits_of(tasks)) + rest)
+    return "".join(spelt)
+
+
+def _parse(text: str) -> tuple[Dependency, ...] | None:
     any_of = "?" in text
     if any_of and "," in text:
         return None
@@ -110,6 +132,7 @@ class Look:
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
         self._by_task: dict[Dependency, dict[str, int]] = {}
+        self._records: dict[int, dict[int | None, list[Job]]] = {}
 
     def at(self, job: Job, dependency: Dependency) -> Dependency:
         """A condition of a job as it is now; as it was where nothing has changed of it."""
@@ -146,6 +169,19 @@ class Look:
             return False
         return self._changed[dependency.job_id] == HAS_CHANGED
 
+    def targets(self, dependency: Dependency) -> list[Job]:
+        """The records that a condition is about."""
+        cluster, job_id, task_id = self._cluster, dependency.job_id, dependency.task_id
+        if dependency.whole_array:
+            return [*records_of(cluster, job_id), *cancelled_of(cluster, job_id)]
+        if task_id is None:
+            return [cluster.jobs[job_id]] if job_id in cluster.jobs else []
+        if (by_task := self._records.get(job_id)) is None:
+            by_task = self._records[job_id] = {}
+            for job in (*records_of(cluster, job_id), *cancelled_of(cluster, job_id)):
+                by_task.setdefault(job.array.task_id if job.array else None, []).append(job)
+        return by_task.get(task_id) or [job for job in by_task.get(None, ()) if tasks_of(job) >> task_id & 1]
+
     def _is_by_task(self, job: Job, dependency: Dependency) -> bool:
         by_task = dependency.kind == AFTERCORR and dependency.whole_array and job.array is not None
         return by_task and self._cluster.machine_version >= 2
@@ -154,7 +190,7 @@ class Look:
         """Those of `tasks` in each state. One that has no counterpart waits for the whole array."""
         if dependency not in self._by_task:
             found = {UNFULFILLED: 0, FULFILLED: 0, FAILED: 0}
-            for other in _targets(self._cluster, dependency):
+            for other in self.targets(dependency):
                 found[_one(other, dependency, self._now_s)] |= tasks_of(other)
             self._by_task[dependency] = found
         states = {state: tasks & others for state, others in self._by_task[dependency].items()}
@@ -164,7 +200,7 @@ class Look:
         return {state: some for state, some in states.items() if some}
 
     def _state(self, dependency: Dependency) -> str:
-        state = self._states.get(dependency) or _state(self._cluster, dependency, self._now_s)
+        state = self._states.get(dependency) or _state(self._cluster, dependency, self.targets(dependency), self._now_s)
         self._states[dependency] = state
         return state
 
@@ -191,8 +227,7 @@ def test(cluster: Cluster, job: Job, now_s: int, look: Look | None = None) -> tu
     return (tested, UNFULFILLED) if UNFULFILLED in states else ((), FULFILLED)
 
 
-def _state(cluster: Cluster, dependency: Dependency, now_s: int) -> str:
-    others = _targets(cluster, dependency)
+def _state(cluster: Cluster, dependency: Dependency, others: list[Job], now_s: int) -> str:
     if not others:  # forgotten, or never there: only what had failed before that still counts
         had_failed = dependency.state == FAILED and cluster.machine_version >= 2
         return FAILED if dependency.kind == "afternotok" or had_failed else FULFILLED
@@ -204,15 +239,6 @@ def _state(cluster: Cluster, dependency: Dependency, now_s: int) -> str:
     if FAILED in verdicts:
         return FAILED
     return UNFULFILLED if UNFULFILLED in verdicts else FULFILLED
-
-
-def _targets(cluster: Cluster, dependency: Dependency) -> list[Job]:
-    if dependency.whole_array:
-        return records_of(cluster, dependency.job_id)
-    if dependency.task_id is not None:
-        return [job for job in records_of(cluster, dependency.job_id) if tasks_of(job) >> dependency.task_id & 1]
-    found = cluster.jobs.get(dependency.job_id)
-    return [found] if found else []
 
 
 def _one(other: Job, dependency: Dependency, now_s: int) -> str:

@@ -60,7 +60,9 @@ def stirred_by(stirred: Stirred, waiting: Waiting, before: Job | None, job: Job)
     """With what somebody waits for of this job that has changed."""
     if not waiting or (before is not None and _condition(before) == _condition(job)):
         return stirred
-    how = HAS_FAILED if job.state.is_finished and job.state is not JobState.COMPLETED else HAS_CHANGED
+    has_lost_tasks = before and before.array and job.array and job.array.cancelled != before.array.cancelled
+    has_failed = has_lost_tasks or (job.state.is_finished and job.state is not JobState.COMPLETED)
+    how = HAS_FAILED if has_failed else HAS_CHANGED
     for each in (job,) if before is None else (before, job):
         for key in _known_as(each):
             if key in waiting and stirred.get(key, 0) < how:

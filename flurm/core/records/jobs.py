@@ -180,10 +180,14 @@ class ArrayTask(Record, frozen=True):
     lowest: int = 0
     highest: int = 0
     step: int = 1
+    cancelled: Mask = EMPTY
+    """Tasks that were cancelled while they waited together, and have no record; told by that with the array's id."""
 
     def __post_init__(self) -> None:
         if type(self.waiting) is not Mask:
             keep_mask(self, "waiting")
+        if type(self.cancelled) is not Mask:
+            keep_mask(self, "cancelled")
 
 
 class Dependency(Record, frozen=True):
