@@ -67,7 +67,6 @@ def placed(cluster: TestCluster, partition: str = "debug", **spec: Any) -> str |
         ({"min_nodes": 1, "max_nodes": 4, "tasks": 5}, "n1:1 n2:2 n3:1 n4:1"),
         ({"tasks": 3, "cpus_per_task": 2}, "n2:2 n3:2 n4:2"),
         ({"tasks": 3, "ntasks_per_node": 1}, "n1:1 n2:1 n3:1"),
-        ({"tasks": 3, "ntasks_per_node": 2}, "n2:2 n3:2"),
         ({"tasks": 3, "memory_per_node_mib": 0}, "n2:2 n3:1"),
         ({"tasks": 3, "memory_per_cpu_mib": 600}, "n1:1 n2:1 n3:1"),
         ({"min_cpus_per_node": 2}, "n2:2"),
@@ -104,10 +103,24 @@ def placed(cluster: TestCluster, partition: str = "debug", **spec: Any) -> str |
         ({"partition": "ht", "tasks": 9}, "n7:8 n8:2"),
         ({"partition": "ht", "tasks": 4, "ntasks_per_core": 1}, "n7:8"),
         ({"partition": "ht", "tasks": 5, "threads_per_core": 1}, "n7:8 n8:2"),
-        ({"partition": "fat", "tasks": 6, "ntasks_per_node": 4, "nodes": 2}, "n5:4 n6:4"),
     ],
 )
 def test_nodes_and_cpus_are_those_that_slurm_gives(request_, expected):
+    assert placed(mixed_cluster(), **request_) == expected
+
+
+@pytest.mark.parametrize(
+    ("request_", "expected"),
+    [
+        ({"tasks": 3, "ntasks_per_node": 2}, "n1:1 n2:2"),
+        ({"partition": "fat", "tasks": 3, "ntasks_per_node": 4}, "n5:3"),
+        ({"partition": "fat", "tasks": 6, "ntasks_per_node": 4, "nodes": 2}, "n5:4 n6:2"),
+        ({"partition": "fat", "tasks": 4, "ntasks_per_node": 4, "nodes": 2}, "n5:3 n6:1"),
+        ({"partition": "fat", "tasks": 8, "ntasks_per_node": 4}, "n5:4 n6:4"),
+    ],
+)
+def test_tasks_that_do_not_fill_their_nodes_get_no_more_cpus_than_they_need(request_, expected):
+    """So many as Slurm 24.11 gives; 22.05 gave each node those of --ntasks-per-node."""
     assert placed(mixed_cluster(), **request_) == expected
 
 

@@ -14,6 +14,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, STANDARD_TRES
 from protocol.constants import NO_VAL16, SelectFlag
 from protocol.hostlist import fold
@@ -68,10 +69,13 @@ def sizes_of(cluster: Cluster, mask: int, known: Sizes) -> tuple[int, int]:
 
 
 def cpu_groups(job: Job) -> tuple[list[int], list[int]]:
-    """CPUs per node of an allocation, folded: values, and how many nodes in a row have each."""
+    """CPUs per node of an allocation, folded: values, and how many nodes in a row have each. Threads that the job
+    pays for and may not use (--threads-per-core) are left out: programs start as many workers as they are told here."""
     if job.allocation is None:
         return [], []
-    groups = [(cpus, len(list(run))) for cpus, run in groupby(share.held.cpus for share in job.allocation.shares)]
+    threads = job.spec.threads_per_core or UNLIMITED
+    usable = (min(each.held.cpus, each.cores.bit_count() * threads or each.held.cpus) for each in job.allocation.shares)
+    groups = [(cpus, len(list(run))) for cpus, run in groupby(usable)]
     return [cpus for cpus, _ in groups], [count for _, count in groups]
 
 

@@ -183,7 +183,8 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     floor = max(1, wanted.min_cpus_per_node or 1, unit, memory.least_cpus)
     ceiling = UNLIMITED
     if wanted.ntasks_per_node and not wanted.overcommit:
-        floor = ceiling = max(floor, wanted.ntasks_per_node * unit)
+        ceiling = max(floor, wanted.ntasks_per_node * unit)
+        floor = ceiling if _fills_its_nodes(wanted, wanted.ntasks_per_node) else floor
     min_nodes = max(1, wanted.min_nodes, partition.min_nodes)
     max_nodes = min(wanted.max_nodes or UNLIMITED, partition.max_nodes)
     target = max(min_nodes, wanted.max_nodes or 0)
@@ -225,6 +226,11 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         least_loaded=partition.least_loaded or cluster.settings.least_loaded,
         too_much_memory=memory.is_too_much(floor),
     )
+
+
+def _fills_its_nodes(wanted: Wanted, on_each: int) -> bool:
+    """Beside a number of tasks that does not come out even, --ntasks-per-node is the most that a node takes."""
+    return not wanted.num_tasks or (wanted.num_tasks % on_each == 0 and wanted.num_tasks >= wanted.min_nodes * on_each)
 
 
 def _lowest(mask: int, count: int) -> int:
