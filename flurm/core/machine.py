@@ -57,6 +57,10 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
+- a job has the defaults of the partition that runs it, and an update changes what followed from its request
+  (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
+- tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
+- nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);

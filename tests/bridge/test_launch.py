@@ -8,7 +8,7 @@ from flurm.bridge import users
 from flurm.bridge.nodes import launch
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
-from flurm.core.records.jobs import Allocation, ArrayTask, Job, NodeShare
+from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
 from flurm.core.records.resources import Resources
 from protocol.codec import decode_body, encode_body
 from protocol.constants import EXTERN_STEP, MessageType
@@ -208,3 +208,15 @@ def test_signals_go_out_as_a_real_controller_sends_them():
     assert to_steps == sent("22.05", "scancel-signal", "REQUEST_SIGNAL_TASKS")
     assert to_batch == sent("22.05", "scancel-batch-signal", "REQUEST_SIGNAL_TASKS")
     assert launch.signal(job, SignalJob(18, ("n1",), 15, whole_job=True), version=0x2600).flags == 8
+
+
+def test_a_script_is_told_the_size_that_its_job_has_now_not_what_sbatch_wrote_down():
+    blobs = Blobs()
+    written = "SLURM_NTASKS=6 SLURM_NPROCS=6 SLURM_CPUS_PER_TASK=4 SLURM_TRES_PER_TASK=cpu=4,gres/gpu=1 NTASKS=6"
+    digest, environment = blobs.put_many([b"#!/bin/sh\n", written.replace(" ", "\0").encode()])
+    script = Script(digest=digest, environment_digest=environment)
+    allocation = Allocation((NodeShare(0, 0xF, Resources(4, 100)),))
+    spec = JobSpec(ALICE, ALICE, num_tasks=2, cpus_per_task=2)
+    job = Job(1, spec, script, JobState.RUNNING, partition="debug", allocation=allocation, node_names=("n1",))
+    told = launched(job, blobs, Version.V24_11).environment
+    assert " ".join(told[:5]) == written.replace("S=6", "S=2", 2).replace("=4", "=2")

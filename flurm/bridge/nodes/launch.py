@@ -18,6 +18,7 @@ from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
 from flurm.core.effects import SignalJob
+from flurm.core.jobs.following import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, JobSpec
@@ -171,6 +172,9 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
 
 
 _APPEND = 1
+_OF_SIZES = tuple(
+    f"SLURM_{name}=" for name in ("NTASKS", "NPROCS", "NTASKS_PER_NODE", "CPUS_PER_TASK", "TRES_PER_TASK")
+)
 
 
 def _environment(job: Job, blobs: Blobs) -> list[str]:
@@ -180,6 +184,7 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     items = [_text(item) for item in data.split(b"\0") if item]
     if job.buffer is not None:
         items = list({item.partition("=")[0]: item for item in (*items, *job.buffer.variables)}.values())
+    items = [_as_it_is_now(item, job.spec) if item.startswith(_OF_SIZES) else item for item in items]
     if job.array is not None:
         items += [
             f"SLURM_ARRAY_TASK_COUNT={job.array.count}",
@@ -195,6 +200,18 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     if job.spec.ntasks_per_node and job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={job.spec.num_tasks}", f"SLURM_NPROCS={job.spec.num_tasks}"]
     return items
+
+
+def _as_it_is_now(item: str, spec: JobSpec) -> str:
+    """sbatch has written down what was asked then, or by the job in which it ran; srun goes by it."""
+    name, _, value = item.partition("=")
+    cpus = spec.cpus_per_task or 1
+    now = {
+        "SLURM_CPUS_PER_TASK": cpus,
+        "SLURM_NTASKS_PER_NODE": spec.ntasks_per_node,
+        "SLURM_TRES_PER_TASK": with_cpus_of_a_task(value, cpus),
+    }.get(name, spec.num_tasks)
+    return f"{name}={now or value}"
 
 
 def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:

@@ -8,6 +8,7 @@ from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJo
 from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
 from flurm.core.jobs import accounts, arrays, dependencies, entitlement, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
+from flurm.core.jobs.following import followed
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
@@ -205,6 +206,8 @@ def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     if not changes:
         return job
     spec = job.spec.with_(**changes)
+    if job.state is JobState.PENDING and cluster.machine_version >= 2:
+        spec = followed(cluster, job.spec, spec, changes)
     job = job.with_(spec=spec)
     if "partitions" in changes and spec.partitions:
         job = job.with_(partition=spec.partitions[0])

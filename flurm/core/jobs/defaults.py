@@ -1,7 +1,7 @@
 """What a job is given where its user left something open: a partition, memory, a time limit."""
 
 from flurm.core.places.asks import valid_asks_of
-from flurm.core.places.memory import within_limits
+from flurm.core.places.memory import default_memory, usual_memory, within_limits
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec
@@ -34,41 +34,48 @@ def open_partition(cluster: Cluster, name: str) -> str:
 
 
 def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """Fill in what the user left open, from the partition and the settings."""
+    """Fill in what the user left open, from the settings and the first partition. What a partition makes of a request
+    is left until the start where there are several."""
     partitions = partition_names(cluster, spec)
-    changes: dict[str, object] = {"partitions": partitions} if partitions != spec.partitions else {}
-    if spec.memory_per_cpu_mib is None and spec.memory_per_node_mib is None and partitions:
-        named = cluster.partitions[partitions[0]]
-        changes |= _memory_by_gpus(cluster, spec, named) or _default_memory(cluster, named)
-    spec = spec.with_(**changes) if changes else spec
-    if not partitions or cluster.machine_version < 2:
+    if not partitions:
         return spec
     first = cluster.partitions[partitions[0]]
+    spec = _with_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
+    if len(partitions) > 1 or cluster.machine_version < 2:
+        return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
         spec = spec.with_(min_nodes=first.min_nodes)
-    limited = within_limits(cluster.settings, spec, first)
-    return spec.with_(**limited) if limited else spec
+    return _within_limits(cluster, spec, first)
 
 
-def _memory_by_gpus(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:
-    each_mib = partition.memory_per_gpu_mib or cluster.settings.memory_per_gpu_mib
-    if not (each_mib or spec.mem_per_tres) or cluster.machine_version < 2:
-        return {}
-    has_gpus = any(ask.name == GPU for ask in valid_asks_of(spec))
-    return {"mem_per_tres": spec.mem_per_tres or f"gres/gpu:{each_mib}"} if has_gpus else {}
+def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """What a job is told that it has, which starts in this partition; the same record where that says so already."""
+    if cluster.machine_version < 2:
+        return spec
+    return _within_limits(cluster, with_usual_memory(cluster, spec, partition), partition)
 
 
-def _default_memory(cluster: Cluster, partition: Partition) -> dict[str, object]:
-    settings = cluster.settings
-    for per_cpu, per_node in (
-        (partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
-        (settings.default_memory_per_cpu_mib, settings.default_memory_per_node_mib),
-    ):
-        if per_cpu:
-            return {"memory_per_cpu_mib": per_cpu}
-        if per_node:
-            return {"memory_per_node_mib": per_node}
-    return {"memory_per_node_mib": 0}
+def with_usual_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """With the memory that this partition gives, unless its user has named some."""
+    usual = usual_memory(cluster.settings, spec, partition) if spec.memory_is_default else {}
+    return spec if all(getattr(spec, name) == value for name, value in usual.items()) else spec.with_(**usual)
+
+
+def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    if spec.memory_per_cpu_mib is not None or spec.memory_per_node_mib is not None:
+        return spec
+    if cluster.machine_version >= 2:
+        if not spec.mem_per_tres:
+            return with_usual_memory(cluster, spec.with_(memory_is_default=True), partition)
+        if any(ask.name == GPU for ask in valid_asks_of(spec)):
+            return spec
+    return spec.with_(**default_memory(cluster.settings, partition))
+
+
+def _within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """Memory that has been paid for in CPUs stays as it is then."""
+    limited = within_limits(cluster.settings, spec, partition)
+    return spec.with_(**limited, memory_is_default=False) if limited else spec
 
 
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:

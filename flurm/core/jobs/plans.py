@@ -7,7 +7,7 @@ from flurm.core.buffers import stages
 from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
 from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
-from flurm.core.jobs.defaults import time_limit_at, time_limit_of
+from flurm.core.jobs.defaults import as_it_runs, time_limit_at, time_limit_of
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
@@ -127,6 +127,8 @@ def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluste
     limit = min(limit, start.time_limit_min or UNLIMITED)
     if start.reservation not in (None, job.spec.reservation):
         job = job.with_(spec=job.spec.with_(reservation=start.reservation), is_drawn=not job.spec.reservation)
+    if (spec := as_it_runs(cluster, job.spec, partition)) is not job.spec:
+        job = keep_once(job.with_(spec=spec))
     started = job.with_(
         state=next_state(job.state, "start"),
         reason=Reason.NONE,

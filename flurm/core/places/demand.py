@@ -9,7 +9,7 @@ import msgspec
 
 from flurm.core.places import features, names, oversubscription
 from flurm.core.places.asks import Ask, asks_of
-from flurm.core.places.memory import Memory, memory_of
+from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
 from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted
 from flurm.core.records.cluster import Cluster, Settings
@@ -114,6 +114,8 @@ def _is_simple(text: str) -> bool:
 def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
     """The demand of a request in a partition. Raises KeyError or BadNodeList for node lists that name no node, and
     BadGres."""
+    if wanted.memory_is_default:
+        wanted = wanted._replace(**usual_memory(cluster.settings, wanted, partition))
     words, asks = cluster.settings.selection, _completed(cluster.settings, wanted, partition)
     for ask in asks:
         wanted = _sized_for(wanted, ask)

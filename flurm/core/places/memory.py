@@ -4,14 +4,19 @@ A partition's limit takes the place of the site's. Who asks for more of each CPU
 who asks for more than a node may give waits.
 """
 
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.wanted import Wanted
 from flurm.core.records.cluster import Settings
+from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
 
-__all__ = ["Memory", "memory_of", "within_limits"]
+__all__ = ["UNSAID", "Memory", "default_memory", "memory_of", "usual_memory", "within_limits"]
+
+UNSAID: dict[str, Any] = dict.fromkeys(("memory_per_cpu_mib", "memory_per_node_mib", "mem_per_tres"))
+"""The three ways to ask for memory, of which a job takes one."""
 
 
 class Memory(NamedTuple):
@@ -50,6 +55,27 @@ def memory_of(settings: Settings, wanted: Wanted, partition: Partition) -> Memor
         least_cpus=_times(per_node or 0, most_per_cpu),
         most_mib=most_per_node or None,
     )
+
+
+def usual_memory(settings: Settings, job: JobSpec | Wanted, partition: Partition) -> dict[str, Any]:
+    """The fields of a job that names no memory: by its GPUs where there is a default for these."""
+    each_mib = partition.memory_per_gpu_mib or settings.memory_per_gpu_mib
+    if each_mib and any(ask.name == GPU for ask in valid_asks_of(job)):
+        return UNSAID | {"mem_per_tres": f"gres/gpu:{each_mib}"}
+    return UNSAID | default_memory(settings, partition)
+
+
+def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
+    """The field that the partition fills in, else the site; where neither does, a job has all of its nodes'."""
+    for per_cpu, per_node in (
+        (partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
+        (settings.default_memory_per_cpu_mib, settings.default_memory_per_node_mib),
+    ):
+        if per_cpu:
+            return {"memory_per_cpu_mib": per_cpu}
+        if per_node:
+            return {"memory_per_node_mib": per_node}
+    return {"memory_per_node_mib": 0}
 
 
 def within_limits(settings: Settings, spec: JobSpec, partition: Partition) -> dict[str, object]:

@@ -47,6 +47,7 @@ class Wanted(NamedTuple):
     cpus_per_tres: str | None
     mem_per_tres: str | None
     ntasks_per_tres: int | None
+    memory_is_default: bool
 
     @property
     def spreads(self) -> bool | None:

@@ -157,6 +157,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     buffer_pool: str | None = None
     buffer_bytes: int | None = None
     """What the directives in `burst_buffer` ask of a pool, which may be nothing; None: the job gets no buffer."""
+    memory_is_default: bool = False
+    """Its user has named none: it gets what is usual in the partition that it runs in."""
 
     @property
     def cpus(self) -> int:

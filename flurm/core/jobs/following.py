@@ -1,0 +1,57 @@
+"""What else changes when a waiting job is updated: what has followed from its old request follows from the new one.
+
+sbatch sends more than its user typed: `-n 6` comes with six CPUs, `-c 4` with four on each node. Were these kept, a job
+that is made smaller would wait for as much as before. What the update names itself is taken as it is.
+"""
+
+import re
+from collections.abc import Collection
+
+from flurm.core.jobs.defaults import with_usual_memory
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import JobSpec
+
+__all__ = ["followed", "with_cpus_of_a_task"]
+
+_CPUS = re.compile(r"\bcpu([=:])[0-9]+")
+
+
+def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
+    """`spec` is `was` with the `named` fields changed."""
+    if "num_tasks" not in named and was.num_tasks and was.num_tasks == _tasks_of_nodes(was):
+        spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
+    if (spec.num_tasks, spec.cpus_per_task) != (was.num_tasks, was.cpus_per_task):
+        spec = _with_cpus(was, spec, named)
+    return _with_memory(cluster, spec, named)
+
+
+def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
+    """A text such as `cpu=2,gres/gpu=1`, in which newer clients say --cpus-per-task once more."""
+    return _CPUS.sub(rf"cpu\g<1>{cpus}", tres_per_task)
+
+
+def _tasks_of_nodes(spec: JobSpec) -> int:
+    return spec.min_nodes * (spec.ntasks_per_node or 0)
+
+
+def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
+    def in_all(each: JobSpec) -> int:
+        return (each.num_tasks or each.min_nodes) * (each.cpus_per_task or 1)
+
+    if "min_cpus" not in named and was.min_cpus <= in_all(was) and not spec.overcommit:
+        spec = spec.with_(min_cpus=in_all(spec))
+    if "min_cpus_per_node" not in named and was.min_cpus_per_node == was.cpus_per_task:
+        spec = spec.with_(min_cpus_per_node=spec.cpus_per_task)
+    if spec.tres_per_task and spec.cpus_per_task:
+        spec = spec.with_(tres_per_task=with_cpus_of_a_task(spec.tres_per_task, spec.cpus_per_task))
+    return spec
+
+
+def _with_memory(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:
+    """The way to ask for memory that was named last counts."""
+    if "memory_per_cpu_mib" in named or "memory_per_node_mib" in named:
+        return spec.with_(memory_is_default=False, mem_per_tres=None)
+    if "mem_per_tres" in named and spec.mem_per_tres:
+        return spec.with_(memory_is_default=False)
+    partition = cluster.partitions.get(spec.partitions[0]) if spec.partitions else None
+    return spec if partition is None else with_usual_memory(cluster, spec, partition)
