@@ -380,7 +380,7 @@ def test_a_batch_script_ends(release):
 
 @pytest.mark.parametrize(
     ("job_rc", "slurm_rc", "status", "kept"),
-    [(768, 0, 768, 0), (9, 0, 9, 0), (0, 4010, 256, 4010), (53, 4021, 53, 0), (0, 4020, 256, 0)],
+    [(768, 0, 768, 0), (9, 0, 9, 0), (0, 4010, 256, 4010), (53, 4021, 53, 0), (0, 4020, 256, 4020), (0, 4021, 256, 0)],
 )
 def test_only_the_nodes_own_faults_put_a_job_back(job_rc, slurm_rc, status, kept):
     record = wire.BatchComplete(job_id=4, job_rc=job_rc, slurm_rc=slurm_rc, node_name="n1")

@@ -11,6 +11,7 @@ from flurm.bridge.context import HostNames
 from flurm.bridge.importing.buffers import with_buffer
 from flurm.bridge.jobs import allocations
 from flurm.bridge.shown.jobs import job_info
+from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import LaunchBatch, RuleFailed
@@ -165,7 +166,8 @@ def test_an_allocation_is_not_granted_before_its_nodes_are_ready_and_is_cancelle
     site = Depot()
     job = site.ask(response_port=4000)
     site.until(job)
-    assert site.schedule() == [job] and allocations.told(site.cluster, site.job(job), HostNames())[1].node_list is None
+    assert site.schedule() == [job]
+    assert allocations.told(site.cluster, site.job(job), HostNames(), Config())[1].node_list is None
     site.answer(job, failure="no mount")
     assert (site.state(job), site.until(job), site.used_mib) == (JobState.CANCELLED, ["job_teardown"], 0)
 

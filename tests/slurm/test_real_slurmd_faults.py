@@ -72,6 +72,13 @@ def test_the_epilog_under_real_slurmd_knows_the_job(site: Site) -> None:
     assert f"{job} 1001 alice long\n" in site.sandbox.read(f"{CLUSTER_DIR}/epilog.txt")
 
 
+def test_a_script_that_cannot_be_executed_under_real_slurmd_fails_and_drains_no_node(site: Site) -> None:
+    job = site.sandbox.run("echo '#!/no/such/shell' | sbatch --parsable -w n3", "alice").stdout.strip()
+    await_job(site.sandbox, job, "FAILED")
+    await_node(site.sandbox, "n3")
+    assert site.sandbox.run("sinfo -h -n n3 -R").stdout == ""
+
+
 def test_a_prolog_that_fails_under_real_slurmd_drains_the_node_and_holds_the_job(site: Site) -> None:
     site.sandbox.write(f"{CLUSTER_DIR}/prolog-fails", "")
     job = submit(site.sandbox, "-w n3", "true")
