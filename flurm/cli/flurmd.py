@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -12,7 +12,7 @@ import click
 
 from actors.node_daemon.application import NodeDaemon
 from flurm.cli.daemons import logs
-from flurm.cli.daemons.daemon import keep_files_from_others, on_signals
+from flurm.cli.daemons.daemon import detach, keep_files_from_others, on_signals, stay
 from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_argument
 from flurm.collector import spare_the_collector
 from flurm.config import Config, ConfigError, find_file, load
@@ -66,6 +66,7 @@ def main(
     path = config_path or find_file()
     overrides = _overrides(given)
     of_token: dict[str, object] = {}
+    let_caller_go: Callable[..., None] = stay
 
     def read_config() -> Config:
         config = load(path, overrides=overrides)
@@ -78,15 +79,16 @@ def main(
         config = read_config()
         if not foreground:
             log_file = log_file or str(Path(config.log_dir) / LOG)
-            _leave_terminal()
+            let_caller_go = detach()
         streams = _log_to(log_file, config)
         logs.configure(log_level or config.log_level, streams)
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        _run(daemon, streams)
+        _run(daemon, streams, let_caller_go)
     except SpoolHeldError as held:
         click.echo(f"flurmd: {held}", err=True)
+        let_caller_go(HELD)
         sys.exit(HELD)
     except OSError as error:
         click.echo(f"flurmd: {told(error)}", err=True)
@@ -109,7 +111,7 @@ def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> 
     return list(claims.controllers)
 
 
-def _run(daemon: NodeDaemon, log_file: logs.LogFile | None) -> None:
+def _run(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> None:
     on_signals(
         {
             signal.SIGTERM: daemon.request_stop,
@@ -120,6 +122,7 @@ def _run(daemon: NodeDaemon, log_file: logs.LogFile | None) -> None:
     )
     try:
         daemon.start()
+        served()
         daemon.wait()
     finally:
         daemon.stop()
@@ -143,15 +146,6 @@ def _overrides(given: dict[str, Any]) -> dict[str, object]:
     if given["controllers"]:
         overrides["slurmd.controllers"] = list(given["controllers"])
     return overrides
-
-
-def _leave_terminal() -> None:
-    """Go on in a process of a session of its own; the caller's process ends here."""
-    if os.fork():
-        os._exit(0)
-    os.setsid()
-    with open(os.devnull) as null:
-        os.dup2(null.fileno(), 0)
 
 
 def _log_to(path: str | None, config: Config) -> logs.LogFile | None:

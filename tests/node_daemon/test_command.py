@@ -3,6 +3,7 @@
 import fcntl
 import os
 import signal
+import socket
 import subprocess
 
 import pytest
@@ -12,6 +13,7 @@ from flurm.config import load
 from flurm.node.daemon import SpoolHeldError, SpoolLock, command
 from protocol.constants import MessageType
 from tests.node_daemon.controller import PATIENCE_S
+from tests.thorough import thorough_only
 
 
 def option(argv, name):
@@ -83,6 +85,21 @@ def test_without_foreground_the_daemon_leaves_the_terminal(stopped_cluster):
     lock.release()
     assert "node daemon stopped" in cluster.log.read_text()
     assert cluster.log.stat().st_mode & 0o777 == 0o600
+
+
+@thorough_only
+def test_a_daemon_that_cannot_start_in_the_background_tells_its_caller_why(stopped_cluster):
+    argv = [*(word for word in stopped_cluster.command() if word != "-D"), "--log-file", str(stopped_cluster.log)]
+
+    def started(*more):
+        return subprocess.run([*argv, *more], capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        done = started("--port", port := str(taken.getsockname()[1]))
+    assert (done.returncode, port in done.stderr) == (flurmd.FAILED, True), done.stderr
+    stopped_cluster.start()
+    done = started()
+    assert (done.returncode, "is served by another flurmd" in done.stderr) == (flurmd.HELD, True), done.stderr
 
 
 def test_an_embedded_node_takes_no_module_from_the_current_directory(tmp_path):

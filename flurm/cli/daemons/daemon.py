@@ -227,22 +227,23 @@ class PidFile:
             raise DaemonError(f"process {pid} runs already, and is not ours to end") from None
 
 
-def detach() -> Callable[[], None]:
-    """Go on as a daemon; in the caller's process this never returns. Call what is returned once the daemon serves."""
+def detach() -> Callable[..., None]:
+    """Go on as a daemon; in the caller's process this never returns. Call what is returned once the daemon serves, or
+    with the caller's exit status where it never will."""
     reader, writer = os.pipe()
     if os.fork():
         os.close(writer)
         told = os.read(reader, 1)
-        os._exit(0 if told else 1)
+        os._exit(told[0] if told else 1)
     os.close(reader)
     os.setsid()
     if os.fork():
         os._exit(0)
     complaints = _let_go_of_streams()
-    return lambda: _let_go_of_caller(complaints, writer)
+    return lambda status=0: _let_go_of_caller(complaints, writer, status)
 
 
-def stay() -> None:
+def stay(status: int = 0) -> None:
     """What a daemon in the foreground calls once it serves: there is no caller to let go of."""
 
 
@@ -275,12 +276,12 @@ def _let_go_of_streams() -> TextIO:
     return complaints
 
 
-def _let_go_of_caller(complaints: TextIO, writer: int) -> None:
+def _let_go_of_caller(complaints: TextIO, writer: int, status: int) -> None:
     sys.stderr = sys.__stderr__
     with contextlib.suppress(OSError):
         complaints.close()
     with contextlib.suppress(BrokenPipeError):
-        os.write(writer, b"\n")
+        os.write(writer, bytes([status]))
     os.close(writer)
 
 
