@@ -80,6 +80,11 @@ class Around:
         """Take note that a prolog is over."""
         _remember(self._prologs, (ran.job_id, ran.restart_count), ran)
 
+    def unprepare(self, run: Run) -> None:
+        """The prolog that has run under this name was another job's."""
+        if self._prologs.get(run) is not None:
+            del self._prologs[run]
+
     def is_preparing(self, job_id: int) -> bool:
         """Whether a prolog of a job runs."""
         return any(run[0] == job_id and ran is None for run, ran in self._prologs.items())

@@ -67,14 +67,15 @@ log = structlog.get_logger(__name__)
 
 
 class State(msgspec.Struct):
-    """All jobs; `over` remembers steps that the spool has forgotten, `revoked` when a job was last told to end."""
+    """All jobs; `over` remembers steps that the spool has forgotten, with their job's start, and `revoked` when a job
+    was last told to end."""
 
     launcher: Launcher
     around: Around
     settings: Settings
     untold: Untold
     jobs: dict[int, Job] = msgspec.field(default_factory=dict)
-    over: OrderedDict[StepKey, None] = msgspec.field(default_factory=OrderedDict)
+    over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
     revoked: OrderedDict[int, int] = msgspec.field(default_factory=OrderedDict)
 
 
@@ -203,6 +204,7 @@ class Steps(GenServer[NodeEnvironment]):
     def _launch(self, request: m.Launch, state: State) -> int:
         spec = request.spec
         repeated = Errno.ESLURMD_CREDENTIAL_REPLAYED if spec.key.is_sruns else 0
+        _forget_namesake(spec.key, spec.start_s, state)
         if spec.key in state.over:
             log.info("launch of a job that is over here", job=spec.job_id)
             return repeated
@@ -223,7 +225,7 @@ class Steps(GenServer[NodeEnvironment]):
         if fresh:
             job = state.jobs.setdefault(spec.job_id, Job(spec.uid))
             job.uid, job.end, job.epilog_rc = spec.uid, None, None
-            job.ends_at_once = request.ends_at_once
+            job.ends_at_once, job.start_s = request.ends_at_once, max(job.start_s, spec.start_s)
             job.leader = spec.het_job_id or job.leader
             job.running.add(spec.key)
             if prolog is not None:
@@ -429,7 +431,7 @@ class Steps(GenServer[NodeEnvironment]):
         if job is not None and key.is_sruns and key in job.acknowledged and key not in state.untold:
             job.acknowledged.discard(key)
             state.launcher.forget(key.job_id, of=lambda other: other == key)
-            _remember(state.over, key, None)
+            _remember(state.over, key, job.start_s)
 
     def _forget(self, job_id: int, state: State) -> None:
         """Nothing of a job is left here, and a controller knows it. What a requeue has started meanwhile stays."""
@@ -442,7 +444,7 @@ class Steps(GenServer[NodeEnvironment]):
         state.launcher.forget(job_id)
         state.launcher.release(job_id)
         for key in job.acknowledged:
-            _remember(state.over, key, None)
+            _remember(state.over, key, job.start_s)
 
     def _sweep(self, state: State) -> None:
         """Forget what was acknowledged long ago and never ended by a controller."""
@@ -456,6 +458,15 @@ class Steps(GenServer[NodeEnvironment]):
     def _is_old(self, job_id: int, state: State) -> bool:
         marks = Path(state.settings.spool_dir).glob(f"job{job_id:05d}.*/{REPORTED}")
         return all(mark.stat().st_mtime < time.time() - FORGET_AFTER_S for mark in marks)
+
+
+def _forget_namesake(key: StepKey, start_s: int, state: State) -> None:
+    """A job that began after the one of its id that is over here is another: its cluster has begun anew, or from a
+    backup."""
+    if 0 < state.over.get(key, 0) < start_s:
+        del state.over[key]
+        if not key.is_sruns:
+            state.around.unprepare((key.job_id, key.restart_count))
 
 
 def _overtakes_an_end(request: m.Launch, job: Job | None) -> bool:

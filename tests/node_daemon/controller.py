@@ -131,8 +131,9 @@ class Node:
 
 
 def launch(
-    job_id: int, script: str, work_dir: str, uid: int, gid: int, restarts: int = 0, cores: int = 1, **changes: Any
-) -> BatchLaunch:
+    job_id: int, script: str, work_dir: str, uid: int, gid: int, restarts: int = 0, cores: int = 1, start_s: int = 0,
+    **changes: Any,
+) -> BatchLaunch:  # fmt: skip
     """A batch launch as a controller makes it, for a core of node n1 and its `cores`."""
     identity = UserIdentity(uid=uid, gid=gid, pw_name=None, pw_dir="/", pw_shell="/bin/sh", gids=[gid])
     body = credential_body(
@@ -144,6 +145,7 @@ def launch(
         ctime_s=int(time.time()),
         ntasks=1,
         restart_count=restarts,
+        start_time_s=start_s,
     )
     environment = ["PATH=/usr/local/bin:/usr/bin:/bin", "SLURM_JOB_NAME=test"]
     given: dict[str, Any] = {

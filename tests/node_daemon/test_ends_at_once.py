@@ -24,6 +24,14 @@ def test_a_job_is_forgotten_once_its_end_is_known_and_still_runs_only_once(clust
     assert cluster.ended(8).user_id == USER.pw_uid, "a controller that has offered nothing hears what slurmd says"
 
 
+def test_a_later_job_with_the_id_of_one_that_is_over_runs(cluster):
+    entry = cluster.place / "spool" / "job00009.0.batch"
+    for word, start_s in (("first", 1000), ("again", 1000), ("restored", 1001), ("late", 1000), ("again", 1001)):
+        assert cluster.launch(9, f"echo {word} >> count", profile=ENDS_AT_ONCE, start_s=start_s) == 0
+        wait_until(lambda: not entry.exists())
+    assert (cluster.work / "count").read_text().split() == ["first", "restored"]
+
+
 @thorough_only
 def test_a_job_does_not_come_back_while_the_end_of_its_last_run_is_still_to_be_reported(cluster):
     cluster.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=11))
