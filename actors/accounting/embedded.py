@@ -121,9 +121,12 @@ class Embedded(Keeper):
             self._env.authority.identify(decode_frame(opening), time.time(), "")
         return b""
 
-    def _bring(self, database: Database, after: int, upto: int) -> None:
-        from flurm.accounting.history.taking import take_census
+    def go_on(self) -> bool:
+        if self.leads:
+            self.books.settle_restore(self._take_census)
+        return super().go_on()
 
+    def _bring(self, database: Database, after: int, upto: int) -> None:
         silent = []
         for member in self._others() if self.has_copies else ():
             try:
@@ -137,6 +140,11 @@ class Embedded(Keeper):
         if self._others() and not self.has_copies and not self.leads:
             raise Away("the other controllers have yet to write what this one has missed")
         log.warning("nobody has a part of the log: the history goes on with the jobs that there are", after=after)
+        self._take_census(database)
+
+    def _take_census(self, database: Database) -> None:
+        from flurm.accounting.history.taking import take_census
+
         cluster, now_s = self._env.published.cluster, int(time.time())
         take_census(database, self.own_cluster, list(chronicle.census(cluster, now_s)), list(cluster.jobs), now_s)
 

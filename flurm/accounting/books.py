@@ -38,6 +38,7 @@ class Books:
         """Gets what the database has missed of the log, behind one entry up to another."""
         self.has_gap = self.is_closed = False
         self._restored = state_dir / RESTORED_HISTORY
+        self._may_be_restored = True
         self._database: Database | None = None
         self._turn = threading.RLock()
 
@@ -90,6 +91,14 @@ class Books:
             for number in lot:
                 self.outbox.taken(number)
             return max(lot, default=0)
+
+    def settle_restore(self, take_census: Callable[[Database], None]) -> None:
+        """Once after a backup was restored: the history may have jobs that the cluster will never report the end of."""
+        if self._may_be_restored and self._restored.is_dir():
+            with self._alone():
+                take_census(self.current())
+                self._restored.rmdir()
+        self._may_be_restored = False
 
     def write(self, stretches: Iterable[Stretch]) -> None:
         """What the database cannot hold is put aside, and keeps nothing else out."""

@@ -21,7 +21,7 @@ import tarfile
 import tempfile
 import time
 import zlib
-from collections.abc import Callable, Generator, Iterable
+from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
@@ -30,7 +30,9 @@ import msgspec
 
 from flurm import __version__
 from flurm.core import snapshot
-from flurm.raft.records import Configuration, HardState
+from flurm.core.records.cluster import Cluster
+from flurm.raft.records import Configuration, Entry, HardState
+from flurm.storage import dump, reading
 from flurm.storage.blobs import BlobMissing, BlobStore
 from flurm.storage.errors import CorruptBlob, CorruptFile, StorageError, from_os_error
 from flurm.storage.files import make_directory, replacing, write_atomically
@@ -39,7 +41,7 @@ from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
 from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged
 from flurm.storage.snapshots import SnapshotStore
-from flurm.storage.state import State, blobs_of, read_back
+from flurm.storage.state import State, blobs_of, read_back, replay
 
 FORMAT = 1
 _MANIFEST, _SNAPSHOT, _BLOBS = "manifest.json", "snapshot", "blobs/"
@@ -162,17 +164,35 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     agree on something else among themselves. None leaves it to the configuration file.
     Refused where a running controller holds the directory (StateDirHeld), or it holds a cluster's state already
     (NotEmpty), unless ``force`` moves that to ``replaced-<time>`` in the same directory. Raises DamagedBackup where the
-    backup is not what was written; nothing has been touched then.
+    backup is not what was written; nothing has been touched then. Job ids that the replaced state has given out are
+    not given again: users have files by those names.
     """
     with StateDirLock(directory):
         if not force:
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")
         try:
             with staged(directory, _STAGING) as staging:
-                manifest = _unpack(file, staging, alone)
+                manifest = _unpack(file, staging, alone, _next_job_id(directory))
         except OSError as error:
             raise from_os_error("restoring to", directory, error) from error
     return manifest
+
+
+def _next_job_id(directory: Path) -> int:
+    """Of the state there, as far as that can be read; nothing is changed."""
+    try:
+        newest = reading.newest_snapshot(directory)
+        return replay(newest, _until_damage(directory, newest.index if newest else 0), len).cluster.next_job_id
+    except (StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError):
+        return 0
+
+
+def _until_damage(directory: Path, after: int) -> Iterator[Entry]:
+    with contextlib.suppress(StorageError):
+        for index, entry in enumerate(dump.entries(directory, after + 1), after + 1):
+            if entry.index != index:
+                return
+            yield entry
 
 
 def _write(file: Path, manifest: Manifest, contents: Iterable[bytes]) -> None:
@@ -237,7 +257,7 @@ def _manifest(file: Path, data: bytes) -> Manifest:
     return manifest
 
 
-def _check_state(file: Path, manifest: Manifest, contents: bytes) -> None:
+def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
     try:
         cluster = snapshot.load(contents)
     except (msgspec.DecodeError, UnicodeDecodeError) as error:
@@ -245,23 +265,27 @@ def _check_state(file: Path, manifest: Manifest, contents: bytes) -> None:
     held = {name.removeprefix(_BLOBS) for name in manifest.files} | set(manifest.missing)
     if lacking := blobs_of(cluster) - held:
         raise DamagedBackup(file, f"the state needs {len(lacking)} blobs that are not in it, {min(lacking)} among them")
+    return cluster
 
 
-def _unpack(file: Path, staging: Path, alone: Configuration | None) -> Manifest:
+def _unpack(file: Path, staging: Path, alone: Configuration | None, next_job_id: int) -> Manifest:
     """Build the parts of a state directory in ``staging``."""
     with contextlib.closing(_files(file)) as files:
         _, data = next(files)
         manifest = _manifest(file, data)
         blobs = BlobStore(make_directory(staging) / "blobs")
+        history = make_directory(staging / RESTORED_HISTORY)
         try:
             batch: list[bytes] = []
             for name, content in files:
                 if name == _SNAPSHOT:
-                    _check_state(file, manifest, content)
-                    SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [content], alone)
+                    cluster = _check_state(file, manifest, content)
+                    is_behind = cluster.next_job_id < next_job_id
+                    state = snapshot.dump(cluster.with_(next_job_id=next_job_id)) if is_behind else content
+                    SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [state], alone)
                     continue
                 if name.startswith(_HISTORY):
-                    write_atomically(make_directory(staging / RESTORED_HISTORY) / manifest.files[name], [content])
+                    write_atomically(history / manifest.files[name], [content])
                     continue
                 batch.append(content)
                 if sum(map(len, batch)) > _BATCH_BYTES:

@@ -22,7 +22,7 @@ from flurm.storage.layout import RESTORING
 __all__ = ["PARTS", "RESTORED_HISTORY", "NotEmpty", "check_empty", "staged"]
 
 RESTORED_HISTORY = "restored-history"
-"""Pages from a backup, until accounting's database has taken them."""
+"""Pages from a backup, until accounting's database has taken them; it goes when the history agrees with the state."""
 PARTS = ("raft", "snapshots", "blobs", RESTORED_HISTORY)
 
 

@@ -77,3 +77,15 @@ def test_a_backup_holds_accounts_and_history(office, is_stopped):
     spawn(office, "flurm")
     office.until("scontrol ping | grep -q UP")
     assert office.does(look) == before
+
+
+@thorough_only
+def test_a_job_that_a_restore_has_lost_ends_in_the_history_and_keeps_its_id(office):
+    office.does(f"flurm backup create {ITS} b.tar.gz")
+    lost = office.does("sbatch --parsable --wrap 'sleep 1000'").strip()
+    office.until(f"sacct -nP -j {lost}.batch -o state | grep -q RUNNING")
+    office.does(f"flurm stop {ITS}; flurm backup restore --force {ITS} b.tar.gz")
+    spawn(office, "flurm")
+    office.until(f"sacct -nPX -j {lost} -o state | grep -q CANCELLED")
+    assert "RUNNING" not in office.does(f"sacct -nP -j {lost} -o state")
+    assert int(office.does("sbatch --parsable --wait --wrap true")) == int(lost) + 1

@@ -252,6 +252,22 @@ def test_nothing_is_restored_under_a_running_controller_or_over_a_state_unless_f
     store.close()
 
 
+@pytest.mark.parametrize(("is_damaged", "given"), [(False, 3), (True, 2)])
+def test_job_ids_that_were_given_after_the_backup_do_not_come_again(tmp_path, world, file, is_damaged, given):
+    first = world.cluster.next_job_id
+    for _ in range(3):
+        world.submit(hold=True, digest=hashlib.sha256(SCRIPTS[0]).hexdigest())
+    later = state_directory(tmp_path / "later", world, snapshot_at=len(world.log) - 1)
+    if is_damaged:
+        segment = max((path for path in (later / "raft").rglob("*") if path.is_file()), key=os.path.getsize)
+        segment.write_bytes(b"\xff" * 64 + segment.read_bytes()[64:])
+    backup.restore(file, later, force=True)
+    store = Store(later)
+    restored = read_back(store).cluster
+    store.close()
+    assert (len(restored.jobs), restored.next_job_id) == (6, first + given)
+
+
 @pytest.mark.parametrize("renames", range(6))
 def test_a_restore_that_was_cut_short_leaves_a_directory_that_does_not_open_until_it_is_repeated(
     source, file, renames, monkeypatch
