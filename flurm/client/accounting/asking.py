@@ -5,7 +5,7 @@ from __future__ import annotations
 import pwd
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property
 from typing import Any
@@ -63,12 +63,12 @@ class Accounts:
                 return number
         raise ValueError(f"there is no {kind.upper()} '{name}'")
 
-    def tres_text(self, written: str | None) -> str:
+    def tres_text(self, written: str | None, of_mib: Callable[[int], str] = texts.memory) -> str:
         """`cpu=2,mem=1G`."""
         named = (
             (self.tres.get(kind, str(kind)), amount) for kind, amount in tres.amounts(written).items() if amount >= 0
         )
-        return ",".join(sorted(f"{name}={texts.amount(n, 'M') if name in _IN_MIB else n}" for name, n in named))
+        return ",".join(sorted(f"{name}={of_mib(n) if name in _IN_MIB else n}" for name, n in named))
 
 
 @contextmanager

@@ -2,24 +2,43 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from flurm.accounting.tres import amounts
 from flurm.bridge import states
 from flurm.bridge.times import full_span
-from flurm.client import texts
+from flurm.client import jobs, texts
 from flurm.client.accounting.asking import Accounts
 from flurm.client.accounting.table import Column
+from flurm.client.job_fields.layout import speed_text
+from flurm.client.sacct.amounts import FITTING, amount
 from flurm.core.jobs.targets import describe
-from flurm.core.records.registry import CPU, DISK, MEMORY, NODE, PAGES, VIRTUAL_MEMORY
+from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, NODE, PAGES, VIRTUAL_MEMORY
 from protocol import hostlist
-from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL
+from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
+from protocol.dbd_constants import DbJobFlag
 from protocol.messages import DbJob, DbStep
 
-__all__ = ["COLUMNS", "STEPS", "Line", "job_name"]
+__all__ = ["COLUMNS", "LONG", "STEPS", "Line", "job_name"]
 
 STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
+LONG = (
+    "jobid,jobidraw,jobname,partition,maxvmsize,maxvmsizenode,maxvmsizetask,avevmsize,maxrss,maxrssnode,maxrsstask,"
+    "averss,maxpages,maxpagesnode,maxpagestask,avepages,mincpu,mincpunode,mincputask,avecpu,ntasks,alloccpus,elapsed,"
+    "state,exitcode,avecpufreq,reqcpufreqmin,reqcpufreqmax,reqcpufreqgov,reqmem,consumedenergy,maxdiskread,"
+    "maxdiskreadnode,maxdiskreadtask,avediskread,maxdiskwrite,maxdiskwritenode,maxdiskwritetask,avediskwrite,reqtres,"
+    "alloctres,tresusageinave,tresusageinmax,tresusageinmaxnode,tresusageinmaxtask,tresusageinmin,tresusageinminnode,"
+    "tresusageinmintask,tresusageintot,tresusageoutmax,tresusageoutmaxnode,tresusageoutmaxtask,tresusageoutave,"
+    "tresusageouttot"
+)
+"""The format of `--long`."""
+_FLAGS = {
+    DbJobFlag.SUBMIT: "SchedSubmit", DbJobFlag.SCHED: "SchedMain", DbJobFlag.BACKFILL: "SchedBackfill",
+    DbJobFlag.START_R: "StartRecieved",  # Slurm's spelling, which programs look for
+}  # fmt: skip
+_SIZES = (MEMORY, VIRTUAL_MEMORY, PAGES, DISK)
 
 
 class Line(NamedTuple):
@@ -28,6 +47,7 @@ class Line(NamedTuple):
     job: DbJob
     step: DbStep | None
     accounts: Accounts
+    unit: str = FITTING
 
     @property
     def it(self) -> DbJob | DbStep:
@@ -46,6 +66,18 @@ class Line(NamedTuple):
         """A job's is that of its steps."""
         steps = [self.step] if self.step else self.job.steps
         return sum(getattr(each, f"{kind}_cpu_sec") * 10**6 + getattr(each, f"{kind}_cpu_usec") for each in steps)
+
+    def size(self, value: int, unit: str = "") -> str:
+        """In the unit that was asked for."""
+        return amount(value, unit, self.unit)
+
+    def tres(self, written: str | None) -> str:
+        """`cpu=2,mem=1G`."""
+        return self.accounts.tres_text(written, lambda mib: self.size(mib, "M"))
+
+    def node(self, number: int) -> str:
+        """The name of one of its nodes."""
+        return "".join(hostlist.expand(self.it.nodes)[number : number + 1])
 
     def with_step(self, name: object) -> str:
         """`7`, or `7.batch`."""
@@ -84,12 +116,12 @@ def _of_job(title: str, width: int, field: str, written: Callable[[Any], object]
     return Column(title, width, lambda line: None if line.step else written(getattr(line.job, field)))
 
 
-def _measured(title: str, width: int, field: str, kind: int, written: Callable[[int], object]) -> Column:
+def _measured(title: str, width: int, field: str, kind: int, written: Callable[[int], object] | None) -> Column:
     def value(line: Line) -> object:
         found = amounts(getattr(line.step.stats, f"tres_usage_{field}")).get(kind, -1) if line.step else -1
         if found >= 0 and field.endswith("nodeid"):
-            return "".join(hostlist.expand(line.it.nodes)[found : found + 1])
-        return written(found) if found >= 0 else None
+            return line.node(found)
+        return (written or line.size)(found) if found >= 0 else None
 
     return Column(title, width, value)
 
@@ -102,6 +134,59 @@ def _extremes(name: str, widths: tuple[int, int, int, int], field: str, kind: in
         _measured(f"{which.title()}{name}Task", widths[2], f"{field}_taskid", kind, str),
         _measured(f"Ave{name}", widths[3], f"{way}_ave", kind, written),
     ]
+
+
+def _usage(way: str, which: str, width: int) -> Column:
+    """All that was measured of a step: `cpu=00:00:01,mem=8K`."""
+    field = f"tres_usage_{way}_{which}".lower().replace("node", "_nodeid").replace("task", "_taskid")
+
+    def written(line: Line, kind: int, found: int) -> object:
+        if field.endswith("id"):
+            return line.node(found) if field.endswith("nodeid") else found
+        return full_span(found // 1000) if kind == CPU else line.size(found) if kind in _SIZES else found
+
+    def value(line: Line) -> str:
+        used, names = amounts(line.step and getattr(line.step.stats, field)), line.accounts.tres
+        return ",".join(sorted(f"{names.get(k, k)}={written(line, k, n)}" for k, n in used.items() if n >= 0))
+
+    return Column(f"TRESUsage{way}{which}", width + len(way), value)
+
+
+def _waited(title: str, written: Callable[[int], object], *, for_each_cpu: bool = False) -> Column:
+    """From when a job was eligible to its start; nothing yet of one that is to be eligible later."""
+
+    def value(line: Line) -> object:
+        job = line.job
+        until_s = job.start if 0 < job.start < NO_VAL else job.end or int(time.time())
+        seconds = max(0, until_s - job.eligible) if 0 < job.eligible < NO_VAL else 0
+        return None if line.step else written(seconds * (job.req_cpus if for_each_cpu else 1))
+
+    return Column(title, 10, value)
+
+
+def _speed(title: str, width: int, which: str) -> Column:
+    def value(line: Line) -> str:
+        speed = getattr(line.step, f"req_cpufreq_{which}", 0)
+        return speed_text(speed) if speed not in (0, NO_VAL) else "Unknown"
+
+    return Column(title, width, value)
+
+
+def _layout(step: DbStep) -> str:
+    """`Block`, and `BCyclic` for block:cyclic."""
+    try:
+        *outer, last = TaskDistribution(step.task_dist & 0xFFFF).name.split("_")
+    except ValueError:
+        return "Unknown"
+    return "".join(each[0] for each in outer) + last.title().replace("Cfull", "CFull")
+
+
+def _energy(line: Line) -> int:
+    return max(0, amounts(line.it.tres_alloc_str).get(ENERGY, 0))
+
+
+def _flags(flags: int) -> str:
+    return "SchedNotSet" if flags & DbJobFlag.NOTSET else ",".join(name for its, name in _FLAGS.items() if flags & its)
 
 
 def _mib(size: int) -> str:
@@ -130,9 +215,9 @@ COLUMNS = (
     Column("AllocNodes", 10, lambda line: line.step.nnodes if line.step else line.job.alloc_nodes),
     Column("NTasks", 8, lambda line: line.step and line.step.ntasks),
     Column("ReqCPUS", 8, lambda line: line.wants(CPU)),
-    Column("ReqMem", 10, lambda line: None if line.step else texts.amount(line.wants(MEMORY), "M")),
-    Column("AllocTRES", 10, lambda line: line.accounts.tres_text(line.it.tres_alloc_str)),
-    Column("ReqTRES", 10, lambda line: None if line.step else line.accounts.tres_text(line.job.tres_req_str)),
+    Column("ReqMem", 10, lambda line: None if line.step else line.size(line.wants(MEMORY), "M")),
+    Column("AllocTRES", 10, lambda line: line.tres(line.it.tres_alloc_str)),
+    Column("ReqTRES", 10, lambda line: None if line.step else line.tres(line.job.tres_req_str)),
     Column("CPUTime", 10, lambda line: full_span(line.it.elapsed * line.has(CPU))),
     Column("CPUTimeRAW", 10, lambda line: line.it.elapsed * line.has(CPU)),
     Column("TotalCPU", 10, lambda line: _cpu(line.cpu_us())),
@@ -156,9 +241,37 @@ COLUMNS = (
     _of_job("WCKey", 10, "wckey"),
     _of_job("WorkDir", 20, "work_dir"),
     *_extremes("CPU", (10, 10, 10, 10), "in_min", CPU, lambda ms: full_span(ms // 1000)),
-    *_extremes("RSS", (10, 10, 10, 10), "in_max", MEMORY, texts.amount),
-    *_extremes("VMSize", (10, 14, 14, 10), "in_max", VIRTUAL_MEMORY, texts.amount),
-    *_extremes("Pages", (8, 12, 14, 10), "in_max", PAGES, texts.amount),
+    *_extremes("RSS", (10, 10, 10, 10), "in_max", MEMORY, None),
+    *_extremes("VMSize", (10, 14, 14, 10), "in_max", VIRTUAL_MEMORY, None),
+    *_extremes("Pages", (8, 12, 14, 10), "in_max", PAGES, None),
     *_extremes("DiskRead", (12, 15, 15, 14), "in_max", DISK, _mib),
     *_extremes("DiskWrite", (12, 16, 16, 14), "out_max", DISK, _mib),
+    *(
+        _usage(way, which, 16 if len(which) > 3 else 12)
+        for way in ("In", "Out")
+        for which in ("Ave", "Max", "MaxNode", "MaxTask", "Min", "MinNode", "MinTask", "Tot")
+    ),
+    Column("ConsumedEnergy", 14, lambda line: line.size(_energy(line))),
+    Column("ConsumedEnergyRaw", 17, _energy),
+    Column("AveCPUFreq", 10, lambda line: line.step and speed_text(int(line.step.stats.act_cpufreq))),
+    _speed("ReqCPUFreq", 10, "max"),
+    _speed("ReqCPUFreqGov", 13, "gov"),
+    _speed("ReqCPUFreqMax", 13, "max"),
+    _speed("ReqCPUFreqMin", 13, "min"),
+    Column("ReqNodes", 8, lambda line: line.step.nnodes if line.step else line.wants(NODE)),
+    Column("Layout", 9, lambda line: line.step and _layout(line.step)),
+    Column("AssocID", 7, lambda line: line.job.associd),
+    Column("DBIndex", -10, lambda line: line.job.db_index),
+    Column("Container", 19, lambda line: line.it.container),
+    _waited("Reserved", full_span),
+    _waited("ResvCPU", full_span, for_each_cpu=True),
+    _waited("ResvCPURAW", str, for_each_cpu=True),
+    _of_job("ReservationId", 8, "resvid", lambda number: number if 0 < number < NO_VAL else None),
+    _of_job("Reason", 22, "state_reason_prev", jobs.reason_word),
+    _of_job("Flags", 19, "flags", _flags),
+    _of_job("BlockID", 16, "blockid"),
+    _of_job("McsLabel", 12, "mcs_label"),
+    _of_job("QOSRAW", 6, "qosid"),
+    _of_job("SystemComment", 15, "system_comment"),
+    _of_job("WCKeyID", 10, "wckeyid"),
 )
