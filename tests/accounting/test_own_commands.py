@@ -8,8 +8,10 @@ from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 THEN, SPAN = "-S 2024-01-30 -E 2024-02-03", "start=2024-01-30 end=2024-02-03"
+WAITS = ("Reserved", "ResvCPU", "ResvCPURAW")
+"""They grow while a job waits, and Slurm's are INVALID for one that has ended without a start."""
 DAILY = (
-    f"sacct -j 1,2,3,4,6,7,13 -o {','.join(each.title for each in COLUMNS)}",
+    f"sacct -j 1,2,3,4,6,7,13 -o {','.join(each.title for each in COLUMNS if each.title not in WAITS)}",
     "sacctmgr -n list assoc",
     f"sreport -nP -t seconds cluster AccountUtilizationByUser {SPAN}",
 )
@@ -19,6 +21,17 @@ OTHERS = (
     f"sacct -TP --delimiter=, {THEN} --name job10,job2 -L -W '*' -C fast -o jobid -o elapsed",
     "sacct -j 7_1,2.batch -o jobid%20,state%-5",
     "sacct -j 1 -B",
+    "sacct -j 1,2 -l",
+    f"sacct -j 1,2,3 -o {','.join(WAITS)}",
+    "sacct -j 1 -b -o user",
+    *(
+        f"sacct -j 1,2 -P {how} -o reqmem,maxrss,avepages,reqtres,tresusageintot"
+        for how in ("--noconvert", "--units=g")
+    ),
+    *(
+        f"sacct -aX {THEN} {which}"
+        for which in ("-g bob", "-i 2", "-I 2-3", "-k 599 -K 700", "-k 10:00:00", "--reason Priority")
+    ),
     "sacct -j 1 --env-vars",
     "sacctmgr list user",
     "sacctmgr list account",
@@ -54,6 +67,11 @@ def test_ours_print_what_slurms_print(office, command):
 
 
 @thorough_only
+def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
+    assert office.does("flurm sacct -nP -j 4 -o reserved") == "01:00:00\n"
+
+
+@thorough_only
 def test_our_sshare_prints_what_slurms_prints():
     with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor",)) as office:
         office.does("sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics")
@@ -68,6 +86,27 @@ def test_what_our_sacctmgr_changes_slurms_sees(office):
     office.does("echo y | flurm sacctmgr modify user alice where account=physics set maxjobs=2 qos-=normal")
     assert office.does(look) == "physics|01:00:00|2|high\n"
     assert "JobID = 7" in office.tries("flurm sacctmgr -i delete user alice").stderr
+
+
+@thorough_only
+def test_our_sacctmgr_makes_a_qos_as_slurms_does(office):
+    look = (
+        "format=flags%200,preempt,preemptmode,preemptexempttime,gracetime,usagethres,limitfactor,mintres,maxtrespa,"
+        "maxjobspa,maxsubmitpa,grptresrunmins,grpjobsaccrue,maxjobsaccruepu,maxjobsaccruepa,minpriothres"
+    )
+    office.does("sacctmgr -i add qos ours,theirs")
+    for words in (
+        "flags=denyonlimit,nodecay preempt=normal preemptmode=requeue preemptexempttime=5:07 gracetime=90",
+        "flags+=overpartqos,usagefactorsafe,noreserve preempt+=high usagethreshold=0.5 limitfactor=2 mintres=cpu=2",
+        "flags+=partitionmaxnodes,partitionminnodes,partitiontimelimit,requiresreservation,enforceusagethreshold",
+        "flags-=nodecay preempt-=normal maxtrespa=cpu=3 maxjobspa=4 maxsubmitjobsperaccount=5 grptresrunmins=cpu=6",
+        "flags=-1 preempt= preemptmode=cluster grpjobsaccrue=7 maxjobsaccruepu=8 maxjobsaccruepa=9 minpriothres=1",
+    ):
+        office.does(f"flurm sacctmgr -i modify qos ours set {words} && sacctmgr -i modify qos theirs set {words}")
+        theirs = office.does(f"sacctmgr -n list qos theirs {look}")
+        assert office.does(f"sacctmgr -n list qos ours {look}") == theirs, words
+        assert office.does(f"flurm sacctmgr -n list qos theirs {look}") == theirs, words
+    office.does("sacctmgr -i delete qos ours,theirs")
 
 
 @thorough_only
@@ -86,10 +125,13 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
     [
         ("sacct -o nothing", "Invalid field"),
         ("sacct -j x", "Bad job/step"),
+        ("sacct --units=x", "there are K, M"),
+        ("sacct -I many", "no count"),
+        ("sacctmgr -i modify qos high set flags=odd", "Invalid flag"),
         ("sacct -S never", "Invalid time"),
         ("sacctmgr -i delete user", "name the"),
         ("sacctmgr -i delete user bob account=", "names nothing"),
-        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, features"),
+        ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, flags"),
         ("sreport job sizes", "there are cluster, user"),
     ],
 )

@@ -32,7 +32,7 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
 
     def column(value: Value, part: int) -> table.Column:
         def shown(row: tuple[Any, Any]) -> object:
-            return row[part] and value.kind.shown(getattr(row[part], value.field), said.asked)
+            return row[part] and value.kind.shown(getattr(row[part], value.told_in or value.field), said.asked)
 
         return table.Column(value.title or value.word, value.width, shown)
 

@@ -67,7 +67,7 @@ class Sentence:
             known |= dict.fromkeys((each.word, each.title or each.word), each)
         found = named(key.rstrip("+-"), known, "option")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
-            raise ValueError(f"{sign}= is for QOS, features and a federation's clusters")
+            raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value):
             setattr(
                 self.record if found in thing.own else self.limits,

@@ -12,7 +12,8 @@ from flurm.client.accounting.table import named
 from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, LEVELS
-from protocol.constants import INFINITE, NO_VAL
+from protocol.constants import INFINITE, NO_VAL, PreemptMode
+from protocol.dbd_constants import QosFlag
 from protocol.messages import DbCluster
 
 __all__ = [
@@ -29,6 +30,16 @@ __all__ = [
 ]
 
 _LEVELS = {name: level for level, name in LEVELS.items()}
+_QOS_FLAGS = {
+    "DenyOnLimit": QosFlag.DENY_LIMIT, "EnforceUsageThreshold": QosFlag.ENFORCE_USAGE_THRES,
+    "NoReserve": QosFlag.NO_RESERVE, "PartitionMaxNodes": QosFlag.PART_MAX_NODE,
+    "PartitionMinNodes": QosFlag.PART_MIN_NODE, "OverPartQOS": QosFlag.OVER_PART_QOS,
+    "PartitionTimeLimit": QosFlag.PART_TIME_LIMIT, "RequiresReservation": QosFlag.REQ_RESV, "NoDecay": QosFlag.NO_DECAY,
+    "UsageFactorSafe": QosFlag.USAGE_FACTOR_SAFE, "Relative": QosFlag.RELATIVE,
+}  # fmt: skip
+_PREEMPT_MODES = {"cluster": 0} | {
+    name: int(PreemptMode[name.upper()]) for name in ("gang", "within", "cancel", "requeue", "suspend")
+}
 
 
 class Kind(NamedTuple):
@@ -61,6 +72,30 @@ def _qos(text: str, asked: Accounts) -> list[str]:
     return [f"{sign}{asked.id_of('qos', each)}" for each in parts(text[len(sign) :])] or [""]
 
 
+def _qos_flags(text: str, asked: Accounts) -> int:
+    if text == "-1":
+        return INFINITE
+    words = _signed(text, asked)
+    how = {"+": QosFlag.ADD, "-": QosFlag.REMOVE}.get(text[:1], 0)
+    return sum({how, *(named(each.lstrip("+-"), _QOS_FLAGS, "flag") for each in words)})
+
+
+def _seconds(text: str, asked: Accounts) -> int:
+    """Of a time as for --time, whose seconds count."""
+    if text == "-1" or (minutes := parse_minutes(text)) >= NO_VAL:
+        return INFINITE
+    has_seconds = text.count(":") == 2 or (":" in text and "-" not in text)
+    return 60 * minutes - (-int(text.rpartition(":")[2]) % 60 if has_seconds else 0)
+
+
+def _span(seconds: int, asked: Accounts) -> str | None:
+    return full_span(seconds) if seconds < NO_VAL else None
+
+
+def _preempted(bits: Any, asked: Accounts) -> str:
+    return ",".join(sorted(name for number, name in asked.qos.items() if bits and bits.mask >> number & 1))
+
+
 TEXT = Kind(lambda text, _: text.lower(), lambda value, _: value)
 COUNT = Kind(_count, lambda value, _: value if value < NO_VAL else None)
 SHARES = Kind(
@@ -78,18 +113,26 @@ LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, 
 FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
 MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
 FED_STATE = Kind(lambda text, _: named(text, STATES, "federation state"), lambda state, _: state_text(state))
-SIGNED = (SOME_QOS, FEATURES, MEMBERS)
+QOS_FLAGS = Kind(_qos_flags, lambda flags, _: ",".join(name for name, its in _QOS_FLAGS.items() if flags & its))
+PREEMPTED = Kind(_qos, _preempted)
+PREEMPT_MODE = Kind(
+    lambda text, _: sum({named(each, _PREEMPT_MODES, "preempt mode") for each in parts(text)}),
+    lambda mode, _: ",".join(name for name, its in _PREEMPT_MODES.items() if mode & its) or "cluster",
+)
+SIGNED = (SOME_QOS, FEATURES, MEMBERS, QOS_FLAGS, PREEMPTED)
 """Lists that `+=` and `-=` change."""
 
 
 class Value(NamedTuple):
-    """Its word, the field of its record, and its column, whose title is the word unless it has one."""
+    """Its word, the field of its record, and its column, whose title is the word unless it has one. A few are told in
+    another field than they are set in."""
 
     word: str
     field: str
     kind: Kind = TEXT
     width: int = 10
     title: str = ""
+    told_in: str = ""
 
 
 _GROUP = (
@@ -139,5 +182,23 @@ OF_QOS = (
     Value("MaxTRESPerUser", "max_tres_pu", TRES, 13, "MaxTRESPU"),
     Value("MaxJobsPerUser", "max_jobs_pu", COUNT, 9, "MaxJobsPU"),
     Value("MaxSubmitJobsPerUser", "max_submit_jobs_pu", COUNT, 11, "MaxSubmitPU"),
+    Value("MaxTRESPerAccount", "max_tres_pa", TRES, 13, "MaxTRESPA"),
+    Value("MaxJobsPerAccount", "max_jobs_pa", COUNT, 9, "MaxJobsPA"),
+    Value("MaxSubmitJobsPerAccount", "max_submit_jobs_pa", COUNT, 11, "MaxSubmitPA"),
+    Value("MinTRESPerJob", "min_tres_pj", TRES, 13, "MinTRES"),
+    Value("GrpTRESRunMins", "grp_tres_run_mins", TRES, 13),
+    Value("MaxTRESRunMinsPerUser", "max_tres_run_mins_pu", TRES, 16, "MaxTRESRunMinsPU"),
+    Value("MaxTRESRunMinsPerAccount", "max_tres_run_mins_pa", TRES, 16, "MaxTRESRunMinsPA"),
+    Value("GrpJobsAccrue", "grp_jobs_accrue", COUNT, 13),
+    Value("MaxJobsAccruePerUser", "max_jobs_accrue_pu", COUNT, 15, "MaxJobsAccruePU"),
+    Value("MaxJobsAccruePerAccount", "max_jobs_accrue_pa", COUNT, 15, "MaxJobsAccruePA"),
+    Value("MinPrioThreshold", "min_prio_thresh", COUNT, 12, "MinPrioThres"),
+    Value("Flags", "flags", QOS_FLAGS, 20),
+    Value("Preempt", "preempt_list", PREEMPTED, told_in="preempt_bitstr"),
+    Value("PreemptMode", "preempt_mode", PREEMPT_MODE, 11),
+    Value("PreemptExemptTime", "preempt_exempt_time", Kind(_seconds, _span), 19),
+    Value("GraceTime", "grace_time", Kind(_count, _span)),
+    Value("UsageThreshold", "usage_thres", FACTOR, 10, "UsageThres"),
+    Value("LimitFactor", "limit_factor", FACTOR, 11),
     _DESCRIPTION,
 )
