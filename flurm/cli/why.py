@@ -6,11 +6,15 @@ from pathlib import Path
 
 import click
 
+from flurm.bridge import states
 from flurm.cli import everyday
 from flurm.cli.main import config_option
-from flurm.client import following
+from flurm.client import following, jobs
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
 from protocol.constants import JOB_STATE_BASE, SELECT_CONS_TRES, JobState, MessageType
-from protocol.messages import JobDescription, WillRunResponse
+from protocol.errno import Errno
+from protocol.messages import JobDescription, JobInfo, WillRunResponse
 
 _WAITING = (JobState.PENDING, JobState.SUSPENDED)
 
@@ -21,9 +25,16 @@ _WAITING = (JobState.PENDING, JobState.SUSPENDED)
 def command(config_path: Path | None, names: tuple[str, ...]) -> None:
     """Tell why a job of yours waits."""
     with everyday.cluster(config_path) as controller:
-        for records in (following.records_of(name, controller) for name in names):
+        for records in (following.known_of(name, controller) for name in names):
             for job in [each for each in records if each.job_state & JOB_STATE_BASE in _WAITING] or records[:1]:
-                asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
-                click.echo(
-                    controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
-                )
+                click.echo(_why(job, controller))
+
+
+def _why(job: JobInfo, controller: Controller) -> str | None:
+    asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
+    try:
+        return controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
+    except Refused as error:
+        if error.number != Errno.ESLURM_INVALID_JOB_ID or not jobs.is_over(job):
+            raise
+    return f"Job {jobs.job_id_text(job)} does not wait: it is {states.job_state(job.job_state)}."
