@@ -10,6 +10,8 @@ an interpreter of its own name:
 
 LIBEXEC is a virtual environment in all but its size; whatever the daemons start in turn runs under the ordinary
 interpreter again, so that `pidof slurmd` names the daemon and not its step managers.
+
+With `--clients` DIR gets `sbatch`, `squeue` and the rest instead, for programs that call those: shell scripts alone.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.main import DAEMON_COMMANDS
+from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 CHECK_TIMEOUT_S = 60.0
 
@@ -36,16 +38,22 @@ CHECK_TIMEOUT_S = 60.0
 )
 @click.option("--force", is_flag=True, help="Replace programs of these names that are not ours, such as Slurm's.")
 @click.option("--slurmdbd", is_flag=True, help="And slurmdbd, once its accounts are imported.")
+@click.option("--clients", is_flag=True, help="Instead: sbatch, squeue and the rest, for programs that call them.")
 @click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
-def command(libexec: Path | None, force: bool, slurmdbd: bool, directory: Path) -> None:
+def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, directory: Path) -> None:
     """Put slurmctld and slurmd into DIR, such as /usr/local/sbin. Done again after an update of Python or FLURM."""
+    if clients and (slurmdbd or libexec):
+        raise click.UsageError("--slurmdbd and --libexec are for the daemons: leave out --clients, or them")
     directory = directory.absolute()
     libexec = (libexec or directory.parent / "libexec" / "flurm").absolute()
     daemons = {name: module for name, module in DAEMON_COMMANDS.items() if slurmdbd or name != "slurmdbd"}
-    for name in daemons:
+    for name in CLIENT_COMMANDS if clients else daemons:
         if not force and _is_foreign(directory / name):
             raise click.ClickException(f"{directory / name} is not ours; take another DIR, or --force to replace it")
     try:
+        if clients:
+            _write_clients(directory)
+            return
         _make_environment(libexec)
         for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
@@ -54,6 +62,12 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, directory: Path) 
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
     _check(libexec, daemons)
+
+
+def _write_clients(directory: Path) -> None:
+    for name in CLIENT_COMMANDS:
+        _write(directory / name, _launcher(Path(sys.executable), f"flurm.cli.main {name}"))
+        click.echo(f"{directory / name}")
 
 
 def _is_foreign(path: Path) -> bool:

@@ -68,7 +68,7 @@ COMMANDS = {
     "cert": "Certificates with which controllers prove themselves to each other.",
     "check-config": "Tell what is wrong with a slurm.conf, and what will differ under FLURM.",
     "import": "Begin with the jobs, node states and changes of a running slurmctld.",
-    "install-links": "Put programs named slurmctld and slurmd into a directory.",
+    "install-links": "Put programs named slurmctld and slurmd, or sbatch and its kin, into a directory.",
     "client-config": "Print the slurm.conf that Slurm's own clients need.",
     "completion": "Completion of commands, jobs, nodes and partitions for bash, zsh or fish.",
     "man-pages": "Write the manual pages of all commands.",

@@ -332,6 +332,32 @@ def test_slurms_own_commands_mean_the_cluster_too(cluster):
 
 
 @thorough_only
+def test_programs_find_our_commands_by_slurms_names(cluster, tmp_path):
+    programs = tmp_path / "our bin"
+    programs.mkdir()
+    (programs / "squeue").write_text("Slurm's")
+    with pytest.raises(subprocess.CalledProcessError) as refused:
+        flurm_command("install-links", "--clients", str(programs))
+    assert "is not ours" in refused.value.stderr
+    assert [each.name for each in programs.iterdir()] == ["squeue"]
+    for more in (["--force"], []):
+        flurm_command("install-links", "--clients", *more, str(programs))
+    line = "sbatch -QH -J 'two words' --wrap true && squeue -ho %j"
+    done = subprocess.run(
+        ["/bin/sh", "-c", line], env=os.environ | {"PATH": str(programs)}, capture_output=True, check=True
+    )
+    assert done.stdout == b"two words\n"
+
+
+@thorough_only
+def test_declared_gpus_without_cards_are_counted_and_not_named(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    with flurm.testing.cluster(gpus=2):
+        job = flurm.submit("echo ${CUDA_VISIBLE_DEVICES-unset}", gpus=2)
+        assert (job.wait(), job.info().gpus, job.output()) == (0, 2, "unset\n")
+
+
+@thorough_only
 def test_a_job_that_the_controller_has_forgotten_is_had_from_the_history(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     with flurm.testing.cluster(toml="min_job_age = 2"):
@@ -342,6 +368,7 @@ def test_a_job_that_the_controller_has_forgotten_is_had_from_the_history(tmp_pat
         assert (array.wait(), [each.exit_code for each in array.tasks()]) == (2, [2, 1, 0])
         job.cancel()
         assert flurm_command("logs", str(job)).stdout == "kept\n"
+        assert flurm_command("why", str(job)).stdout == f"Job {job} does not wait: it is FAILED.\n"
 
 
 @thorough_only
