@@ -137,6 +137,11 @@ def test_flurm_nodes_detect_prints_the_lines(tree):
     assert "Gres=gpu:nvidia_a100-sxm4-40gb:2\n" in printed and f"File={tree.root}/dev/nvidia1 " in printed
 
 
+def test_declared_gpus_that_are_not_found_are_counted_unless_detection_is_asked_for(tree):
+    assert [(each.count, each.files) for each in tree.cards("gpu:2")] == [(2, ())]
+    assert tree.cards("gpu:2", conf="AutoDetect=full") == ()
+
+
 def test_a_line_goes_before_what_is_found_and_says_which_card_is_shared(tree):
     tree.nvidia(0, 1)
     cards = tree.cards(conf="AutoDetect=nvidia\nName=gpu Type=x File=DEV/nvidia1\nName=shard Count=6 File=DEV/nvidia1")
