@@ -146,7 +146,7 @@ def _usage(way: str, which: str, width: int) -> Column:
         return full_span(found // 1000) if kind == CPU else line.size(found) if kind in _SIZES else found
 
     def value(line: Line) -> str:
-        used, names = amounts(line.step and getattr(line.step.stats, field)), line.accounts.tres
+        used, names = amounts(getattr(line.step.stats, field) if line.step else None), line.accounts.tres
         return ",".join(sorted(f"{names.get(k, k)}={written(line, k, n)}" for k, n in used.items() if n >= 0))
 
     return Column(f"TRESUsage{way}{which}", width + len(way), value)
