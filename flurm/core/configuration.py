@@ -52,7 +52,7 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
     if command.accounting.keeper == "controllers":
         registry = with_site(cluster.own_registry, command.settings.cluster_name.lower())
         cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
-    if fresh:
+    if fresh or cluster.machine_version >= 2:
         cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
     for node in command.nodes:
         cluster = _put_configured(cluster, node, changed)

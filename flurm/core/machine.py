@@ -65,6 +65,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
+- job ids go on at a FirstJobId that was raised (`flurm.core.configuration`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - jobs may have burst buffers (`flurm.core.buffers`);

@@ -93,6 +93,15 @@ def test_job_ids_begin_and_begin_anew_where_the_site_says():
     assert site.submit() == 8
 
 
+def test_job_ids_go_on_at_a_first_one_that_was_raised_and_never_back():
+    site = Site("FirstJobId=7")
+    given = [site.submit()]
+    for first in (1000, 7):
+        site.do(configure.command(configured(f"FirstJobId={first}"), now_s=site.now_s, keep_changes=False))
+        given.append(site.submit())
+    assert given == [7, 1000, 1001]
+
+
 def test_tasks_that_a_new_configuration_left_no_id_still_start():
     site = Site("FirstJobId=7", "DefMemPerCPU=1")
     site.submit(array="0-3")
