@@ -4,7 +4,7 @@ The variable CALL names a file with what is to be called, as `actors.programs.bu
 the files that the function is given. Into the file ANSWER goes a JSON object a line: {"log": level, "text": ...} for
 what the script logs, and at last {"failed": ..., "text": ..., "path_file": ...}, or {"error": ...} where the function
 has not returned. The script's programs do not see those variables.
-Standard library and lupa only; started without site packages.
+Standard library, lupa and `lua_runtime` beside it only; started without site packages.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import os
 import signal
 import struct
 import sys
-import sysconfig
 from importlib import import_module
 from pathlib import Path
 from typing import Any
@@ -27,39 +26,6 @@ OF_22_05 = {
     "pre_run": 2, "post_run": 2, "data_out": 2, "get_status": 1,
 }  # fmt: skip
 """The functions that every script has, with the most parameters that they name in one for that release."""
-_MOST_DESCRIPTORS = 1024
-_DIALECTS = ("5.1", "5.4")
-_FOR_5_1 = b"""
-local pipe, close_fd, spawn, wait = ...
-local children, methods = {}, getmetatable(io.stdout).__index
-function io.popen(command, mode)
-    local own, other = pipe()
-    if mode == "w" then own, other = other, own end
-    local file = assert(io.open("/dev/fd/" .. own, mode == "w" and "w" or "r"))
-    io.flush()
-    children[file] = spawn("" .. command, other, mode == "w" and 0 or 1)
-    close_fd(own)
-    close_fd(other)
-    return file
-end
-local function waiting(close)
-    return function(...)
-        local child, closed, why = children[... or false], close(...)
-        if child then wait(child) end
-        return closed, why
-    end
-end
-methods.close, io.close = waiting(methods.close), waiting(io.close)
-local format = string.format
-function string.format(text, ...)
-    local values, count = {...}, select("#", ...)
-    for i = 1, count do
-        if type(values[i]) ~= "number" then values[i] = tostring(values[i]) end
-    end
-    return format(text, unpack(values, 1, count))
-end
-"""
-"""lupa's Lua 5.1 comes without io.popen, which most scripts use; and those for later ones give %s a nil."""
 
 
 class Unusable(Exception):
@@ -71,9 +37,9 @@ class Script:
 
     def __init__(self, call: dict[str, Any], answer: Answer) -> None:
         text, failure = Path(call["script"]).read_bytes(), None
-        for version in _DIALECTS:
-            self._lupa: Any = import_module(f"lupa.lua{version.replace('.', '')}")
-            self._lua = self._lupa.LuaRuntime(encoding=None, register_eval=False, unpack_returned_tuples=True)
+        runtimes = import_module("lua_runtime")
+        for version in runtimes.VERSIONS:
+            self._lupa, self._lua = runtimes.runtime(version)
             load = self._lua.eval(b"loadstring or load")
             chunk = load(text, b"@" + os.fsencode(call["script"]))
             if not isinstance(chunk, tuple):
@@ -81,22 +47,11 @@ class Script:
             failure = failure or _text(chunk[1])
         else:
             raise Unusable(failure)
-        self._find_modules(version)
-        if version == "5.1":
-            load(_FOR_5_1, b"=lua")(os.pipe, os.close, _spawn, lambda pid: os.waitpid(pid, 0))
         load(call["prelude"].encode(), b"=slurm")(self.value(call["constants"]), answer.log, answer.tell)
         self.call(chunk)
         for name in OF_22_05:
             if self.function(f"slurm_bb_{name}") is None:
                 raise Unusable(f"{call['script']}: missing required function slurm_bb_{name}")
-
-    def _find_modules(self, version: str) -> None:
-        """Have `require` look where distributions put them, too. Those in C look for Lua in the process."""
-        ctypes.CDLL(self._lupa.__file__, os.RTLD_GLOBAL)
-        package = self._lua.globals()[b"package"]
-        package[b"path"] += f";/usr/share/lua/{version}/?.lua;/usr/share/lua/{version}/?/init.lua".encode()
-        for folder in ("lib", "lib64", f"lib/{sysconfig.get_config_var('MULTIARCH')}"):
-            package[b"cpath"] += f";/usr/{folder}/lua/{version}/?.so".encode()
 
     def function(self, name: str) -> Any:
         """One of the script's; None where it has none of this name."""
@@ -183,18 +138,6 @@ def called(call: dict[str, Any], files: dict[str, str], answer: Answer) -> dict[
     return {"failed": failed, "text": None if text is None else _text(text)[:MOST_RETURNED], "path_file": _text(paths)}
 
 
-def _spawn(command: bytes, descriptor: int, stream: int) -> int:
-    """The process of a command, with this descriptor as its input (0) or output (1) and no others of the script's."""
-    if (pid := os.fork()) == 0:
-        try:
-            os.dup2(descriptor, stream)
-            os.closerange(3, _MOST_DESCRIPTORS)
-            os.execv("/bin/sh", [b"sh", b"-c", command])  # noqa: S606 (it is the shell)
-        finally:
-            os._exit(127)
-    return pid
-
-
 def _text(value: object) -> str:
     return value.decode(errors="replace") if isinstance(value, bytes) else str(value)
 
@@ -204,7 +147,7 @@ def main() -> None:
     answer = Answer(os.environ.pop("ANSWER"))
     call = json.loads(Path(os.environ.pop("CALL")).read_bytes())
     files = {name: os.environ.pop(name) for name in call["files"]}
-    sys.path.append(call["packages"])
+    sys.path += [call["packages"], str(Path(__file__).parent)]
     signal.signal(signal.SIGPIPE, signal.SIG_DFL)  # as the script's programs expect it
     try:
         answer.write(**called(call, files, answer))

@@ -50,7 +50,7 @@ def test_a_function_is_given_the_job_and_what_it_logs_is_logged(tmp_path):
     end"""
     with capture_logs() as logged:
         assert done(tmp_path, Function.DATA_IN, text).failure == "string 1001 j 7 1 #!/bin/sh\n#BB_LUA 1\n"
-    assert [each["said"] for each in logged] == [f"of {SITE.config.cluster_name}"]
+    assert [each["said"] for each in logged if "said" in each] == [f"of {SITE.config.cluster_name}"]
 
 
 @thorough_only

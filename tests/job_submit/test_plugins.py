@@ -79,6 +79,35 @@ def test_results_of_a_lua_script_are_what_slurmctld_makes_of_them(tmp_path, body
     assert site.look(name="a").code == code
 
 
+@pytest.mark.parametrize("later", ["", "local _ = 1 // 1"])
+def test_a_lua_script_asks_programs_and_logs_what_is_nil(tmp_path, later):
+    site = Site(tmp_path, "lua")
+    site.lua(f"""{later}
+        local asked = io.popen("echo " .. job_desc.name)
+        slurm.log_user("%s %s", asked:read("*l"), job_desc.account)
+        return select(3, io.popen("exit 7"):close()) or asked:close() and 7""")
+    verdict = site.look(name="a")
+    assert (verdict.code, verdict.message) == (7, "a nil")
+
+
+def test_programs_that_a_lua_script_never_closes_do_not_pile_up(tmp_path):
+    site = Site(tmp_path, "lua")
+    site.lua("""
+        for _ = 1, 20 do io.popen("true"):read("*a") end
+        return tonumber(io.popen("ls -l /proc/$PPID/fd | grep -c pipe:"):read("*a"))""")
+    pipes = sum(each.is_fifo() for each in Path("/proc/self/fd").iterdir())
+    assert 1 <= site.look().code < pipes + 10
+
+
+def test_a_lua_script_finds_the_distributions_modules_and_may_give_way_to_one_of_a_later_lua(tmp_path):
+    site = Site(tmp_path, "lua")
+    site.lua("return require('posix.unistd').getpid()")
+    assert site.look().code == os.getpid()
+    site.lua("slurm.log_user('%s', select(2, pcall(require, 'absent'))) return 14 // 2")
+    verdict = site.look()
+    assert (verdict.code, "it takes a restart" in verdict.message) == (7, True)
+
+
 def test_a_lua_script_that_was_changed_is_read_again_and_a_broken_one_is_not(tmp_path):
     site = Site(tmp_path, "lua")
     site.lua("return 7")

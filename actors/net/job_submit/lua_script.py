@@ -8,20 +8,19 @@ Debian's Slurm has it; a script that 5.1 cannot read is given to 5.4. Needs lupa
 from __future__ import annotations
 
 from collections.abc import Callable
-from importlib import import_module
 from pathlib import Path
 from typing import Any
 
 import structlog
 
 from actors.net.job_submit.plugins import Case
+from actors.programs.lua_runtime import VERSIONS, runtime
 from flurm.bridge.jobs.hooks import CONSTANTS, job_fields, jobs_of, partitions_for
 from flurm.bridge.lua import SLURM_TABLE
 
 __all__ = ["LuaScript"]
 
 STEPS_BETWEEN_LOOKS = 100_000
-_DIALECTS = ("lua51", "lua54")
 _EXACT = 1 << 53
 
 log = structlog.get_logger(__name__)
@@ -71,21 +70,20 @@ class LuaScript:
         self._expired: Callable[[], bool] = lambda: False
         text = path.read_bytes()
         failure: Exception | None = None
-        for dialect in _DIALECTS:
+        for version in VERSIONS:
             try:
-                self._open(dialect, text)
+                self._open(version, text)
                 break
             except ValueError as error:
                 failure = failure or error
         else:
             raise ValueError(str(failure))
 
-    def _open(self, dialect: str, text: bytes) -> None:
+    def _open(self, version: str, text: bytes) -> None:
         try:
-            lupa: Any = import_module(f"lupa.{dialect}")
+            lupa, lua = runtime(version)
         except ImportError as error:
             raise ImportError("JobSubmitPlugins=lua needs lupa: pip install 'flurm[lua]'") from error
-        lua = lupa.LuaRuntime(encoding=None, register_eval=False, unpack_returned_tuples=True)
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(dict[str, Any](CONSTANTS)), self._write, self._tell)
