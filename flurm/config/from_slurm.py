@@ -59,7 +59,8 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     controllers = _controllers(conf, found.get("slurmctld_port", 6817))
     unseen = [each.host for each in controllers if ":" in each.host and not found.get("enable_ipv6")]
     warnings += [f"{each}: Slurm's programs go there with CommunicationParameters=EnableIPv6 alone" for each in unseen]
-    own = next((each for each in controllers if each.name.split(".")[0] == machine.hostname), None)
+    here = (each for name in (machine.hostname, "localhost") for each in controllers if each.name.split(".")[0] == name)
+    own = next(here, None)
     if own is not None:
         found |= {"controller_name": own.name, "slurmctld_host": own.host}
     site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)

@@ -20,6 +20,7 @@ import flurm.config.settings as settings
 import flurm.config.slurm_table as slurm_table
 from flurm.config.errors import nearest
 from flurm.config.machine import Machine, this_machine
+from flurm.config.own_names import nodes_here
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig, SlurmdConfig
 from flurm.config.toml_lines import Path as KeyPath
 from flurm.config.toml_source import Source, short
@@ -179,14 +180,12 @@ class _Loader:
         names = {each.name for each in declared}
         if embedded and config.slurmd.node_name not in names:
             if site:
-                own = next((each for each in declared if each.hostname == self.machine.hostname), None)
+                own = next(iter(nodes_here(declared, self.machine.hostname)), None)
                 if own is None:
                     raise self.file.error(
                         f"expected a NodeName for {config.slurmd.node_name} in slurm.conf", ("embedded_node",), True
                     )
-                config = msgspec.structs.replace(
-                    config, slurmd=msgspec.structs.replace(config.slurmd, node_name=own.name)
-                )
+                config = msgspec.structs.replace(config, slurmd=msgspec.structs.replace(config.slurmd, node_name=own))
             else:
                 declared = (*declared, self._local(config))
         config = msgspec.structs.replace(config, nodes=declared, embedded_node=embedded)

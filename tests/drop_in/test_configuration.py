@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -10,7 +11,7 @@ from flurm.cli.daemons.daemon import DaemonError
 from flurm.cli.daemons.node import node_name_of
 from flurm.config import Config, addresses
 from flurm.config.debug_levels import nearest_level
-from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
+from flurm.config.drop_in import is_controller_here, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.machine import this_machine
 from flurm.config.texts import with_debug_flags
 
@@ -97,6 +98,29 @@ def test_a_host_is_the_one_node_that_has_its_name(load):
     assert node_name_of(config, "new", None, joins=True) == "new"
     with pytest.raises(DaemonError, match="n2, n3"):
         node_name_of(config, "b", None)
+
+
+@pytest.mark.parametrize("first", range(5))
+def test_a_host_goes_by_its_other_names_too_and_at_last_by_localhost(load, monkeypatch, first):
+    monkeypatch.setattr(socket, "gethostname", lambda: "a.example")
+    monkeypatch.setattr(socket, "gethostbyname_ex", lambda _: ("known.example", ["alias"], []))
+    names = ["a", "a.example", "known.example", "alias", "localhost"][first:]
+    config = load("\n".join([f"SlurmctldHost={HOST}", *(f"NodeName={each}" for each in reversed(names))]))
+    assert node_name_of(config, "a", None) == names[0]
+
+
+@pytest.mark.parametrize(
+    ("lines", "name"),
+    [
+        ("SlurmctldHost=localhost", "localhost"),
+        ("SlurmctldHost=localhost(127.0.0.1)", "localhost"),
+        ("ControlMachine=localhost", "localhost"),
+        (f"SlurmctldHost=localhost\nSlurmctldHost={HOST}", HOST),
+    ],
+)
+def test_localhost_is_this_controller_where_no_other_is(load, lines, name):
+    config = load(lines)
+    assert (is_controller_here(config), config.member_name) == (True, name)
 
 
 def test_debug_flags_are_set_and_taken_away_one_by_one(load):

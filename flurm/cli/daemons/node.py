@@ -31,6 +31,7 @@ from flurm.cli.daemons.daemon import (
 from flurm.cli.daemons.options import SLURMD, SlurmdOptions, fatal, wait_for_file
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
+from flurm.config.own_names import nodes_here
 from flurm.node.daemon import SpoolHeldError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
@@ -60,7 +61,7 @@ def node_name_of(config: Config, hostname: str, wanted: str | None, *, joins: bo
         if config.node(wanted) is None:
             raise DaemonError(f"-N {wanted}: slurm.conf has no such node")
         return wanted
-    here = [each.name for each in config.nodes if hostname in (each.hostname, each.name)]
+    here = nodes_here(config.nodes, hostname)
     if len(here) == 1:
         return here[0]
     if here:

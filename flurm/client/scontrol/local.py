@@ -15,6 +15,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.texts import clock
 from flurm.config import Config
+from flurm.config.own_names import nodes_here
 from flurm.net import step_socket
 from flurm.node.daemon import port_of
 from flurm.node.spec import StepKey
@@ -157,5 +158,5 @@ def _host() -> str:
 def _this_node(config: Config) -> str:
     """That of the job that asks, else the one that the configuration has on this host."""
     own = config.slurmd.node_name or _host()
-    on_this_host = (each.name for each in config.nodes if each.hostname == _host() and config.node(own) is None)
+    on_this_host = iter(() if config.node(own) else nodes_here(config.nodes, _host()))
     return os.environ.get("SLURMD_NODENAME") or next(on_this_host, own)
