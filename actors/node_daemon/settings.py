@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import pwd
-import re
 import socket
 from typing import Any
 
 import msgspec
 
 from actors.node_daemon.job_container import private_dirs
+from actors.node_daemon.memory import strictness
 from flurm.config import Config, SlurmdConfig
 from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import every_address
@@ -51,7 +51,9 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     features: tuple[str, ...] = ()
     equipment: Equipment = NO_EQUIPMENT
     confines: tuple[str, ...] = ()
-    swap_percent: float = 0.0
+    ram_percent: float = 100.0
+    least_ram_mib: int = 0
+    swap_percent: float | None = 0.0
     private_dirs: dict[str, str] = {}
     partitions: tuple[str, ...] = ()
     trusted_uids: frozenset[int] = frozenset({0})
@@ -135,15 +137,9 @@ def _resources(config: Config, name: str, hostname: str, gres: str | None) -> di
     return {
         "equipment": Equipment(cards, "devices" in confines and said.get("ConstrainDevices", "").lower() not in _NO),
         "confines": confines,
-        "swap_percent": percent_in(said.get("AllowedSwapSpace", "")),
+        **strictness(config, name, said),
         "private_dirs": private_dirs(config, folder, name, hostname),
     }
-
-
-def percent_in(text: str) -> float:
-    """The number that a value begins with, as in `12.5%`; 0 where there is none."""
-    number = re.match(r"[0-9]*\.?[0-9]+", text)
-    return float(number[0]) if number else 0.0
 
 
 def release_text(version: int) -> str:

@@ -11,7 +11,7 @@ from pathlib import Path
 from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.slurmconf.parser import read
 
-__all__ = ["FILE", "pairs", "settings_beside"]
+__all__ = ["FILE", "is_yes", "pairs", "settings_beside"]
 
 FILE = CGROUP_CONF.file
 _NEW_STYLE = "23.11"
@@ -50,11 +50,16 @@ def pairs(given: Mapping[str, str], version_name: str) -> list[tuple[str, str | 
     return [(name, _shown(name, given.get(name, default), new=new)) for name, default in usual.items()]
 
 
+def is_yes(text: str) -> bool:
+    """Whether a value switches something on."""
+    return text.lower() in ("yes", "true", "up", "1")
+
+
 def _shown(name: str, text: str | None, *, new: bool) -> str | None:
     if text is None:
         return None
     if name in _YES_NO:
-        return "yes" if text.lower() in ("yes", "true", "up", "1") else "no"
+        return "yes" if is_yes(text) else "no"
     if name in _PERCENT:
         try:
             return f"{float(text.rstrip('%')):.1f}%"

@@ -87,14 +87,21 @@ def step_group(plan: Mapping[str, Any]) -> StepGroup | None:
     except OSError:
         return None
     swap_percent = plan.get("programs", {}).get("swap_percent", 0)
-    job.limit_memory(plan.get("job_memory_mib", 0), swap_percent)
+    job.limit_memory(allowed_mib(plan, "job_memory_mib"), swap_percent)
     job.write("pids.max", str(_most_processes()))
-    group.limit_memory(plan["memory_mib"], swap_percent)
+    group.limit_memory(allowed_mib(plan, "memory_mib"), swap_percent)
     if group.limits_memory:
         group.write("memory.oom.group", "1")
     if plan["cpu_ids"]:
         group.write("cpuset.cpus", ",".join(map(str, plan["cpu_ids"])))
     return group
+
+
+def allowed_mib(plan: Mapping[str, Any], key: str) -> int:
+    """How much may be used by who has the memory that a plan names under this key; 0 is no limit."""
+    site = plan.get("programs", {})
+    allowed = plan.get(key, 0) * site.get("ram_percent", 100) / 100
+    return int(max(allowed, site.get("least_ram_mib", 0), 1)) if allowed else 0
 
 
 def existing_group(plan: Mapping[str, Any]) -> StepGroup | None:
@@ -128,10 +135,10 @@ class StepGroup:
         for name in ("cpuset", "memory", "pids"):
             self.write("cgroup.subtree_control", f"+{name}")
 
-    def limit_memory(self, mib: int, swap_percent: float) -> None:
-        """0 is no limit."""
+    def limit_memory(self, mib: int, swap_percent: float | None) -> None:
+        """0 is no limit, and of swap None."""
         self.limits_memory = bool(mib) and self.write("memory.max", str(mib << 20))
-        if self.limits_memory:
+        if self.limits_memory and swap_percent is not None:
             self.write("memory.swap.max", str(int((mib << 20) * swap_percent / 100)))
 
     def enter(self, pid: int = 0) -> None:

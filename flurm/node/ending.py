@@ -9,7 +9,7 @@ import time
 from typing import Any
 
 from flurm.node import processes
-from flurm.node.cgroups import StepGroup
+from flurm.node.cgroups import StepGroup, allowed_mib
 
 __all__ = ["Ending"]
 
@@ -28,7 +28,7 @@ class Ending:
         self.uncounted: set[int] = set()
         """Processes of ours among the user's, whose memory is mostly this one's."""
         self._cgroup = cgroup
-        self._memory_mib = plan["memory_mib"]
+        self._memory_mib = allowed_mib(plan, "memory_mib")
         self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_S))
         self._kill_at_s: float | None = None
         self._stop_at_s: float | None = None

@@ -24,7 +24,8 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     """What the site wants of a step manager: programs, as paths, empty for none, and how long it waits for what.
 
     `login_required`: a job whose user's login environment cannot be had goes back to the queue. `appends`: what the
-    files of a job hold already stays there, where it says nothing of --open-mode.
+    files of a job hold already stays there, where it says nothing of --open-mode. A step may use `ram_percent` of its
+    memory (0: any amount) but at least `least_ram_mib`, and `swap_percent` of that as swap (None: any amount).
     """
 
     task_prolog: str = ""
@@ -36,7 +37,9 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     appends: bool = False
     slurm_conf: str = ""
     conf_dir: str = ""
-    swap_percent: float = 0.0
+    ram_percent: float = 100.0
+    least_ram_mib: int = 0
+    swap_percent: float | None = 0.0
     private_dirs: dict[str, str] = {}
 
 

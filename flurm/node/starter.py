@@ -32,7 +32,7 @@ _PLAIN = {
 }  # fmt: skip
 _PLAIN_PROGRAMS = {
     "task_epilog", "unkillable", "unkillable_s", "login_s", "login_required", "appends", "slurm_conf", "conf_dir",
-    "swap_percent", "private_dirs",
+    "ram_percent", "least_ram_mib", "swap_percent", "private_dirs",
 }  # fmt: skip
 
 

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from actors.node_daemon.settings import percent_in
+from actors.node_daemon.memory import percent_in
 from flurm.node import cgroups
 
 

@@ -6,7 +6,7 @@ import signal
 import pytest
 
 from flurm.node import processes
-from flurm.node.plan import LaunchRefusedError
+from flurm.node.plan import LaunchRefusedError, StepPrograms
 from flurm.node.spec import OpenMode, SignalTarget, StepEnded, StepFailedToStart, StepStarted
 from tests.node.node import USER, batch, wait_until
 
@@ -285,6 +285,12 @@ def test_a_job_that_outgrows_its_memory_is_killed_and_reported_as_such(node):
     ended = node.wait_for(StepEnded, 1)
     assert ended.wait_status == 253
     assert "oom_kill" in node.output(1)
+
+
+def test_a_job_outgrows_its_memory_unharmed_where_the_site_limits_none(node):
+    hog = "exec python3 -c 'import time; x = b\"x\" * (20 << 20); time.sleep(1.5)'"
+    node.launcher.launch(batch(1, hog, node.work, memory_mib=1), StepPrograms(ram_percent=0))
+    assert node.wait_for(StepEnded, 1).wait_status == 0
 
 
 def test_usage_counts_the_processors_time_of_all_processes(node):

@@ -37,16 +37,21 @@ TOPOLOGY_CONF = Grammar(
 )
 CGROUP_CONF = Grammar(
     "cgroup.conf",
-    _keys(State.ACTS, "", text="AllowedSwapSpace", yes_no="ConstrainDevices")
+    _keys(
+        State.ACTS,
+        "",
+        text="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
+        yes_no="ConstrainDevices ConstrainRAMSpace ConstrainSwapSpace",
+    )
     + _keys(
         State.ACCEPTED,
         _SLURMD,
         text="""
-            AllowedKmemSpace AllowedRAMSpace CgroupMountpoint CgroupPlugin MaxKmemPercent MaxRAMPercent
-            MaxSwapPercent MemorySwappiness MinKmemSpace MinRAMSpace SystemdTimeout
+            AllowedKmemSpace CgroupMountpoint CgroupPlugin MaxKmemPercent MaxRAMPercent
+            MaxSwapPercent MemorySwappiness MinKmemSpace SystemdTimeout
             """,
         yes_no="""
-            CgroupAutomount ConstrainCores ConstrainKmemSpace ConstrainRAMSpace ConstrainSwapSpace
+            CgroupAutomount ConstrainCores ConstrainKmemSpace
             EnableControllers EnableExtraControllers IgnoreSystemd IgnoreSystemdOnFailure SignalChildrenProcesses
             TaskAffinity
             """,

@@ -41,6 +41,7 @@ DIFFERING = (
     ),
     *block(
         State.ACTS, "see resources.md",
+        Key("JobAcctGatherParams", TEXT, "job_acct_gather_params"),
         Key("AccountingStorageTRES", TEXT, default="cpu,mem,energy,node,billing,fs/disk,vmem,pages",
             sets="accounting_storage_tres"),
         Key("AllowSpecResourcesUsage", YES_NO, sets="allow_spec_resources_usage"),
@@ -124,7 +125,6 @@ TAKEN = (
         Key("ExtSensorsType", TEXT, "ext_sensors_type", was("ext_sensors/none")),
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
         Key("JobAcctGatherFrequency", TEXT, "job_acct_gather_freq", 30),
-        Key("JobAcctGatherParams", TEXT, "job_acct_gather_params"),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
         Key("NamespaceType", TEXT, since="25.05"),
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),

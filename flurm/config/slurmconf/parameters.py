@@ -78,6 +78,9 @@ PARAMETERS = (
           "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", State.ACCEPTED, _NETWORK),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
+    Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
+    *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill NoShared UsePss no_file_cache", State.ACCEPTED,
+          "flurmd measures in its own way"),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
       for name in ("send_user_signal", "youngest_first")),

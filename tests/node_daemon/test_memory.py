@@ -1,0 +1,53 @@
+"""Where jobs are held to their memory: as slurmd would with a slurm.conf, always without one."""
+
+from __future__ import annotations
+
+import msgspec
+import pytest
+
+from actors.node_daemon.settings import settings_of
+from flurm.config.load import load
+from flurm.config.machine import Machine
+from flurm.node.cgroups import allowed_mib
+
+NODE = "NodeName=n1 RealMemory=1000"
+CGROUP = f"{NODE}\nTaskPlugin=task/affinity,task/cgroup"
+RAM = "ConstrainRAMSpace=yes"
+
+
+def limits(config, asked_mib):
+    """MiB of memory and percent of swap that a job on n1 may use."""
+    settings = settings_of(config, own_uid=0)
+    plan = {"memory_mib": asked_mib, "programs": msgspec.structs.asdict(settings)}
+    return allowed_mib(plan, "memory_mib") and (allowed_mib(plan, "memory_mib"), settings.swap_percent)
+
+
+@pytest.mark.keys("JobAcctGatherParams", "JobAcctGatherParams.OverMemoryKill")
+@pytest.mark.parametrize(
+    ("lines", "cgroup_conf", "asked_mib", "expected"),
+    [
+        (NODE, "", 100, 0),
+        (NODE, RAM, 100, 0),
+        (CGROUP, "ConstrainRAMSpace=no", 100, 0),
+        (CGROUP, RAM, 100, (100, None)),
+        (CGROUP, RAM, 0, 0),
+        (CGROUP, RAM, 1, (30, None)),
+        (CGROUP, f"{RAM} MinRAMSpace=200", 100, (200, None)),
+        (CGROUP, f"{RAM} AllowedRAMSpace=150 ConstrainSwapSpace=yes AllowedSwapSpace=10", 100, (150, 10)),
+        (CGROUP, "ConstrainSwapSpace=yes AllowedSwapSpace=10", 100, (110, 0)),
+        (f"{NODE}\nJobAcctGatherParams=UsePss,OverMemoryKill", "", 10, (10, 0)),
+        (f"{NODE}\nJobAcctGatherParams=NoOverMemoryKill", "", 10, 0),
+        ("NodeName=n1\nTaskPlugin=task/cgroup", RAM, 1, 0),
+    ],
+)
+def test_a_sites_files_say_whether_memory_is_limited(tmp_path, lines, cgroup_conf, asked_mib, expected):
+    (tmp_path / "slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=n1\n{lines}\n")
+    (tmp_path / "cgroup.conf").write_text(cgroup_conf.replace(" ", "\n"))
+    config = load(None, machine=Machine(hostname="n1"), overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
+    assert limits(config, asked_mib) == expected
+
+
+@pytest.mark.parametrize(("memory", "expected"), [("memory = 1000", (1, 0)), ("", 0)])
+def test_without_a_slurm_conf_memory_is_limited_unless_nobody_has_said_how_much_there_is(tmp_path, memory, expected):
+    (tmp_path / "flurm.toml").write_text(f'[[flurm.nodes]]\nname = "n1"\n{memory}\n')
+    assert limits(load(tmp_path / "flurm.toml", machine=Machine(hostname="n1")), 1) == expected
