@@ -20,6 +20,7 @@ from flurm.config.dynamic_node import dynamic_node
 from flurm.node.daemon import LOG, SpoolHeldError
 from flurm.os_errors import told
 from flurm.otp import OtpError
+from flurm.utf8 import speak_utf8
 
 FAILED, HELD = 1, 2
 _LEVELS = ("debug", "info", "warning", "error")
@@ -54,6 +55,7 @@ def main(
     SIGTERM stops the daemon and leaves its jobs running; the next flurmd with the same spool takes them up again.
     SIGHUP has it read its configuration again, SIGUSR2 open a log anew that was moved away.
     """
+    speak_utf8()
     keep_files_from_others()
     spare_the_collector()
     dynamic = dynamic or token is not None

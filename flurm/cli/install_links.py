@@ -78,7 +78,7 @@ def _is_foreign(path: Path) -> bool:
 
 
 def _launcher(program: Path, module: str) -> str:
-    return f'#!/bin/sh\nexec {shlex.quote(str(program))} -P -m {module} "$@"\n'
+    return f'#!/bin/sh\nexec {shlex.quote(str(program))} -X utf8 -P -m {module} "$@"\n'
 
 
 def _make_environment(libexec: Path) -> None:

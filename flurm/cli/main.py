@@ -18,6 +18,7 @@ import click
 from flurm import __version__
 from flurm.collector import spare_the_collector
 from flurm.os_errors import told
+from flurm.utf8 import speak_utf8
 
 BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
@@ -131,6 +132,8 @@ config_option = click.option(
 
 def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
+    if argv is None:
+        speak_utf8()
     spare_the_collector()
     arguments = _in_order(sys.argv[1:] if argv is None else argv)
     if arguments and arguments[0] in DAEMON_COMMANDS:

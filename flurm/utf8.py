@@ -1,0 +1,17 @@
+"""FLURM's programs take arguments, variables and file names as the bytes they are, whatever the locale says.
+
+On the wire texts are UTF-8, and what is none stays as it is. Python does the same only in its UTF-8 mode or in such a
+locale; in any other, `ä` would reach a job as other bytes than were typed.
+"""
+
+import io
+import os
+import sys
+
+
+def speak_utf8() -> None:
+    """Begin this program anew in that mode where it takes that, and have it print whatever it is given."""
+    if sys.getfilesystemencoding() != "utf-8" and "utf8" not in sys._xoptions:
+        os.execv(sys.executable, [sys.orig_argv[0], "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606 this program
+    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
+        sys.stdout.reconfigure(errors="surrogateescape")
