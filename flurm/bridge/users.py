@@ -15,7 +15,17 @@ from typing import Any, TypeVar
 from flurm.threads import step_aside
 from protocol.messages.common import UserIdentity
 
-__all__ = ["group_name", "groups_of", "has_group", "host_of", "identity_of", "ids_of", "uid_of", "user_name"]
+__all__ = [
+    "entry_of",
+    "group_name",
+    "groups_of",
+    "has_group",
+    "host_of",
+    "identity_of",
+    "ids_of",
+    "uid_of",
+    "user_name",
+]
 
 KEEP_S = 600.0
 _MOST = 10_000
@@ -50,11 +60,17 @@ def has_group(uid: int, gid: int) -> bool:
 
 
 def uid_of(name: str) -> int | None:
-    """The uid of a login name or of a number, None where there is none."""
-    if name.isdecimal() and len(name) <= 10:
-        return int(name)
-    entry = _named(name)
-    return entry.pw_uid if entry else None
+    """The uid of a login name, which may be all digits, else of a number; None where there is none."""
+    if entry := _named(name):
+        return entry.pw_uid
+    return int(name) if name.isdecimal() and len(name) <= 10 else None
+
+
+def entry_of(name: str) -> pwd.struct_passwd:
+    """The user of a login name or of a number. Raises KeyError."""
+    if (uid := uid_of(name)) is None or (entry := _named(name) or _entry(uid)) is None:
+        raise KeyError(name)
+    return entry
 
 
 def gid_of(name: str) -> int | None:

@@ -1,5 +1,7 @@
 """Names of users are looked up for whoever asks, and remembered."""
 
+import pwd
+
 from flurm.bridge import users
 
 
@@ -8,3 +10,11 @@ def test_what_is_too_long_for_a_name_is_nobodys_and_takes_no_memory():
     known = len(users._kept)
     assert users.uid_of("x" * 1_000_000) is users.ids_of("x" * 1_000_000) is None
     assert len(users._kept) == known
+
+
+def test_a_login_name_of_digits_goes_before_the_uid_of_that_number(monkeypatch):
+    student = pwd.struct_passwd(("2026001", "x", 5001, 100, "", "/", "/bin/sh"))
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(pwd, "getpwnam", {student.pw_name: student}.__getitem__)
+    assert (users.uid_of("2026001"), users.uid_of("2026002")) == (5001, 2026002)
+    assert (users.entry_of("2026001"), users.entry_of("0").pw_uid) == (student, 0)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pwd
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -11,6 +10,7 @@ from functools import cached_property
 from typing import Any
 
 from flurm.accounting import tres
+from flurm.bridge import users
 from flurm.bridge.times import parse_moment
 from flurm.client import texts
 from flurm.client.connection import Controller
@@ -112,7 +112,6 @@ def moment(text: str | None) -> int:
 
 def uid_of(word: str) -> int:
     """Raises ValueError."""
-    try:
-        return int(word) if word.isdecimal() else pwd.getpwnam(word).pw_uid
-    except KeyError:
-        raise ValueError(f"Invalid user id: {word}") from None
+    if (uid := users.uid_of(word)) is None:
+        raise ValueError(f"Invalid user id: {word}")
+    return uid

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import pwd
-
 from flurm.bridge.states import job_state, job_state_compact
+from flurm.bridge.users import entry_of
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import always, if_any, whole_number
@@ -88,8 +87,8 @@ def _changed_nice(given: str, now_s: float) -> int:
 def _owner(given: str, now_s: float) -> None:
     """Whose jobs are meant, which is said by their ids: it has to be somebody."""
     try:
-        pwd.getpwuid(int(given)) if given.isdecimal() else pwd.getpwnam(given)
-    except (KeyError, OverflowError):
+        entry_of(given)
+    except KeyError:
         raise CommandError(f"Invalid UserID: {given}\nRequest aborted") from None
 
 

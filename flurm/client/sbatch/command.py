@@ -9,6 +9,7 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from pathlib import Path
 
+from flurm.bridge.users import entry_of
 from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -83,12 +84,11 @@ def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list
 def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
     """Make it the job of another user, with his own group unless another one is named."""
     import grp
-    import pwd
 
     option = "--uid"
     try:
         if uid is not None:
-            user = pwd.getpwuid(int(uid)) if uid.isdigit() else pwd.getpwnam(uid)
+            user = entry_of(uid)
             job.user_id, job.group_id = user.pw_uid, user.pw_gid
         option = "--gid"
         if gid is not None:

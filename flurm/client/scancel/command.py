@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pwd
 import re
 import signal as signals
 import sys
@@ -12,6 +11,7 @@ from collections.abc import Callable
 import msgspec
 
 from flurm.bridge.states import job_state_named
+from flurm.bridge.users import uid_of
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -161,10 +161,9 @@ def _check_state(words: str) -> None:
 
 
 def _uid(word: str) -> int:
-    try:
-        return int(word) if word.isdigit() else pwd.getpwnam(word).pw_uid
-    except KeyError:
-        raise CommandError(f"scancel: error: Invalid user name: {word}") from None
+    if (uid := uid_of(word)) is None:
+        raise CommandError(f"scancel: error: Invalid user name: {word}")
+    return uid
 
 
 def _signal(word: str | None) -> int:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pwd
 import re
 from collections.abc import Callable, Collection, Iterable
 from typing import Any, NamedTuple
@@ -10,6 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flurm.bridge.states import JOB_STATE_WORDS, job_state_named
+from flurm.bridge.users import entry_of
 from flurm.client import jobs
 from flurm.client.errors import CommandError
 from flurm.client.squeue.arrays import narrowed
@@ -158,7 +158,7 @@ def parse_users(text: str, complain: Callable[[str], None]) -> set[int]:
     found = {NO_VAL}
     for word in filter(None, text.split(",")):
         try:
-            found.add((pwd.getpwuid(int(word)) if word.isdecimal() else pwd.getpwnam(word)).pw_uid)
-        except (KeyError, OverflowError):
+            found.add(entry_of(word).pw_uid)
+        except KeyError:
             complain(word)
     return found
