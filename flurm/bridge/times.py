@@ -83,14 +83,20 @@ def parse_moment(text: str, now_s: float) -> int:
 
 _FROM_NOW = re.compile(r"(?i)\s*now\s*(?:([+-])\s*(\d+)\s*(?:(second|minute|hour|day|week)s?)?)?\s*")
 _SINCE_EPOCH = re.compile(r"uts(\d{7,12})")
-_CLOCKS = {"midnight": (0, 0, 0), "noon": (12, 0, 0), "fika": (15, 0, 0), "teatime": (16, 0, 0)}
+_CLOCKS = {
+    "midnight": (0, 0, 0),
+    "elevenses": (11, 0, 0),
+    "noon": (12, 0, 0),
+    "fika": (15, 0, 0),
+    "teatime": (16, 0, 0),
+}
 _ITEM = re.compile(
     r"[\sT-]+"
     r"|(?P<iso>(\d{4})-(\d\d)-(\d\d))"
     r"|(?P<clock>(\d{1,2}):(\d\d)(?::(\d\d))?\s*([aApP][mM])?)"
     r"|(?P<date>(\d{1,2})([/.])(\d{1,2})(?:\12(\d\d))?)"
     r"|(?P<digits>(\d\d)(\d\d)(\d\d)?)"
-    r"|(?P<word>(?i:today|tomorrow|midnight|noon|fika|teatime))"
+    r"|(?P<word>(?i:today|tomorrow|midnight|elevenses|noon|fika|teatime))"
 )
 
 

@@ -214,3 +214,7 @@ def test_a_number_that_the_wire_has_no_room_for_is_told_by_name():
 @pytest.mark.parametrize(("sign", "sent"), [("", "a,b[1,3]"), ("+", "+a,+b[1,3]"), ("-", "-a,-b[1,3]")])
 def test_each_part_of_a_list_that_a_partition_gains_or_loses_is_sent_with_its_sign(sign, sent):
     assert partition_change(Pair("PartitionName", "p"), [Pair("Nodes", "a,b[1,3]", sign)]).nodes == sent
+
+
+def test_elevenses_are_at_eleven():
+    assert parse_moment("elevenses", 1797975180) == parse_moment("11:00", 1797975180)
