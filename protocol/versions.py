@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-__all__ = ["NEWEST", "OLDEST", "Version", "by_name", "is_supported", "name"]
+__all__ = ["NEWEST", "OLDEST", "Version", "by_name", "is_supported", "name", "spoken_by"]
 
 
 class Version(IntEnum):
@@ -45,3 +45,9 @@ def by_name(text: str) -> Version:
 def is_supported(version: int) -> bool:
     """Whether messages in this version can be read and written."""
     return version in _NAMES
+
+
+def spoken_by(program: int, wanted: int) -> int:
+    """`wanted` where a program of that version speaks it, else its own. Slurm's go back two or three releases."""
+    back = 3 if program >= Version.V24_11 else 2
+    return wanted if program - (back << 8) <= wanted <= program else program

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from copy import deepcopy
 
 import pytest
 from immutables import Map
@@ -70,7 +71,10 @@ def test_the_answer_says_what_slurmctld_says(release, version, name):
     reply = ask(msg_type, request, ctx)
     assert reply[0] == seen.msg_type
     record = decode_body(reply[0], encoded(reply, version), version)
-    apart = _steps_apart(record, seen.record) if "steps" in name else recorded.differences(record, seen.record, *_TIMES)
+    theirs = deepcopy(seen.record)
+    for each in (theirs,) if name == "layout" else getattr(theirs, "job_steps", ()):
+        each.start_protocol_ver = min(each.start_protocol_ver, version)  # sstat fails at one that is newer than itself
+    apart = _steps_apart(record, theirs) if "steps" in name else recorded.differences(record, theirs, *_TIMES)
     assert not apart
 
 

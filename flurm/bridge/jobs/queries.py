@@ -185,7 +185,7 @@ def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -
 
 def _allocation(job: Job, request: wire.AllocationInfoRequest, context: Context) -> wire.Allocation:
     cluster = context.cluster
-    told = show_steps.allocation(cluster, job, context.names)
+    told = show_steps.allocation(cluster, job, context.names, context.version)
     return with_the_way(told, job, cluster, context.config) if other_cluster(request.req_cluster, cluster) else told
 
 

@@ -43,7 +43,7 @@ from protocol.messages import (
     StepInfoResponse,
     StepLayout,
 )
-from protocol.versions import Version
+from protocol.versions import Version, spoken_by
 from protocol.wire import Bits
 
 __all__ = [
@@ -88,7 +88,7 @@ def _steps_of(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[
     if job.is_batch:
         yield _batch_step(cluster, job, version, now_s)
     for step in steps.running:
-        yield _running_step(cluster, job, step, now_s)
+        yield _running_step(cluster, job, step, version, now_s)
     for step in steps.queued:
         info = _waiting_step(cluster, job, WaitingStep(step.spec.srun, 0, step.spec.num_tasks, step.spec.cpus), version)
         info.step_id.step_id, info.name = step.id, step.spec.name
@@ -127,7 +127,7 @@ def _batch_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInf
     info.nodes = job.batch_host
     info.name = "batch"
     info.node_inx = node_bits(cluster, 1 << job.allocation.shares[0].node)
-    info.start_protocol_ver = job.spec.protocol_version or version
+    info.start_protocol_ver = spoken_by(version, job.spec.protocol_version)
     info.container = job.spec.container
     info.submit_line = job.script.submit_line
     return info
@@ -144,7 +144,7 @@ def _extern_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepIn
     return info
 
 
-def _running_step(cluster: Cluster, job: Job, step: Step, now_s: int) -> StepInfo:
+def _running_step(cluster: Cluster, job: Job, step: Step, version: int, now_s: int) -> StepInfo:
     spec, names = step.spec, [share.node for share in step.shares]
     held = sum((share.held for share in step.shares), NOTHING)
     info = _of_job(cluster, job, step.id)
@@ -170,7 +170,7 @@ def _running_step(cluster: Cluster, job: Job, step: Step, now_s: int) -> StepInf
     for field in asks.TEXTS:
         setattr(info, field.replace("job", "step"), getattr(spec, field))
     info.tres_fmt_alloc_str = None if spec.external else f"cpu={held.cpus},{gres}mem={memory},node={len(names)}"
-    info.start_protocol_ver = spec.srun.protocol_version
+    info.start_protocol_ver = spoken_by(version, spec.srun.protocol_version)
     info.submit_line = spec.submit_line
     return info
 
@@ -186,7 +186,7 @@ def _waiting_step(cluster: Cluster, job: Job, waiting: WaitingStep, version: int
     info.srun_pid, info.srun_host = waiting.srun.pid, waiting.srun.host
     info.nodes = fold(job.node_names)
     info.node_inx = node_bits(cluster, job.allocation.node_mask)
-    info.start_protocol_ver = waiting.srun.protocol_version or version
+    info.start_protocol_ver = spoken_by(version, waiting.srun.protocol_version)
     return info
 
 
@@ -216,15 +216,16 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
     if step_id not in ((BATCH_STEP, EXTERN_STEP) if job.is_batch else (EXTERN_STEP,)) or not _holds_nodes(job):
         return None
     names = job.node_names if step_id == EXTERN_STEP else job.node_names[:1]
-    node_version = 0 if version <= Version.V22_05 else job.spec.protocol_version or version
+    node_version = 0 if version <= Version.V22_05 else spoken_by(version, job.spec.protocol_version)
     return StepLayout(
         has_layout=1, node_list=fold(names), node_cnt=len(names), start_protocol_ver=node_version, task_cnt=len(names),
         tids=[[place] for place in range(len(names))],
     )  # fmt: skip
 
 
-def allocation(cluster: Cluster, job: Job, names: Names) -> Allocation:
-    """What a job was given, as salloc and the tools inside a job ask for it."""
+def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Allocation:
+    """What a job was given, as salloc and the tools inside a job ask for it; `version` where another than its
+    submitter asks."""
     spec = job.spec
     values, reps = cpu_groups(job)
     return Allocation(
@@ -252,7 +253,7 @@ def allocation(cluster: Cluster, job: Job, names: Names) -> Allocation:
         qos=spec.qos,
         resv_name=spec.reservation,
         select_jobinfo=SELECT_CONS_TRES,
-        start_protocol_ver=spec.protocol_version,
+        start_protocol_ver=spoken_by(version or spec.protocol_version, spec.protocol_version),
         tres_per_node=spec.tres_per_node,
         tres_per_task=spec.tres_per_task,
     )
