@@ -12,6 +12,7 @@ import os
 import subprocess
 from pathlib import Path
 
+from flurm.bridge.readable import as_given
 from flurm.core.records.jobs import Job
 from flurm.node.filenames import expand
 from flurm.node.spec import NO_VAL, LaunchSpec
@@ -50,7 +51,7 @@ def _is_missing(folder: Path, job: Job) -> bool:
         identity = {"user": job.spec.user_id, "group": job.spec.group_id, "extra_groups": []}
     with contextlib.suppress(OSError, ValueError, subprocess.TimeoutExpired):
         look = subprocess.Popen(
-            ["/bin/sh", "-c", _IS_THERE, "sh", str(folder), str(folder.parent)],
+            ["/bin/sh", "-c", _IS_THERE, "sh", as_given(str(folder)), as_given(str(folder.parent))],
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, **identity,
         )  # type: ignore[call-overload]  # fmt: skip
         try:

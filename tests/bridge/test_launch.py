@@ -5,7 +5,10 @@ import itertools
 import pytest
 
 from flurm.bridge import users
+from flurm.bridge.context import Context
 from flurm.bridge.nodes import launch
+from flurm.bridge.readable import make_readable
+from flurm.bridge.shown.steps import step_layout
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
@@ -14,8 +17,8 @@ from protocol.codec import decode_body, encode_body
 from protocol.constants import EXTERN_STEP, MessageType
 from protocol.errno import Errno
 from protocol.hostlist import expand
-from protocol.messages import ReturnCode, ReturnCodeText, UserIdentity
-from protocol.versions import Version
+from protocol.messages import AllocationInfoRequest, JobDescription, ReturnCode, ReturnCodeText, UserIdentity
+from protocol.versions import Version, by_name
 from tests.bridge.sent import ALICE, CONFIG, VERSIONS, Blobs, all_sent, ask, cluster, context, sent
 
 LAUNCH = MessageType.REQUEST_BATCH_JOB_LAUNCH
@@ -220,3 +223,32 @@ def test_a_script_is_told_the_size_that_its_job_has_now_not_what_sbatch_wrote_do
     job = Job(1, spec, script, JobState.RUNNING, partition="debug", allocation=allocation, node_names=("n1",))
     told = launched(job, blobs, Version.V24_11).environment
     assert " ".join(told[:5]) == written.replace("S=6", "S=2", 2).replace("=4", "=2")
+
+
+def test_paths_and_arguments_that_are_no_utf8_reach_the_node_as_they_came():
+    theirs, blobs = sent("22.05", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
+    given = {"work_dir": "/gr\udcfcn", "std_in": "\udce4", "std_out": "\u00e4\udcff", "std_err": "\udc80"}
+    record = JobDescription(**given, argv=["\udcfe"])
+    make_readable(record)
+    make_readable(record)  # as behind a hook
+    job = job_of("22.05", "sbatch-wrap", theirs.cred.credential, blobs)
+    script = job.script.with_(argv=tuple(record.argv), **{name: getattr(record, name) for name in given})
+    ours = launched(job.with_(script=script), blobs, Version.V24_11)
+    assert ({name: getattr(ours, name) for name in given}, ours.argv) == (given, ["\udcfe"])
+
+
+@pytest.mark.parametrize(
+    ("submitter", "asker", "told"),
+    [("22.05", "26.05", "26.05"), ("24.11", "26.05", "24.11"), ("26.05", "25.11", "25.11")],
+)
+def test_who_asks_about_a_job_of_another_release_is_told_a_version_that_he_speaks(submitter, asker, told):
+    theirs = sent("22.05", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH")
+    job = job_of("22.05", "sbatch-wrap", theirs.cred.credential, Blobs())
+    job = job.with_(spec=job.spec.with_(protocol_version=by_name(submitter)), state=JobState.RUNNING)
+    state = cluster()
+    asking = Context(state.with_(jobs=state.jobs.set(job.id, job)), by_name(asker), ALICE, ALICE, 1, CONFIG)
+    question = AllocationInfoRequest(job.id)
+    _, alone = ask(MessageType.REQUEST_JOB_ALLOCATION_INFO, question, asking)
+    _, parts = ask(MessageType.REQUEST_HET_JOB_ALLOC_INFO, question, asking)
+    layout = step_layout(state, job, EXTERN_STEP, by_name(asker))
+    assert {each.start_protocol_ver for each in (alone, *parts.msg, layout)} == {by_name(told)}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from flurm.bridge import users
 from flurm.bridge.nodes import gres
+from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -88,9 +89,9 @@ def _body(
         start_time_s=job.start_s,
         end_time_s=min(job.end_s, job.start_s + _A_YEAR_S) if job.time_limit_min == UNLIMITED else job.end_s,
         restart_count=job.restarts,
-        std_in=script.std_in,
-        std_out=script.std_out,
-        std_err=script.std_err,
+        std_in=as_given(script.std_in),
+        std_out=as_given(script.std_out),
+        std_err=as_given(script.std_err),
     )
     body.job_alias_list = aliases(cluster, job)
     body.job_gres_list = gres.of_job(job, cluster)

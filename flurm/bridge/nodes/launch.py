@@ -14,6 +14,7 @@ from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
+from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
@@ -106,7 +107,7 @@ def batch_launch(
         array_job_id=array.job_id if array else 0,
         array_task_id=array.task_id if array and array.task_id is not None else NO_VAL,
         acctg_freq=spec.acctg_freq,
-        container=spec.container,
+        container=as_given(spec.container),
         cpu_bind=spec.cpu_bind,
         cpu_bind_type=_or(spec.cpu_bind_type, 0),
         cpus_per_task=spec.cpus_per_task or 1,
@@ -116,12 +117,12 @@ def batch_launch(
         cpu_count_reps=repetitions,
         nodes=fold(job.node_names),
         script=_text(blobs.get(script.digest)),
-        work_dir=script.work_dir,
-        std_in=script.std_in,
-        std_out=script.std_out or releases.default_output(version, is_array_task=array is not None),
-        std_err=script.std_err,
+        work_dir=as_given(script.work_dir),
+        std_in=as_given(script.std_in),
+        std_out=as_given(script.std_out) or releases.default_output(version, is_array_task=array is not None),
+        std_err=as_given(script.std_err),
         argc=len(script.argv),
-        argv=list(script.argv),
+        argv=[as_given(each) for each in script.argv],
         spank_job_env=list(spec.spank_environment),
         envc=len(environment),
         environment=list(environment),
@@ -158,9 +159,9 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
         uid=spec.user_id,
         gid=spec.group_id,
         nodes=nodes,
-        std_out=script.std_out,
-        std_err=script.std_err,
-        work_dir=script.work_dir,
+        std_out=as_given(script.std_out),
+        std_err=as_given(script.std_err),
+        work_dir=as_given(script.work_dir),
         user_name=users.identity_of(spec.user_id, spec.group_id).pw_name,
         spank_job_env=list(spec.spank_environment),
         slurm_cred=unsigned_or_token(body, version, signer, now_s),
@@ -311,7 +312,7 @@ def termination(
     record.job_gid = job.spec.group_id
     record.job_state = _wire_state(job)
     record.start_time = job.start_s
-    record.work_dir = job.script.work_dir
+    record.work_dir = as_given(job.script.work_dir)
     record.exit_code = job.exit_status
     record.derived_ec = job.derived_exit_status
     record.spank_job_env = list(job.spec.spank_environment)
