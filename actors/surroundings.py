@@ -89,6 +89,7 @@ class Surroundings(Environment):
     sackds: Sackds
     """Auth daemons that have asked for the configuration files."""
     started_s: int
+    started_monotonic_s: float = 0.0
     clock: Clock = time
     peers: Peers | None = None
     """The other controllers."""
@@ -107,6 +108,11 @@ class Surroundings(Environment):
     def failures(self) -> Failures:
         """Work that fails time and again."""
         return Failures(self.clock.monotonic)
+
+    @property
+    def uptime_s(self) -> float:
+        """Since the start, however the clock has been set meanwhile."""
+        return self.clock.monotonic() - self.started_monotonic_s
 
     @property
     def config_files(self) -> ConfigFiles | None:

@@ -54,6 +54,7 @@ def furnish(
         counters=Counters(since_s=now_s),
         sackds=Sackds(),
         started_s=now_s,
+        started_monotonic_s=clock.monotonic(),
         clock=clock,
         peers=peers,
         request_ids=request_ids,

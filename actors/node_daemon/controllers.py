@@ -42,7 +42,7 @@ class Controllers:
         self._lock = threading.Lock()
         self._order: list[Address] = []
         self._versions: dict[Address, int] = {}
-        self.heard_s = 0.0
+        self.heard_s = self.heard_monotonic_s = 0.0
         self.renew(addresses, timeout_s, connect_s)
 
     def renew(self, addresses: Sequence[Address], timeout_s: float, connect_s: float | None) -> None:
@@ -65,7 +65,7 @@ class Controllers:
 
     def heard(self) -> None:
         """A controller has shown that it is there."""
-        self.heard_s = time.time()
+        self.heard_s, self.heard_monotonic_s = time.time(), time.monotonic()
 
     def call(self, msg_type: int, record: Record | None, version: int = 0) -> rpc.Answer:
         """Ask the controllers in turn until one answers. Raises Unreachable; NoAnswer when one took the request but

@@ -94,7 +94,7 @@ class Registrar(GenServer[NodeEnvironment]):
                 state.retry = None
                 self._register(state)
             case "heartbeat":
-                silent_s = time.time() - max(state.controllers.heard_s, state.last_s)
+                silent_s = time.monotonic() - max(state.controllers.heard_monotonic_s, state.last_s)
                 cards = state.settings.equipment.cards
                 lacked, state.lacks = state.lacks, len(present(cards)) < len(cards)
                 if (silent_s >= state.settings.heartbeat_s * 0.9 or lacked or state.lacks) and state.retry is None:
@@ -152,7 +152,7 @@ class Registrar(GenServer[NodeEnvironment]):
         if state.joins and state.settings.partitions:
             self.send_after(SETTLED_S, PARTITIONS)
         state.joins, state.status = False, 0
-        state.registered, state.failures, state.last_s = True, 0, time.time()
+        state.registered, state.failures, state.last_s = True, 0, time.monotonic()
 
     def _retry_later(self, reason: str, state: State) -> None:
         state.failures += 1

@@ -9,7 +9,6 @@ site keeps private (`flurm.web.viewer`).
 
 from __future__ import annotations
 
-import time
 from typing import Any
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
@@ -77,7 +76,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "controller": config.controller_name,
             "address": f"{bracketed(host)}:{port}",
             "pid": system.env.control.pid,
-            "uptime_s": round(time.time() - system.env.started_s, 1),
+            "uptime_s": round(system.env.uptime_s, 1),
             **(own if viewer.is_administrator else {}),
             **viewer.health(system.env.published.health),
         }

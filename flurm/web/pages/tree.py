@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Iterator
 from typing import Any
 
@@ -16,7 +15,7 @@ IS_RESTLESS = True
 def view(visit: Visit) -> dict[str, Any]:
     """What `/api/tree` has, a line for each process."""
     system = visit.site.system
-    return {"processes": list(_lines(system.tree(), 0)), "uptime_s": int(time.time() - system.env.started_s)}
+    return {"processes": list(_lines(system.tree(), 0)), "uptime_s": int(system.env.uptime_s)}
 
 
 def _lines(processes: list[dict[str, Any]], depth: int) -> Iterator[tuple[int, dict[str, Any]]]:
