@@ -17,6 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched.queue import Begins
 from flurm.sched.roster import Roster
+from flurm.sched.stretches import Stretches
 
 _RULES = attrgetter(
     "node_order", "shape_version", "machine_version", "partitions", "settings", "scheduling", "accounting", "registry",
@@ -31,6 +32,7 @@ class Memory:
     def __init__(self, cluster: Cluster, now_s: int) -> None:
         self.cluster, self.now_s = cluster, now_s
         self.free, self.holders, self.roster = Free.of(cluster), Holders(cluster), Roster()
+        self.stretches = Stretches(self.roster)
         self._begins: Begins | None = None
 
     def next_begin_s(self) -> int | None:
@@ -58,6 +60,7 @@ class Memory:
             self._hold(self.holders.jobs.get(job_id), cluster.jobs[job_id] if job_id in cluster.active else None)
         for job_id in changed:
             self.roster.entries.pop(job_id, None)
+            self.stretches.forget(job_id, is_gone=job_id not in cluster.pending)
             if self._begins is not None:
                 self._begins.note(job_id, cluster, now_s)
 

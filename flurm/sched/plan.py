@@ -9,7 +9,8 @@ behind it is the reservation `depth`, the number of blocked jobs per partition t
 
 Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`), may
 others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are `shapes`, and what passes
-leave to one another (`memory`). Nothing is proposed for a job whose record already says what was found.
+leave to one another (`memory`, `stretches`). Nothing is proposed for a job whose record already says what was
+found.
 """
 
 from __future__ import annotations
@@ -36,6 +37,7 @@ from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
 from flurm.sched.screening import TOO_MANY_POWERED, Screen
 from flurm.sched.shapes import Shape
+from flurm.sched.stretches import Stretch, Verdicts
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
 from flurm.sched.waiting import BEHIND, Waiting
@@ -61,13 +63,17 @@ class Pass:
     def __init__(self, memory: Memory, depth: int) -> None:
         cluster, now_s = memory.cluster, memory.now_s
         memory.roster.begin_a_pass()
+        memory.stretches.begin_a_pass()
         self.memory, self.cluster, self.now_s, self.depth = memory, cluster, now_s, depth
         self.timeline = Timeline(cluster, now_s, memory.free.copy(), memory.holders)
         self.starts: list[Start] = []
         self.outlooks: dict[int, Outlook] = {}
-        self.verdicts: dict[int, Verdict] = {}
         self.considered = 0
-        self.admitted: dict[int, None] = {}
+        self._verdicts: list[dict[int, Verdict]] = []
+        self._order: tuple[int, ...] = ()
+        self._admitted: set[int] | None = None
+        self._answers: dict[Entry, Verdict] = {}
+        """What glances have found since the last job was tried."""
         self._settled: dict[tuple[bytes, int], Verdict] = {}
         """By line and most nodes: what further jobs are told that nothing bars, since no more can be done for them."""
         self._rules = cluster.scheduling.backfilling
@@ -84,33 +90,59 @@ class Pass:
         """What has been decided."""
         begin_s = self.memory.next_begin_s() if self.considered < len(self.cluster.pending) else None
         wakes = {begin_s, *self._screen.wakes_s, *self._preemptor.wakes_s}
-        if self.verdicts and (self.cluster.accounting.has_limits or self._calendar.booked or self._rules.least_age_s):
+        if self._verdicts and (self.cluster.accounting.has_limits or self._calendar.booked or self._rules.least_age_s):
             wakes.add(self.now_s + LOOK_AGAIN_S)
         wake_s, preemptions = min(filter(None, wakes), default=None), tuple(self._preemptor.decided.values())
         outlooks = tuple(self.outlooks.values())
-        return Plan(tuple(self.starts), outlooks, wake_s, self.considered, preemptions, {}, self.verdicts.copy())
+        verdicts = Verdicts(self._verdicts)
+        return Plan(tuple(self.starts), outlooks, wake_s, self.considered, preemptions, {}, verdicts)
 
     def walk(self, order: Iterable[int]) -> None:
-        """Through these jobs, which stand behind all that it has seen.
+        """Through these jobs, which stand behind all that it has seen."""
+        self.cluster, self._order, self._admitted = self.memory.cluster, tuple(order), None
+        for stretch in self.memory.stretches.of(self._order, self.cluster, self.now_s):
+            if not (stretch.was_glanced_at and self._fares_as_before(stretch)):
+                self._look_at(stretch)
+            self.considered += len(stretch.entries)
+            self.outlooks |= stretch.outlooks
+            if stretch.verdicts:
+                self._verdicts.append(stretch.verdicts)
 
-        Most of a long queue stands in lines (`roster`), and is told what its like were: its payer's bar, or else what
-        has been settled for the line. Each would have found that itself in `try_to_start`.
-        """
-        self.cluster, ids = self.memory.cluster, dict.fromkeys(order)
-        screen, settled, verdicts = self._screen, self._settled, self.verdicts
-        self.admitted |= ids
-        for entry in self.memory.roster.of([*ids], self.cluster, self.now_s):
-            self.considered += 1
-            line, payer = entry.line, entry.payer
-            if line and (payer.terms or screen.may_go_by_its_line(entry)):
-                barred = payer.bars[line] if line in payer.bars else screen.bar(entry)
-                verdict = barred or settled.get((line, payer.most_nodes)) or self._try_for_its_line(entry)
-            else:
-                verdict = self._try_alone(entry.job)
+    def _fares_as_before(self, stretch: Stretch) -> bool:
+        """Whether a glance at each of its jobs would find what it found the last time."""
+        before, now = self.memory.stretches.answers_in(stretch), self._answers
+        if before.items() <= now.items():
+            return True
+        for entry, verdict in before.items():
+            if (now.get(entry) or self._glance(entry)) != verdict:
+                return False
+            now[entry] = verdict
+        return True
+
+    def _look_at(self, stretch: Stretch) -> None:
+        glance, verdicts = self._glance, {}
+        stretch.verdicts, stretch.outlooks, stretch.answers, stretch.was_glanced_at = verdicts, {}, None, True
+        for entry in stretch.entries:
+            if (verdict := glance(entry)) is None:
+                stretch.was_glanced_at = False
+                verdict = (
+                    self._try_for_its_line(entry) if entry.line and entry.payer.terms else self._try_alone(entry.job)
+                )
             if verdict is not None:
                 verdicts[entry.id] = verdict
                 if verdict != entry.told:
-                    self._tell(entry, verdict)
+                    _tell(entry, verdict, stretch.outlooks)
+        if not stretch.was_glanced_at:
+            self._answers.clear()
+
+    def _glance(self, entry: Entry) -> Verdict | None:
+        """Most of a long queue stands in lines (`roster`), and is told what its like were: its payer's bar, or else
+        what has been settled for the line. Each would have found that itself in `try_to_start`. None: it has to."""
+        line, payer = entry.line, entry.payer
+        if not (line and (payer.terms or self._screen.may_go_by_its_line(entry))):
+            return None
+        barred = payer.bars[line] if line in payer.bars else self._screen.bar(entry)
+        return barred or self._settled.get((line, payer.most_nodes))
 
     def _try_alone(self, job: Job) -> Verdict | None:
         """Start the job, or as many tasks of the array record as fit, or say why not."""
@@ -119,18 +151,6 @@ class Pass:
                 self._together[job.parts] = self._start_parts(self.cluster.parts_of(job))
             return self._together[job.parts]
         return self.try_to_start(job, None) if job.array is None else self._start_tasks(job, job.array)
-
-    def _tell(self, entry: Entry, verdict: Verdict) -> None:
-        job = entry.job
-        if (
-            job.reason is not verdict.reason
-            or job.reason_text != verdict.text
-            or job.planned_nodes != verdict.nodes
-            or abs(job.start_s - verdict.start_s) > START_TOLERANCE_S
-        ):
-            self.outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes)
-        else:
-            entry.told = verdict
 
     def _try_for_its_line(self, entry: Entry) -> Verdict | None:
         if (found := self._screen.prepare_line(entry)) is None:
@@ -162,8 +182,9 @@ class Pass:
     def _start_parts(self, parts: list[Job]) -> Verdict | None:
         """Start all parts of a heterogeneous job, each in the first partition that it can run in, or none."""
         prepared = []
+        self._admitted = self._admitted or set(self._order)
         for job in parts:
-            if job.id not in self.admitted or not is_ready(job, self.now_s):
+            if job.id not in self._admitted or not is_ready(job, self.now_s):
                 return Verdict(Reason.RESOURCES, f"Part {job.parts[0]}+{job.parts.index(job.id)} is not ready")
             reservation, names = next(iter(names_in(job.spec)), None), partitions_to_try(self.cluster, job)
             tries = [
@@ -308,3 +329,16 @@ class Pass:
         self.starts.append(
             Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes)
         )
+
+
+def _tell(entry: Entry, verdict: Verdict, outlooks: dict[int, Outlook]) -> None:
+    job = entry.job
+    if (
+        job.reason is not verdict.reason
+        or job.reason_text != verdict.text
+        or job.planned_nodes != verdict.nodes
+        or abs(job.start_s - verdict.start_s) > START_TOLERANCE_S
+    ):
+        outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes)
+    else:
+        entry.told = verdict

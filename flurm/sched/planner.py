@@ -33,7 +33,7 @@ class Planner:
             scheduler, seen = Pass(Memory(cluster, now_s), depth), 0
         else:
             changed, seen = changed_jobs(last.cluster, cluster), len(self._order)
-            is_the_same = (last.now_s, last.depth, self._order) == (now_s, depth, order[:seen])
+            is_the_same = (last.now_s, last.depth) == (now_s, depth) and self._order == order[:seen]
             walks_on = is_the_same and _still_holds(last, cluster, changed) and _may_join(last, cluster, order[seen:])
             last.memory.follow(cluster, now_s, changed)
             scheduler, seen = (last, seen) if walks_on else (Pass(last.memory, depth), 0)
@@ -53,7 +53,7 @@ def _still_holds(last: Pass, cluster: Cluster, changed: list[int]) -> bool:
         before, job, outlook = last.cluster.jobs.get(job_id), cluster.jobs.get(job_id), last.outlooks.get(job_id)
         if before and job and outlook and job == told(before, outlook, job.last_evaluated_s):
             continue
-        is_known = job_id in last.admitted or job_id in last.cluster.active or job_id in cluster.active
+        is_known = last.memory.stretches.has_met(job_id) or job_id in last.cluster.active or job_id in cluster.active
         if is_known or any(each.parts for each in (before, job) if each):
             return False
     return True
@@ -61,4 +61,5 @@ def _still_holds(last: Pass, cluster: Cluster, changed: list[int]) -> bool:
 
 def _may_join(last: Pass, cluster: Cluster, ids: tuple[int, ...]) -> bool:
     """Not parts of heterogeneous jobs: the others may have been told that these are missing."""
-    return not any(job_id in last.admitted or (job_id in cluster.jobs and cluster.jobs[job_id].parts) for job_id in ids)
+    has_met = last.memory.stretches.has_met
+    return not any(has_met(job_id) or (job_id in cluster.jobs and cluster.jobs[job_id].parts) for job_id in ids)

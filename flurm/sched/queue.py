@@ -7,8 +7,7 @@ priority, and by age.
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
-from itertools import filterfalse
+from collections.abc import Iterable, Iterator
 
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
@@ -74,17 +73,32 @@ class Queue:
         return places
 
     def _move_all(self, ids: list[int], places: dict[int, _Place]) -> None:
-        gone = {job_id for job_id in ids if self._places.pop(job_id, None) is not None}
-        come = sorted((job_id for job_id in ids if job_id in places), key=places.__getitem__)
-        self._places.update((job_id, places[job_id]) for job_id in come)
-        stay = [*filterfalse(gone.__contains__, self._ids)] if gone else self._ids
+        gone = sorted(self._places[job_id] for job_id in ids if job_id in self._places)
+        stay, start = list[int](), 0
+        for end in self._positions(gone, self._ids):
+            stay += self._ids[start:end]
+            start = end + 1
+        stay += self._ids[start:]
+        for *_, job_id in gone:
+            del self._places[job_id]
+        come = sorted(places[job_id] for job_id in ids if job_id in places)
         self._ids, start = [], 0
-        for job_id in come:
-            end = bisect_left(stay, places[job_id], start, key=self._places.__getitem__)
+        for place, end in zip(come, self._positions(come, stay), strict=True):
+            self._places[job_id := place[-1]] = place
             self._ids += stay[start:end]
             self._ids.append(job_id)
             start = end
         self._ids += stay[start:]
+
+    def _positions(self, places: list[_Place], ids: list[int]) -> Iterator[int]:
+        """Where each is, or belongs; both are in order. Jobs mostly come and go in a row, which takes no search."""
+        at, place_of = 0, self._places.__getitem__
+        for place in places:
+            if at < len(ids) and place_of(ids[at]) < place:
+                at += 1
+                if at < len(ids) and place_of(ids[at]) < place:
+                    at = bisect_left(ids, place, at, key=place_of)
+            yield at
 
     def _move(self, job_id: int, place: _Place | None) -> None:
         if job_id in self._places:

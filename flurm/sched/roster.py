@@ -9,7 +9,7 @@ tried in every pass.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from itertools import filterfalse
 
 import msgspec
@@ -23,8 +23,6 @@ from flurm.sched.limits import Standing
 from flurm.sched.queue import is_ready
 from flurm.sched.verdict import Verdict
 
-AT_A_TIME = 256
-"""So many jobs stay in the processor's cache until they are looked at, and no other thread waits long meanwhile."""
 _CLOCK: Group = "clock", 0, None
 _HELD, _BY_THE_CLOCK = Measure.HELD, (Measure.MINUTES_LEFT, Measure.MINUTES_SPENT)
 
@@ -39,7 +37,7 @@ class Payer(msgspec.Struct, gc=False, eq=False):
     """Jobs of a line have one shape where this is the same."""
 
 
-class Entry(msgspec.Struct, gc=False):
+class Entry(msgspec.Struct, gc=False, eq=False):
     """A job that is ready."""
 
     id: int
@@ -56,19 +54,15 @@ class Roster:
     def __init__(self) -> None:
         self.entries: dict[int, Entry] = {}
         self.made = 0
-        """How many entries there have been: payers and bars outlive them."""
+        """How many entries have been asked for: payers and bars outlive them."""
         self._payers: dict[bytes, Payer] = defaultdict(Payer)
         self._watchers: dict[Group, set[Payer]] = defaultdict(set)
         self._taken: set[Group] = set()
 
-    def of(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> Iterator[Entry]:
+    def of(self, ids: Sequence[int], cluster: Cluster, now_s: int) -> list[Entry]:
         """Those of the jobs that are ready."""
-        for first in range(0, len(ids), AT_A_TIME):
-            some = ids[first : first + AT_A_TIME]
-            if not all(found := [*map(self.entries.get, some)]):
-                self._enter([*filterfalse(self.entries.__contains__, some)], cluster, now_s)
-                found = [*map(self.entries.get, some)]
-            yield from filter(None, found)
+        self._enter([*filterfalse(self.entries.__contains__, ids)], cluster, now_s)
+        return [*filter(None, map(self.entries.get, ids))]
 
     def _enter(self, ids: list[int], cluster: Cluster, now_s: int) -> None:
         entries, payers, known = self.entries, self._payers, likenesses(len(cluster.pending))
@@ -77,7 +71,7 @@ class Roster:
                 like = known[job.spec]
                 line = like.line if job.array is None and not job.parts else NO_LINE
                 entries[job.id] = Entry(job.id, job, line, payers[like.payer])
-                self.made += 1
+        self.made += len(ids)
 
     def watch(self, payer: Payer, standing: Standing) -> None:
         """Have his bars forgotten when something changes that his limits count."""

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 import msgspec
 
 from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
@@ -41,7 +43,7 @@ class Plan(msgspec.Struct, frozen=True):
     considered: int = 0
     preemptions: tuple[Preemption, ...] = ()
     site_factors: dict[int, int] = {}
-    verdicts: dict[int, Verdict] = {}
+    verdicts: Mapping[int, Verdict] = {}
     """Of all that wait, in the order of the queue; empty where they are those of the pass before."""
 
     @property

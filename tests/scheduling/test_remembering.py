@@ -5,15 +5,19 @@ from random import Random
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from immutables import Map
 
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import Done
+from flurm.core.jobs.targets import Target
+from flurm.core.records import changes
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.sched import likeness
-from flurm.sched.plan import Pass, plan
+from flurm.sched import likeness, stretches
+from flurm.sched import queue as queues
+from flurm.sched.plan import Pass, Plan, plan
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import Queue, queue_order
 from flurm.sched.screening import Screen
@@ -57,7 +61,9 @@ def test_a_pass_that_remembers_decides_as_one_from_nothing(events):
 
 
 @pytest.mark.parametrize("seed", range(40 if THOROUGH else 2))
-def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed):
+def test_whatever_happens_the_kept_order_and_plan_are_those_of_a_newcomer(seed, monkeypatch):
+    monkeypatch.setattr(stretches, "LENGTH", (2, 1, 4, 256)[seed % 4])
+    monkeypatch.setattr(queues, "_ONE_BY_ONE", (0, 100, 2)[seed % 3])
     story = Story(seed)
     site, policy, queue = story.site, story.policy(), Queue(story.site.cluster, story.site.now_s)
     for _ in range(200):
@@ -93,7 +99,7 @@ def test_a_heterogeneous_job_starts_when_its_last_part_joins_the_order():
 
 def counted(monkeypatch, owner, name):
     calls, works = [], getattr(owner, name)
-    monkeypatch.setattr(owner, name, lambda *what: calls.append(what) or works(*what))
+    monkeypatch.setattr(owner, name, lambda *what, **more: calls.append(what) or works(*what, **more))
     return calls
 
 
@@ -120,6 +126,59 @@ def test_a_pass_looks_at_what_has_changed_and_not_at_the_queue(monkeypatch):
     assert cycle() == (1, 2, 3) and site.states(his[1]) == "RUNNING"
 
 
+@pytest.mark.parametrize("are_told", [True, False])
+def test_a_pass_glances_at_no_more_jobs_of_a_long_queue_than_of_a_short_one(are_told, monkeypatch):
+    monkeypatch.setattr(stretches, "LENGTH", 8)
+    glances = counted(monkeypatch, Pass, "_glance")
+
+    def most_glances(waiting):
+        site, policy, counts = Site(), Backfill(), []
+        ids = [site.submit(user=(ALICE, BOB)[n % 2]) for n in range(waiting)]
+        for turn in range(12):
+            glances.clear()
+            decided = policy.decide(site.cluster, queue_order(site.cluster, site.now_s), site.now_s)
+            counts.append(len(glances))
+            assert len(decided.verdicts) + len(decided.starts) == len(site.cluster.pending)
+            site.do((decided if are_told else Plan(decided.starts)).command(site.cluster, site.now_s))
+            site.do(c.BatchEnded(ids[turn], site.job(ids[turn]).batch_host, 0, now_s=site.now_s))
+            site.do(c.KillJob(0, Target(ids[30 + 5 * turn]), now_s=site.now_s))
+            site.submit()
+        return max(counts[2:])
+
+    assert most_glances(480) == most_glances(120) < 60
+
+
+def test_a_policy_may_hand_over_any_order_even_with_jobs_twice_or_that_do_not_wait(monkeypatch):
+    monkeypatch.setattr(stretches, "LENGTH", 4)
+    draw, site, policy = Random(1), Site(), Backfill()
+    order = [site.submit(draw.choice((1, 4)), begin_s=site.now_s + 40 * (n % 20 == 9)) for n in range(60)]
+    for _ in range(80):
+        first, to = draw.randrange(len(order)), draw.randrange(len(order))
+        some = order[first : first + draw.randrange(8)]
+        if draw.random() < 0.7:
+            del order[first : first + len(some)]
+        order[to:to] = some
+        site.now_s += draw.choice((0, 1, 2))
+        decided, anew = (
+            policy.decide(site.cluster, order, site.now_s),
+            plan(site.cluster, dict.fromkeys(order), site.now_s),
+        )
+        assert decided == anew and [*decided.verdicts] == [*anew.verdicts]
+        site.do(decided.command(site.cluster, site.now_s))
+
+
+def test_jobs_that_come_and_go_in_a_row_take_no_search_of_the_queue_each(monkeypatch):
+    monkeypatch.setattr(queues, "_ONE_BY_ONE", 10)
+    site, searches = Site(), counted(monkeypatch, queues, "bisect_left")
+    ids = [site.submit() for _ in range(60)]
+    queue = Queue(site.cluster, site.now_s)
+    for job_id in ids[5:25]:
+        site.do(c.KillJob(0, Target(job_id), now_s=site.now_s))
+        ids.append(site.submit())
+    assert queue.following(site.cluster, site.now_s).order == (*ids[:5], *ids[25:])
+    assert len(searches) == 2
+
+
 def test_the_jobs_that_have_changed_are_found_in_tables_of_any_size():
     draw, after = Random(1), Cluster()
     for count in (1, 3, 40, 2000, 1, 5, 300, 0, 4000, 2):
@@ -130,6 +189,16 @@ def test_the_jobs_that_have_changed_are_found_in_tables_of_any_size():
                 jobs[job_id] = Job(job_id, spec_of())
         after = before.with_(jobs=jobs.finish())
         assert changed_jobs(before, after) == changed_jobs(after, before) == ids
+
+
+def test_changes_are_looked_for_once_and_in_few_branches(monkeypatch):
+    spec, looks = spec_of(), counted(monkeypatch, changes, "get_referents")
+    before = Cluster(jobs=Map({job_id: Job(job_id, spec) for job_id in range(20_000)}))
+    after = before.with_(jobs=before.jobs.set(7, Job(7, spec)).set(20_000, Job(20_000, spec)).delete(1234))
+    assert changed_jobs(before, after) == [7, 1234, 20_000]
+    assert 0 < sum(map(len, looks)) < 40
+    looks.clear()
+    assert (changed_jobs(before, after), looks) == ([7, 1234, 20_000], [])
 
 
 def test_specs_are_let_go_when_their_jobs_have_left_the_queue():

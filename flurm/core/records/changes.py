@@ -9,7 +9,8 @@ from collections.abc import Iterator
 from gc import get_referents
 from itertools import compress
 from operator import is_not
-from typing import TypeVar
+from typing import Any, TypeVar
+from weakref import ref
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -18,12 +19,20 @@ from flurm.core.records.nodes import Node
 __all__ = ["changed_jobs", "changed_nodes"]
 
 R = TypeVar("R")
+_AT_A_TIME = 64
+"""Branches of each table: what they refer to stays in the processor's cache."""
+_last: tuple[ref[Any], ref[Any], tuple[int, ...]] | None = None
+"""The queue and then the planner ask of the same two tables, which are not kept alive for that."""
 
 
 def changed_jobs(before: Cluster, after: Cluster) -> list[int]:
     """Ids of those that have come or gone, or are not the very same record, in order."""
-    ids = {job.id for job in _apart(before.jobs, after.jobs, Job)}
-    return [each for each in sorted(ids) if before.jobs.get(each) is not after.jobs.get(each)]
+    global _last
+    old, new, last = before.jobs, after.jobs, _last
+    if last is None or last[0]() is not old or last[1]() is not new:
+        ids = sorted({job.id for job in _apart(old, new, Job)})
+        _last = last = ref(old), ref(new), tuple(compress(ids, map(is_not, map(old.get, ids), map(new.get, ids))))
+    return list(last[2])
 
 
 def changed_nodes(before: Cluster, after: Cluster) -> list[str]:
@@ -33,13 +42,20 @@ def changed_nodes(before: Cluster, after: Cluster) -> list[str]:
 
 
 def _apart(one: object, other: object, kind: type[R]) -> Iterator[R]:
-    """The records that two tables do not have in the same place."""
+    """The records that two tables do not have in the same place, and maybe a few more."""
     leaves = kind, int, str, type
-    left, right = ([], []) if one is other else ([one], [other])
-    while left or right:
+    to_do = [] if one is other else [([one], [other])]
+    while to_do:
+        left, right = to_do.pop()
         below = _not_shared(get_referents(*left), get_referents(*right))
-        yield from (each for side in below for each in side if isinstance(each, kind))
+        yield from [each for side in below for each in side if isinstance(each, kind)]
         left, right = ([each for each in side if not isinstance(each, leaves)] for side in below)
+        if len(left) == len(right):
+            to_do += (
+                (left[at : at + _AT_A_TIME], right[at : at + _AT_A_TIME]) for at in range(0, len(left), _AT_A_TIME)
+            )
+        else:
+            to_do.append((left, right))
 
 
 def _not_shared(left: list[object], right: list[object]) -> tuple[list[object], list[object]]:
@@ -47,4 +63,6 @@ def _not_shared(left: list[object], right: list[object]) -> tuple[list[object], 
         differs = [*map(is_not, left, right)]
         left, right = [*compress(left, differs)], [*compress(right, differs)]
     in_left, in_right = {*map(id, left)}, {*map(id, right)}
+    if in_left.isdisjoint(in_right):
+        return left, right
     return [each for each in left if id(each) not in in_right], [each for each in right if id(each) not in in_left]
