@@ -41,11 +41,16 @@ NODE_MANAGER = "flurm_node_manager"
 JOB_MANAGER = "flurm_job_manager"
 SCHEDULER = "flurm_scheduler_engine"
 SNAPSHOT_AGAIN = "snapshot again"
+SNAPSHOT_RESTED = "snapshot rested"
 CHECKPOINT = "checkpoint"
 SNAPSHOT_AGAIN_S = 30.0
 """After a failure: a full disk takes somebody some time, and each try costs the disk as much as a snapshot does."""
 JOBS_AN_INTERVAL = 100_000
-"""With n times as many jobs, snapshots are n intervals apart: each entry pays for the same share of one."""
+"""With n times as many jobs, snapshots are n intervals apart: a start replays about as long as it reads."""
+SNAPSHOT_REST = 25
+"""In a rush of entries they are further apart yet: after one that took a second there is none for so many."""
+JOBS_AN_INTERVAL_IN_A_RUSH = 10_000
+"""But no further than this makes them, where each entry pays for writing one job."""
 
 T = TypeVar("T")
 log = structlog.get_logger(__name__)
@@ -67,6 +72,8 @@ class State(msgspec.Struct):
     """Of the cluster of controllers at `index`; None while it is the one that consensus began with."""
     leading_term: int = 0
     in_charge: bool = False
+    resting_from: int | None = None
+    """The snapshot that was taken a moment ago."""
 
 
 class MissingEntries(Exception):
@@ -323,7 +330,8 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _maybe_snapshot(self, state: State) -> None:
         """Every so many entries; members at different ones, for all are slower while they write a large state out."""
         config = self.system.env.config
-        every = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // JOBS_AN_INTERVAL)
+        jobs = JOBS_AN_INTERVAL if state.resting_from is None else JOBS_AN_INTERVAL_IN_A_RUSH
+        every = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // jobs)
         if state.index - state.snapshot_index <= every // 2:
             return
         members = sorted(self.system.env.published.members.members)
@@ -368,6 +376,9 @@ class StateManager(GenServer[ControllerEnvironment]):
         elif message == SNAPSHOT_AGAIN:
             state.snapshot_begun = False
             self._snapshot(state)
+        elif message == (SNAPSHOT_RESTED, state.resting_from):
+            state.resting_from = None
+            self._maybe_snapshot(state)
         elif message == CHECKPOINT:
             self._look_after_checkpoints()
         return NoReply(state)
@@ -382,6 +393,9 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.system.env.published.snapshots = m.Snapshots(before.taken + 1, done.took_s, before.failed)
         log.info("snapshot taken", index=done.index, took_s=round(done.took_s, 3))
         self.cast(CONSENSUS, SnapshotTaken(done.index, done.term))
+        if len(state.cluster.jobs) > JOBS_AN_INTERVAL_IN_A_RUSH:
+            state.resting_from = done.index
+            self.send_after(SNAPSHOT_REST * done.took_s, (SNAPSHOT_RESTED, done.index))
 
     def _snapshot_failed(self, done: m.SnapshotTaken, reason: str, before: m.Snapshots) -> None:
         self.system.env.published.snapshots = m.Snapshots(before.taken, before.took_s, before.failed + 1, reason)
