@@ -100,6 +100,17 @@ def test_many_jobs_that_have_ended_are_looked_at_less_often(monkeypatch):
     assert [len(deadlines.due(world.cluster, looked_s + s, looked_s).purgeable) for s in (4, 5)] == [0, 10]
 
 
+def test_the_clock_is_held_against_those_running_jobs_alone_to_which_it_means_something(monkeypatch):
+    world, looked_at = World(cpus=10), []
+    for _ in range(18):
+        world.submit(time_limit_min=60)
+    short, warned = world.submit(time_limit_min=1), world.submit(time_limit_min=60, warn_signal=10)
+    world.schedule()
+    monkeypatch.setattr(deadlines.warning, "is_due", lambda _, job, now_s: looked_at.append(job.id))
+    assert deadlines.due(world.cluster, world.now_s + 60).timed_out == (short,)
+    assert looked_at == [warned]
+
+
 def test_plans_that_are_cut_short_start_and_tell_the_same_in_the_end(monkeypatch):
     whole, cut = World(cpus=3), World(cpus=3)
     for world in (whole, cut):
