@@ -4,7 +4,9 @@ thousand to a command so that nobody is held up. It does so at once when account
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Collection
 from heapq import nsmallest
+from itertools import chain, islice
 
 from flurm.core.commands import ExpireJobs, Rank, Reckon
 from flurm.core.policy import tres, usage
@@ -27,8 +29,7 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1) -> list[Reckon | Rank 
     """What is next, if anything is."""
     rules, last = cluster.scheduling.priorities, cluster.ranking
     if last.ranked_to is not None:
-        ids = (*cluster.pending, *(cluster.active if "calculate_running" in rules.flags else ()))
-        batch = nsmallest(AT_A_TIME, (each for each in ids if each > last.ranked_to))
+        batch = _behind(last.ranked_to, cluster.pending, cluster.active if "calculate_running" in rules.flags else ())
         return [Rank(tuple(batch), len(batch) < AT_A_TIME, now_s=now_s)]
     basis = f"{cluster.registry.version} {cluster.shape_version} {cluster.partitions_changed_s} {dampening}"
     is_time = abs(now_s - (last.reckoned_s or cluster.configured_s)) >= rules.period_s
@@ -42,6 +43,15 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1) -> list[Reckon | Rank 
     reckon = Reckon(last.reckoned_s, left, _ranking(billed, now_s, dampening).with_(basis=basis), now_s=now_s)
     broke = _out_of_minutes(billed, now_s)
     return [reckon, ExpireJobs(broke, now_s=now_s)] if broke else [reckon]
+
+
+def _behind(last: int, waiting: Collection[int], running: Collection[int]) -> list[int]:
+    """The next ids. Mostly they follow closely, and then the others need no look."""
+    near = range(last + 1, last + 1 + len(waiting) + len(running))
+    batch = [*islice((each for each in near if each in waiting or each in running), AT_A_TIME)]
+    if len(batch) == AT_A_TIME:
+        return batch
+    return nsmallest(AT_A_TIME, (each for each in chain(waiting, running) if each > last))
 
 
 def _left(cluster: Cluster, now_s: int) -> float:

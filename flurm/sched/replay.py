@@ -130,7 +130,7 @@ class Replay:
     def _events_s(self) -> Iterator[int]:
         cluster, rules = self.cluster, self.cluster.scheduling
         yield from (end_s for _, end_s in self._ends())
-        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or cluster.timed):
+        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or cluster.timed or cluster.dependent):
             yield self.plan.wake_s
         if cluster.active and cluster.pending and (rules.priorities.weights or cluster.accounting.has_limits):
             yield self.now_s + rules.priorities.period_s

@@ -6,18 +6,21 @@ import random
 import subprocess
 import sys
 from functools import reduce
+from itertools import count, product
 
 import pytest
 from immutables import Map
 
 from flurm.core import commands
-from flurm.core.jobs import arrays, deadlines
-from flurm.core.records import namesakes
+from flurm.core.around.mail import MailType
+from flurm.core.jobs import arrays, deadlines, dependencies
+from flurm.core.jobs.targets import Target
+from flurm.core.records import members, namesakes
 from flurm.core.records.cluster import Settings
-from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.tables import drop, drop_all, put, put_all
 from flurm.core.snapshot import dump, load
-from flurm.sched import verdict
+from flurm.sched import reckoning, verdict
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
 from tests.core.world import World
@@ -25,9 +28,9 @@ from tests.core.world import World
 AGE_S = Settings().min_job_age_s
 
 
-def with_ended(count):
+def with_ended(jobs):
     world = World()
-    for _ in range(count):
+    for _ in range(jobs):
         world.kill(world.submit())
     return world
 
@@ -80,6 +83,71 @@ def test_the_running_tasks_of_an_array_are_counted_alike_among_few_jobs_and_many
     assert arrays.running_tasks(world.cluster, array) == 1
 
 
+@pytest.mark.parametrize("seed", range(3))
+def test_what_is_known_of_an_array_as_a_whole_is_what_its_records_say(seed, monkeypatch):
+    monkeypatch.setattr(members, "_WORD", 4)
+    chance, world = random.Random(seed), World(cpus=2)
+    array = world.submit(array="0-11")
+    for _ in range(40):
+        some = Target(array, chance.getrandbits(12) & chance.getrandbits(12) & chance.getrandbits(12))
+        if (step := chance.randrange(8)) < 2:
+            world.schedule()
+        elif step < 4:
+            world.do((commands.KillJob, commands.RequeueJob)[step % 2](0, some, now_s=world.now_s))
+        for job in world.cluster.active_jobs()[: 2 * (step >= 4)]:
+            ended = commands.BatchEnded(job.id, job.batch_host, 256 * (step == 7), now_s=world.now_s)
+            world.do(commands.EpilogDone(job.id, job.batch_host, now_s=world.now_s) if job.completing else ended)
+        cluster = world.cluster
+        assert cluster.arrays == load(dump(cluster)).arrays
+        assert arrays.running_tasks(cluster, array) == len(cluster.active)
+        records = *cluster.jobs.values(), *arrays.cancelled_of(cluster, array)
+        for kind, task in product(("after", "afterany", "afterok", "afternotok"), (None, chance.randrange(13))):
+            condition = Dependency(kind, array, task, whole_array=task is None)
+            meant = [job for job in records if task is None or arrays.tasks_of(job) >> task & 1]
+            each = {dependencies._one(job, condition, world.now_s) for job in meant}
+            found = dependencies.Look(cluster, world.now_s).verdicts(condition)
+            assert found == each or (kind == "after" and dependencies.UNFULFILLED in found & each)
+
+
+def calls_of(work):
+    """How many functions it calls, those in C too."""
+    calls, before = count(), sys.getprofile()
+    sys.setprofile(lambda *_: next(calls))
+    try:
+        work()
+    finally:
+        sys.setprofile(before)
+    return next(calls)
+
+
+@pytest.mark.parametrize("kind", ["afterok:{}", "afterany:{}_199", "aftercorr:{}", "after:{}"])
+def test_a_task_costs_the_same_however_many_have_ended_before_it(kind):
+    world = World(nodes=1, cpus=1, settings=Settings(mail_program="/bin/mail"))
+    array = world.submit(array="0-199%5", mail_type=int(MailType.BEGIN | MailType.END), mail_user="alice")
+    world.submit(array="190-199", dependency=kind.format(array))
+
+    def a_task():
+        world.end(*world.schedule())
+
+    a_task(), a_task()
+    early = calls_of(a_task)
+    for _ in range(60):
+        a_task()
+    assert calls_of(a_task) < early + 50
+
+
+def test_jobs_that_wait_for_others_cost_the_clock_and_further_submissions_nothing():
+    world = World()
+    first = world.submit()
+    delayed = world.submit(dependency=f"after:{first}+1")
+    others = [world.submit(dependency=f"afterok:{first},afterany:{delayed}") for _ in range(3)]
+    assert (list(world.cluster.timed), world.cluster.conditions) == ([delayed], 7)
+    world.kill(others[0])
+    assert world.cluster.conditions == sum(world.cluster.dependent.values())
+    assert drop(world.cluster, world.job(others[1])).conditions == world.cluster.conditions - 2
+    assert load(dump(world.cluster)) == world.cluster
+
+
 def test_so_many_are_purged_at_once_and_the_next_without_delay(monkeypatch):
     monkeypatch.setattr(deadlines, "MOST_PURGED", 4)
     monkeypatch.setattr(deadlines, "LOOKED_AT", 1)
@@ -123,6 +191,15 @@ def test_plans_that_are_cut_short_start_and_tell_the_same_in_the_end(monkeypatch
         assert max(len(some.starts), len(some.outlooks)) <= 2
         cut.do(some.command(cut.cluster, cut.now_s))
     assert cut.cluster.jobs == whole.cluster.jobs
+
+
+def test_the_next_jobs_to_be_ranked_are_found_without_a_look_at_the_others(monkeypatch):
+    class Unlisted(set):
+        __iter__ = None
+
+    monkeypatch.setattr(reckoning, "AT_A_TIME", 3)
+    assert reckoning._behind(10, Unlisted(range(0, 100, 2)), {13}) == [12, 13, 14]
+    assert reckoning._behind(10, {1, 11, 500, 70_000, 80_000}, ()) == [11, 500, 70_000]
 
 
 def test_namesakes_are_known_whatever_their_ids_and_in_whichever_order_they_come_and_go():

@@ -10,6 +10,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Allocation, ArrayTask, Job, JobSpec, NodeShare
+from flurm.core.records.members import NO_MEMBERS
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.resources import Resources
 
@@ -46,12 +47,16 @@ class TestCluster:
             self.change_node(name, flags=NodeFlag.DRAIN)
 
     def put(self, job: Job) -> None:
-        """Store a job and keep the indexes of pending and active ones."""
+        """Store a job and keep the indexes of pending and active ones, and of arrays."""
         jobs = self.state.jobs.set(job.id, job)
         pending, active = self.state.pending, self.state.active
         pending = pending.set(job.id, job.submit_s) if job.is_pending else _without(pending, job.id)
         active = active.set(job.id, job.start_s) if job.allocation is not None else _without(active, job.id)
-        self.state = self.state.with_(jobs=jobs, pending=pending, active=active)
+        arrays, before = self.state.arrays, self.state.jobs.get(job.id)
+        if job.array is not None:
+            gone, more = [before] if before and before.array else [], len(active) - len(self.state.active)
+            arrays = arrays.set(job.array.job_id, arrays.get(job.array.job_id, NO_MEMBERS).after(gone, [job], more))
+        self.state = self.state.with_(jobs=jobs, pending=pending, active=active, arrays=arrays)
 
     def submit(self, partition: str = "debug", priority: int | None = None, **spec: Any) -> int:
         """A pending job; `nodes=2` and `tasks=3` are short for the fields that -N and -n set."""
@@ -73,7 +78,6 @@ class TestCluster:
         job_id = self.submit(**spec)
         array = ArrayTask(job_id, waiting=(1 << tasks) - 1, max_running=max_running, count=tasks, highest=tasks - 1)
         self.put(self.job(job_id).with_(array=array))
-        self.state = self.state.with_(arrays=self.state.arrays.set(job_id, (job_id,)))
         return job_id
 
     def change(self, job_id: int, **changes: object) -> None:
@@ -149,13 +153,10 @@ class TestCluster:
     def _split_task(self, job: Job, task_id: int) -> Job:
         assert job.array is not None
         waiting = job.array.waiting & ~(1 << task_id)
-        array_id = job.array.job_id
         if waiting:
             self.put(job.with_(array=job.array.with_(waiting=waiting)))
             job = job.with_(id=self.next_id)
             self.next_id += 1
-            records = (*self.state.arrays[array_id], job.id)
-            self.state = self.state.with_(arrays=self.state.arrays.set(array_id, records))
         assert job.array is not None
         return job.with_(array=job.array.with_(task_id=task_id, waiting=0))
 

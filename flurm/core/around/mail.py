@@ -11,10 +11,11 @@ are accepted here too, but there is no mail: `words_for` decides that when the p
 """
 
 import re
+from collections.abc import Iterator
 from enum import IntFlag
 
 from flurm.core.around.programs import MAIL, Variables, decide, exit_variables
-from flurm.core.jobs.arrays import records_of
+from flurm.core.jobs.arrays import each_record_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
@@ -105,9 +106,9 @@ def ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """One mail when the last task is over: what all of them came to."""
     assert job.array is not None
-    tasks = [*_others(cluster, job), job]
-    if not all(task.state.is_finished for task in tasks):
+    if not (job.state.is_finished and all(task.state.is_finished for task in _others(cluster, job))):
         return cluster
+    tasks = [*_others(cluster, job), job]
     parts = [exit_parts(task.exit_status) for task in tasks]
     codes = [code for code, _ in parts]
     cancelled = any(task.state is JobState.CANCELLED for task in tasks)
@@ -213,9 +214,9 @@ def _is_summary(job: Job) -> bool:
     return job.array is not None and not job.spec.mail_type & MailType.ARRAY_TASKS
 
 
-def _others(cluster: Cluster, job: Job) -> list[Job]:
+def _others(cluster: Cluster, job: Job) -> Iterator[Job]:
     assert job.array is not None
-    return [other for other in records_of(cluster, job.array.job_id) if other.id != job.id]
+    return (other for other in each_record_of(cluster, job.array.job_id) if other.id != job.id)
 
 
 def _run_time(job: Job, now_s: int) -> str:

@@ -4,12 +4,31 @@ All waiting tasks of an array are one record whose id is the array's. A task tha
 free job id; the last one keeps the array's own id, so it needs no new one. (Behaviour: Slurm's job arrays page.)
 """
 
+from collections.abc import Iterator
+from itertools import chain
+
 from flurm.core.jobs.targets import ArrayRequest, Target, describe
 from flurm.core.records.bits import EMPTY, bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job
+from flurm.core.records.members import NO_MEMBERS, tasks_of
 from flurm.core.records.tables import give_id, put, put_all
+
+__all__ = [
+    "cancelled_of",
+    "each_record_of",
+    "label",
+    "new_array",
+    "records_named",
+    "records_of",
+    "running_tasks",
+    "split",
+    "split_all",
+    "target_of",
+    "tasks_of",
+    "without",
+]
 
 
 def new_array(job_id: int, request: ArrayRequest) -> ArrayTask:
@@ -73,17 +92,21 @@ def cancelled_of(cluster: Cluster, array_job_id: int) -> list[Job]:
 
 def records_of(cluster: Cluster, array_job_id: int) -> list[Job]:
     """All records of an array, the waiting rest last."""
-    ids = cluster.arrays.get(array_job_id, ())
-    found = [cluster.jobs[i] for i in ids if i in cluster.jobs]
+    found = each_record_of(cluster, array_job_id)
     return sorted(found, key=lambda job: job.array.task_id if job.array and job.array.task_id is not None else 1 << 40)
+
+
+def each_record_of(cluster: Cluster, array_job_id: int) -> Iterator[Job]:
+    """The same for who may stop at one that has not begun, or not ended: the array's own, which is the last to, comes
+    first."""
+    ids = cluster.arrays.get(array_job_id, NO_MEMBERS).ids
+    own = [array_job_id] if array_job_id in ids else []
+    return map(cluster.jobs.__getitem__, chain(own, filter(array_job_id.__ne__, ids)))
 
 
 def running_tasks(cluster: Cluster, array_job_id: int) -> int:
     """How many tasks of the array hold resources."""
-    ids = cluster.arrays.get(array_job_id, ())
-    if len(ids) <= len(cluster.active):
-        return sum(1 for i in ids if i in cluster.active)
-    return sum(1 for i in cluster.active if (array := cluster.jobs[i].array) and array.job_id == array_job_id)
+    return cluster.arrays.get(array_job_id, NO_MEMBERS).active
 
 
 def records_named(cluster: Cluster, target: Target) -> list[Job]:
@@ -103,12 +126,6 @@ def records_named(cluster: Cluster, target: Target) -> list[Job]:
 def target_of(job: Job) -> Target:
     """What names just this record."""
     return Target(job.id) if job.array is None else Target(job.array.job_id, tasks_of(job))
-
-
-def tasks_of(job: Job) -> int:
-    """The tasks that an array's record stands for."""
-    assert job.array is not None
-    return job.array.waiting if job.array.task_id is None else 1 << job.array.task_id
 
 
 def label(job: Job) -> str:

@@ -70,8 +70,8 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     timed_out: list[int] = []
     past_deadline: list[int] = []
     reminders: list[int] = []
-    for job in _watched(cluster, now_s):
-        job_id = job.id
+    for job_id in [job_id for job_id, until_s in cluster.active.items() if until_s <= now_s]:
+        job = cluster.jobs[job_id]
         if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
             continue
         partition = cluster.partitions.get(job.partition)
@@ -101,16 +101,6 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
         triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
         power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
     )  # fmt: skip
-
-
-def _watched(cluster: Cluster, now_s: int) -> list[Job]:
-    """Of the jobs that hold resources, those to which the clock may mean anything now: mostly a few among very many."""
-    reminders = int(REMINDERS)
-    return [
-        job
-        for job in map(cluster.jobs.__getitem__, cluster.active)
-        if now_s >= job.end_s or (spec := job.spec).deadline_s or spec.warn_signal or spec.mail_type & reminders
-    ]
 
 
 def _stands_still(job: Job, now_s: int) -> bool:

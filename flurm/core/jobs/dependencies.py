@@ -1,8 +1,10 @@
 """Dependencies between jobs: reading them, testing them, showing them (sbatch(1), --dependency)."""
 
 import re
+from collections.abc import Iterable
+from itertools import chain
 
-from flurm.core.jobs.arrays import cancelled_of, records_of, tasks_of
+from flurm.core.jobs.arrays import cancelled_of, each_record_of
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
 from flurm.core.records.awaiting import HAS_CHANGED, SINGLETON, Stirred, awaited_by
@@ -11,6 +13,7 @@ from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
+from flurm.core.records.members import NO_MEMBERS, tasks_of
 
 MOST_AT_ONCE = 1_000_000
 """So many conditions all waiting jobs may have together: they are kept in memory, and looked at again and again."""
@@ -88,7 +91,7 @@ def _parse_job(kind: str, text: str, any_of: bool) -> Dependency | None:
 
 def are_too_many(cluster: Cluster, asked: tuple[Dependency, ...]) -> bool:
     """Whether there is no room for these conditions beside those of all waiting jobs."""
-    return bool(asked) and sum(cluster.dependent.values()) + len(asked) > MOST_AT_ONCE
+    return bool(asked) and cluster.conditions + len(asked) > MOST_AT_ONCE
 
 
 def on(cluster: Cluster, asked: tuple[Dependency, ...]) -> tuple[Dependency, ...]:
@@ -131,7 +134,6 @@ class Look:
     def __init__(self, cluster: Cluster, now_s: int, changed: Stirred | None = None) -> None:
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
-        self._by_task: dict[Dependency, dict[str, int]] = {}
         self._records: dict[int, dict[int | None, list[Job]]] = {}
 
     def at(self, job: Job, dependency: Dependency) -> Dependency:
@@ -169,18 +171,31 @@ class Look:
             return False
         return self._changed[dependency.job_id] == HAS_CHANGED
 
-    def targets(self, dependency: Dependency) -> list[Job]:
+    def targets(self, dependency: Dependency) -> Iterable[Job]:
         """The records that a condition is about."""
         cluster, job_id, task_id = self._cluster, dependency.job_id, dependency.task_id
         if dependency.whole_array:
-            return [*records_of(cluster, job_id), *cancelled_of(cluster, job_id)]
+            return chain(each_record_of(cluster, job_id), cancelled_of(cluster, job_id))
         if task_id is None:
             return [cluster.jobs[job_id]] if job_id in cluster.jobs else []
         if (by_task := self._records.get(job_id)) is None:
             by_task = self._records[job_id] = {}
-            for job in (*records_of(cluster, job_id), *cancelled_of(cluster, job_id)):
+            for job in (*each_record_of(cluster, job_id), *cancelled_of(cluster, job_id)):
                 by_task.setdefault(job.array.task_id if job.array else None, []).append(job)
         return by_task.get(task_id) or [job for job in by_task.get(None, ()) if tasks_of(job) >> task_id & 1]
+
+    def verdicts(self, dependency: Dependency) -> set[str]:
+        """Of the jobs that are meant, as far as it takes to know the state."""
+        is_of_tasks = dependency.whole_array or dependency.task_id is not None
+        if is_of_tasks and dependency.kind not in ("after", "afterburstbuffer"):  # these ask for more than an end
+            meant = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
+            return {state for state, tasks in _by_state(self._cluster, dependency).items() if tasks & meant}
+        found = set()
+        for other in self.targets(dependency):
+            found.add(_one(other, dependency, self._now_s))
+            if UNFULFILLED in found:
+                break
+        return found
 
     def _is_by_task(self, job: Job, dependency: Dependency) -> bool:
         by_task = dependency.kind == AFTERCORR and dependency.whole_array and job.array is not None
@@ -188,19 +203,14 @@ class Look:
 
     def _states_of(self, tasks: int, dependency: Dependency) -> dict[str, int]:
         """Those of `tasks` in each state. One that has no counterpart waits for the whole array."""
-        if dependency not in self._by_task:
-            found = {UNFULFILLED: 0, FULFILLED: 0, FAILED: 0}
-            for other in self.targets(dependency):
-                found[_one(other, dependency, self._now_s)] |= tasks_of(other)
-            self._by_task[dependency] = found
-        states = {state: tasks & others for state, others in self._by_task[dependency].items()}
+        states = {state: tasks & others for state, others in _by_state(self._cluster, dependency).items()}
         alone = tasks & ~sum(states.values())
         if alone:
             states[self._state(dependency)] |= alone
         return {state: some for state, some in states.items() if some}
 
     def _state(self, dependency: Dependency) -> str:
-        state = self._states.get(dependency) or _state(self._cluster, dependency, self.targets(dependency), self._now_s)
+        state = self._states.get(dependency) or _state(self._cluster, dependency, self.verdicts(dependency))
         self._states[dependency] = state
         return state
 
@@ -227,18 +237,22 @@ def test(cluster: Cluster, job: Job, now_s: int, look: Look | None = None) -> tu
     return (tested, UNFULFILLED) if UNFULFILLED in states else ((), FULFILLED)
 
 
-def _state(cluster: Cluster, dependency: Dependency, others: list[Job], now_s: int) -> str:
-    if not others:  # forgotten, or never there: only what had failed before that still counts
+def _state(cluster: Cluster, dependency: Dependency, verdicts: set[str]) -> str:
+    if not verdicts:  # forgotten, or never there: only what had failed before that still counts
         had_failed = dependency.state == FAILED and cluster.machine_version >= 2
         return FAILED if dependency.kind == "afternotok" or had_failed else FULFILLED
-    verdicts = [_one(other, dependency, now_s) for other in others]
-    if dependency.kind == "afternotok" and len(verdicts) > 1:
-        if UNFULFILLED in verdicts:
-            return UNFULFILLED
-        return FULFILLED if FULFILLED in verdicts else FAILED
-    if FAILED in verdicts:
-        return FAILED
-    return UNFULFILLED if UNFULFILLED in verdicts else FULFILLED
+    in_order = (UNFULFILLED, FULFILLED, FAILED) if dependency.kind == "afternotok" else (FAILED, UNFULFILLED, FULFILLED)
+    return next(each for each in in_order if each in verdicts)
+
+
+def _by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:
+    """The tasks of the array whose end is waited for."""
+    members = cluster.arrays.get(dependency.job_id, NO_MEMBERS)
+    found = {UNFULFILLED: members.tasks ^ members.succeeded ^ members.failed, FULFILLED: 0, FAILED: 0}
+    found[_after_its_end(dependency, succeeded=True)] |= members.succeeded
+    cancelled = sum(map(tasks_of, cancelled_of(cluster, dependency.job_id)))
+    found[_after_its_end(dependency, succeeded=False)] |= members.failed | cancelled
+    return found
 
 
 def _one(other: Job, dependency: Dependency, now_s: int) -> str:
@@ -248,7 +262,10 @@ def _one(other: Job, dependency: Dependency, now_s: int) -> str:
         return FULFILLED if began and now_s >= began + 60 * dependency.delay_min else UNFULFILLED
     if not finished or (dependency.kind == "afterburstbuffer" and other.buffer_stage not in (None, Stage.COMPLETE)):
         return UNFULFILLED
-    succeeded = other.state is JobState.COMPLETED
+    return _after_its_end(dependency, succeeded=other.state is JobState.COMPLETED)
+
+
+def _after_its_end(dependency: Dependency, *, succeeded: bool) -> str:
     if dependency.kind in ("afterok", AFTERCORR):
         return FULFILLED if succeeded else FAILED
     if dependency.kind == "afternotok":

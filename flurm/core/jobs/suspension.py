@@ -106,8 +106,8 @@ def turns(cluster: Cluster, now_s: int) -> list[Job]:
         group = 1 if job.state is JobState.SUSPENDED else 0 if 0 <= now_s - since_s < rules.slice_s else 2
         return -cluster.partitions[job.partition].priority_tier, group, since_s, job.id
 
-    taken, found, suspended = dict[int, int](), [], JobState.SUSPENDED
-    jobs = [job for job in map(cluster.jobs.__getitem__, cluster.active) if is_gang or job.state is suspended]
+    taken, found = dict[int, int](), []
+    jobs = [cluster.jobs[job_id] for job_id, until_s in cluster.active.items() if is_gang or not until_s]
     for job in sorted(filter(takes_part, jobs), key=place):
         assert job.allocation is not None
         if runs := not any(taken.get(share.node, 0) & share.cores for share in job.allocation.shares):

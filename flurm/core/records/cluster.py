@@ -16,6 +16,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
+from flurm.core.records.members import Members
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
 from flurm.core.records.power import Begun, PowerSaving
@@ -145,13 +146,16 @@ class Cluster(Record, frozen=True):
     pending: Index[Map[int, int]] = Map()
     """Ids of jobs that wait (value: submit time), so that planning need not look at the others."""
     active: Index[Map[int, int]] = Map()
-    """Ids of jobs that hold resources: running, suspended or completing."""
+    """Ids of jobs that hold resources: running, suspended or completing (value: before then the clock means nothing to
+    it; 0 for one that is suspended)."""
     ended: Index[Map[int, int]] = Map()
     """Ids of jobs that are over (value: end time), until they are forgotten."""
     timed: Index[Map[int, int]] = Map()
     """Ids of waiting jobs for which time alone may change something."""
     dependent: Index[Map[int, int]] = Map()
     """Ids of waiting jobs that have dependencies (value: how many)."""
+    conditions: Index[int] = 0
+    """How many all of them have."""
     awaited: Index[Map[Awaited, Map[int, int]]] = Map()
     """Ids of those jobs by what they wait for (flurm.core.records.awaiting)."""
     namesakes: Index[Namesakes] = Map()
@@ -164,8 +168,8 @@ class Cluster(Record, frozen=True):
     """Likewise: jobs with a burst buffer that were stored anew."""
     bulky: Map[int, int] = Map()
     """Ids of jobs with long texts (value: characters), see flurm.core.records.bulk."""
-    arrays: Index[Map[int, tuple[int, ...]]] = Map()
-    """Job ids of the records of each array, by array job id."""
+    arrays: Index[Map[int, Members]] = Map()
+    """The records of each array, by array job id."""
     tasks_without_record: Index[int] = 0
     """Tasks of arrays that wait in one record with others, whose first has the record."""
     fingerprint: str = ""

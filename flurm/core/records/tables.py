@@ -4,7 +4,7 @@
 the same for many at once, `reindexed` for all, when a cluster has been read.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, count
 from operator import attrgetter
 from typing import TypeVar
@@ -18,12 +18,14 @@ from flurm.core.records.bulk import counted
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
+from flurm.core.records.members import NO_MEMBERS, Members
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import Payer, payer_of
 
 K = TypeVar("K", int, str, Payer)
 V = TypeVar("V")
-_HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
+_NEVER_S = 1 << 62
+_RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
 """Asking an enum for its member takes as long as all else that is asked of a job here."""
 INDEXES = ("pending", "active", "ended", "timed", "dependent")
@@ -37,6 +39,7 @@ def put(cluster: Cluster, job: Job) -> Cluster:
     """Store a job under its id."""
     before = cluster.jobs.get(job.id)
     pending, active, ended, timed, dependent = _places(job)
+    were_active = len(cluster.active)
     cluster = cluster.with_(
         jobs=cluster.jobs.set(job.id, job),
         pending=_member(cluster.pending, job.id, pending),
@@ -44,6 +47,7 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         ended=_member(cluster.ended, job.id, ended),
         timed=_member(cluster.timed, job.id, timed),
         dependent=_member(cluster.dependent, job.id, dependent),
+        conditions=cluster.conditions + (dependent or 0) - cluster.dependent.get(job.id, 0),
         bulky=cluster.bulky if before is not None and _has_texts_of(before, job) else _bulky(cluster.bulky, job),
         awaited=with_job(cluster.awaited, before, job),
         namesakes=namesakes.after(
@@ -60,11 +64,10 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         cluster = cluster.with_(moved_buffers=(*cluster.moved_buffers, job.id))
     if job.array is None:
         return cluster
-    if before is None or before.array is None:
-        known = cluster.arrays.get(job.array.job_id, ())
-        cluster = cluster.with_(arrays=cluster.arrays.set(job.array.job_id, (*known, job.id)))
-    more = _tasks_without_record(job) - (0 if before is None else _tasks_without_record(before))
-    return cluster.with_(tasks_without_record=cluster.tasks_without_record + more) if more else cluster
+    gone = [] if before is None or before.array is None else [before]
+    arrays = _members(cluster.arrays, job.array.job_id, gone, [job], len(cluster.active) - were_active)
+    more = _tasks_without_record(job) - sum(map(_tasks_without_record, gone))
+    return cluster.with_(arrays=arrays, tasks_without_record=cluster.tasks_without_record + more)
 
 
 def put_changed(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
@@ -98,8 +101,7 @@ def reindexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
 def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
     """The cluster with jobs in its indexes that none of them has."""
     pending, active, ended, timed, dependent = places = [dict[int, int]() for _ in INDEXES]
-    arrays: dict[int, list[int]] = {}
-    awaited, more = cluster.awaited, 0
+    arrays, awaited, more = cluster.arrays, cluster.awaited, 0
     for job in jobs:
         waits, holds, over, clock, conditions = _places(job)
         if waits is not None:
@@ -113,13 +115,13 @@ def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
         if conditions is not None:
             dependent[job.id] = conditions
             awaited = with_job(awaited, None, job)
-        if job.array is not None:
-            arrays.setdefault(job.array.job_id, []).append(job.id)
-            more += _tasks_without_record(job)
-    members = {array: (*cluster.arrays.get(array, ()), *ids) for array, ids in arrays.items()}
+    for array_id, come in _by_array(jobs).items():
+        arrays = _members(arrays, array_id, (), come, sum(job.id in active for job in come))
+        more += sum(map(_tasks_without_record, come))
     return _counted_in(cluster, ((job, 1) for job in jobs)).with_(
-        arrays=cluster.arrays.update(members),
+        arrays=arrays,
         awaited=awaited,
+        conditions=cluster.conditions + sum(dependent.values()),
         namesakes=namesakes.with_all(cluster.namesakes, [job for job in jobs if job.id not in ended]),
         tasks_without_record=cluster.tasks_without_record + more,
         **{name: getattr(cluster, name).update(found) for name, found in zip(INDEXES, places, strict=True)},
@@ -145,8 +147,7 @@ def drop(cluster: Cluster, job: Job) -> Cluster:
     """Forget a job."""
     arrays = cluster.arrays
     if job.array is not None:
-        left = tuple(i for i in arrays.get(job.array.job_id, ()) if i != job.id)
-        arrays = arrays.set(job.array.job_id, left) if left else arrays.delete(job.array.job_id)
+        arrays = _members(arrays, job.array.job_id, [job], (), -(job.id in cluster.active))
     return cluster.with_(
         jobs=cluster.jobs.delete(job.id),
         pending=_member(cluster.pending, job.id, None),
@@ -154,6 +155,7 @@ def drop(cluster: Cluster, job: Job) -> Cluster:
         ended=_member(cluster.ended, job.id, None),
         timed=_member(cluster.timed, job.id, None),
         dependent=_member(cluster.dependent, job.id, None),
+        conditions=cluster.conditions - cluster.dependent.get(job.id, 0),
         bulky=_member(cluster.bulky, job.id, None),
         awaited=with_job(cluster.awaited, job, None),
         namesakes=namesakes.after(cluster.namesakes, None if job.id in cluster.ended else job, None),
@@ -163,7 +165,7 @@ def drop(cluster: Cluster, job: Job) -> Cluster:
 
 
 def drop_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
-    """Forget many jobs, each named once; those that are over in a time that does not grow with their arrays."""
+    """Forget many jobs, each named once."""
     over: dict[int, Job] = {}
     for job in jobs:
         if job.id in cluster.ended:
@@ -171,9 +173,8 @@ def drop_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
         else:
             cluster = drop(cluster, job)
     arrays = cluster.arrays
-    for array_id in {job.array.job_id for job in over.values() if job.array is not None}:
-        left = tuple(each for each in arrays[array_id] if each not in over)
-        arrays = arrays.set(array_id, left) if left else arrays.delete(array_id)
+    for array_id, gone in _by_array(over.values()).items():
+        arrays = _members(arrays, array_id, gone, (), 0)
     return cluster.with_(
         jobs=_without(cluster.jobs, over),
         ended=_without(cluster.ended, over),
@@ -181,6 +182,21 @@ def drop_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
         arrays=arrays,
         tasks_without_record=cluster.tasks_without_record - sum(map(_tasks_without_record, over.values())),
     )
+
+
+def _by_array(jobs: Iterable[Job]) -> dict[int, list[Job]]:
+    found: dict[int, list[Job]] = {}
+    for job in jobs:
+        if job.array is not None:
+            found.setdefault(job.array.job_id, []).append(job)
+    return found
+
+
+def _members(
+    arrays: "Map[int, Members]", array_id: int, gone: Sequence[Job], come: Sequence[Job], more_active: int
+) -> "Map[int, Members]":
+    members = arrays.get(array_id, NO_MEMBERS).after(gone, come, more_active)
+    return arrays.set(array_id, members) if members else arrays.delete(array_id)
 
 
 def _without(table: "Map[int, V]", keys: Collection[int]) -> "Map[int, V]":
@@ -197,7 +213,7 @@ def _is_indexed(cluster: Cluster, before: Job, job: Job) -> bool:
     wait for."""
     return (
         _INDEXED(before) == _INDEXED(job)
-        and (before.reason is Reason.BEGIN_TIME) is (job.reason is Reason.BEGIN_TIME)
+        and _waits_for_the_clock(before) is _waits_for_the_clock(job)
         and (before.start_s == job.start_s or (job.state is JobState.PENDING and not cluster.awaited))
     )
 
@@ -215,7 +231,20 @@ def _tasks_without_record(job: Job) -> int:
 
 
 def _waits_for_the_clock(job: Job) -> bool:
-    return bool(job.dependencies) or job.reason is _BEGIN_TIME or job.spec.deadline_s > 0
+    """All for which `lifecycle.is_woken` may come to hold, and those with a deadline."""
+    if job.reason is _BEGIN_TIME or job.spec.deadline_s > 0:
+        return True
+    return bool(job.dependencies) and (
+        job.reason is Reason.DEPENDENCY_NEVER_SATISFIED or any(each.delay_min for each in job.dependencies)
+    )
+
+
+def _left_alone_until_s(job: Job) -> int:
+    """See `deadlines.due`."""
+    spec = job.spec
+    if job.state is not _RUNNING:
+        return 0 if job.state is _SUSPENDED else _NEVER_S
+    return 0 if spec.deadline_s or spec.warn_signal or spec.mail_type else job.end_s
 
 
 def _places(job: Job) -> tuple[int | None, ...]:
@@ -225,7 +254,7 @@ def _places(job: Job) -> tuple[int | None, ...]:
     holds = completing or job.state in _HOLDING
     return (
         job.submit_s if waits else None,
-        job.start_s if holds else None,
+        _left_alone_until_s(job) if holds else None,
         None if waits or holds else job.end_s,
         0 if waits and _waits_for_the_clock(job) else None,
         len(job.dependencies) if pending and job.dependencies else None,
