@@ -120,7 +120,7 @@ class Pass:
         return True
 
     def _look_at(self, stretch: Stretch) -> None:
-        glance, verdicts = self._glance, {}
+        glance, verdicts = self._glance, dict[int, Verdict]()
         stretch.verdicts, stretch.outlooks, stretch.answers, stretch.was_glanced_at = verdicts, {}, None, True
         for entry in stretch.entries:
             if (verdict := glance(entry)) is None:
