@@ -35,7 +35,7 @@ from flurm.application import Application
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import queries
 from flurm.cli.daemons import logs
-from flurm.collector import spare_the_collector
+from flurm.collector import hide_tables, spare_the_collector
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch, Rejected, TerminateJob
@@ -190,6 +190,7 @@ class Run:
 def measure(jobs: int, has_history: bool, below: str) -> None:
     """Print a line for each step; this process is to have done nothing else. Raises BenchError."""
     spare_the_collector()
+    hide_tables()
     logs.configure("warning")
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=below) as directory:
         for figure in Run(Path(directory), jobs, has_history).figures():

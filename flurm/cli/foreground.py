@@ -16,6 +16,7 @@ from flurm.cli.common import CONTROLLER_LOG, read_config
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
+from flurm.collector import hide_tables
 from flurm.config import ConfigError, find_file
 from flurm.config.records import bracketed
 from flurm.console.log_levels import NAMES
@@ -48,6 +49,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.configure(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
+    hide_tables()
     application = Application(config, config_path or find_file())
     try:
         application.start()

@@ -225,3 +225,34 @@ print(not any(each is kept for each in gc.get_objects()))
 """
     said = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
     assert said.strip() == str(is_left_aside)
+
+
+def test_the_collector_is_shown_no_branch_of_a_table_and_tables_are_freed_all_the_same():
+    program = """
+import gc, sys, threading, weakref
+from immutables import Map
+from flurm import collector
+
+class Thing:
+    pass
+
+def seen():
+    gc.collect()
+    return len(gc.get_objects())
+
+collector.hide_tables()
+thing, ring, before = Thing(), Thing(), seen()
+table, ring.itself = Map(dict.fromkeys(range(5000), thing)), ring
+left = weakref.ref(thing), weakref.ref(ring)
+del thing, ring
+assert seen() < before + 50 and left[0]() is table[4999] and left[1]() is None
+del table
+assert left[0]() is None
+
+sys.setswitchinterval(1e-6)
+gc.set_threshold(20)
+threads = [threading.Thread(target=lambda: [tuple([n] for n in range(99)) for _ in range(200)]) for _ in range(3)]
+[each.start() for each in threads], [each.join() for each in threads]
+"""
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
+    assert (done.returncode, done.stderr) == (0, "")

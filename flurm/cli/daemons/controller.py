@@ -30,6 +30,7 @@ from flurm.cli.daemons.daemon import (
     told_to_systemd,
 )
 from flurm.cli.daemons.options import SLURMCTLD, SlurmctldOptions, fatal, wait_for_file
+from flurm.collector import hide_tables
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import is_controller_here, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.munge_key import SYSTEM_KEY, is_key_withheld
@@ -130,6 +131,7 @@ def _serve(
     served: Callable[[], None],
 ) -> int:
     """Start the controller, say so to the caller, and wait for its end."""
+    hide_tables()
     application = Application(config, read_config=read_config, user=user)
     try:
         application.start()
