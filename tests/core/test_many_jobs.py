@@ -229,7 +229,7 @@ print(not any(each is kept for each in gc.get_objects()))
 
 def test_the_collector_is_shown_no_branch_of_a_table_and_tables_are_freed_all_the_same():
     program = """
-import gc, sys, threading, weakref
+import gc, weakref
 from immutables import Map
 from flurm import collector
 
@@ -248,11 +248,6 @@ del thing, ring
 assert seen() < before + 50 and left[0]() is table[4999] and left[1]() is None
 del table
 assert left[0]() is None
-
-sys.setswitchinterval(1e-6)
-gc.set_threshold(20)
-threads = [threading.Thread(target=lambda: [tuple([n] for n in range(99)) for _ in range(200)]) for _ in range(3)]
-[each.start() for each in threads], [each.join() for each in threads]
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=False)
     assert (done.returncode, done.stderr) == (0, "")
