@@ -41,18 +41,17 @@ class Waiting:
         return Free.empty(self._timeline.free.layout, self._timeline.free.usable)
 
     def may_overtake(self, job: Job, shape: Shape) -> bool:
-        """Whether a job is tried that stands behind a blocked one."""
-        if not self._counts or not self._depth:
-            return self._depth > 0
+        """Whether a job is tried that stands behind a blocked one; where no further one is, its shape is settled."""
         rules = self._rules
-        most = {
-            None: rules.most_tried,
-            shape.partition.name: rules.most_of_a_partition,
-            job.spec.user_id: rules.most_of_a_user,
-        }
-        if any(self._tried[key] >= (count or UNLIMITED) for key, count in most.items()):
+        if self._depth and not self._counts:
+            return True
+        for_all = (None, rules.most_tried), (shape.partition.name, rules.most_of_a_partition)
+        if not self._depth or any(0 < count <= self._tried[key] for key, count in for_all):
+            shape.settled = shape.settled or shape.unavailable or BEHIND
             return False
-        self._tried.update(most.keys())
+        if 0 < rules.most_of_a_user <= self._tried[job.spec.user_id]:
+            return False
+        self._tried.update((None, shape.partition.name, job.spec.user_id))
         return True
 
     def verdict(self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None) -> Verdict:
@@ -63,6 +62,8 @@ class Waiting:
         lane = name, shape.reservation
         if found is not None and found.reservation is None:
             if lane in self.blocked or shape.demand.required or name in self._short_of_nodes:
+                if not (self._counts or self._rules.most_starts):  # else each has to be counted
+                    shape.settled = found
                 return found
             self._short_of_nodes.add(name)
             return Verdict(Reason.RESOURCES, NODES_UNAVAILABLE, missing=found.missing)

@@ -148,6 +148,20 @@ def test_a_pass_glances_at_no_more_jobs_of_a_long_queue_than_of_a_short_one(are_
     assert most_glances(480) == most_glances(120) < 60
 
 
+@pytest.mark.parametrize(
+    ("depth", "parameter"), [(0, "bf_window=9"), (1, "bf_max_job_test=1"), (1, "bf_max_job_part=1"), (1, "")]
+)
+def test_nor_is_each_job_tried_where_nobody_may_overtake_or_all_nodes_are_down(depth, parameter, monkeypatch):
+    site = Site(f"SchedulerParameters={parameter}" * bool(parameter))
+    for name in () if parameter else site.cluster.node_order:
+        site.do(c.UpdateNode(0, name, state="down", reason="so", now_s=site.now_s))
+    for n in range(60):
+        site.submit(4, 10 + n % 3)
+    tries = counted(monkeypatch, Pass, "_find_a_place")
+    decided = plan(site.cluster, queue_order(site.cluster, site.now_s), site.now_s, depth=depth)
+    assert len(decided.verdicts) > 40 and len(tries) <= len(decided.starts) + 4
+
+
 def test_a_policy_may_hand_over_any_order_even_with_jobs_twice_or_that_do_not_wait(monkeypatch):
     monkeypatch.setattr(stretches, "LENGTH", 4)
     draw, site, policy = Random(1), Site(), Backfill()
