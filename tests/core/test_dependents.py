@@ -9,7 +9,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Results
-from flurm.core.jobs import arrays, deadlines, dependencies
+from flurm.core.jobs import deadlines, dependencies
 from flurm.core.jobs.dependencies import MOST_AT_ONCE
 from flurm.core.jobs.dependents import look_again
 from flurm.core.jobs.targets import Target, together
@@ -72,11 +72,12 @@ def test_the_tasks_of_an_array_are_not_all_asked_whenever_one_of_them_starts_or_
     w, asked = world(), []
     array = w.submit(array="0-39")
     waiting = w.submit(dependency=f"{kind}:{array}")
-    monkeypatch.setattr(dependencies, "records_of", lambda *what: asked.append(what) or arrays.records_of(*what))
+    ask = dependencies._one
+    monkeypatch.setattr(dependencies, "_one", lambda task, *more: asked.append(task.id) or ask(task, *more))
     for _ in range(3):
         w.schedule()
         w.end(min(w.cluster.active), 0)
-    assert w.job(array).is_pending and asked == []
+    assert w.job(array).is_pending and set(asked) <= {array}
     w.end(min(w.cluster.active), 256)
     assert w.job(waiting).dependencies[0].state == ("failed" if kind == "afterok" else "unfulfilled")
 

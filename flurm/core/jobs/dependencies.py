@@ -1,13 +1,13 @@
 """Dependencies between jobs: reading them, testing them, showing them (sbatch(1), --dependency)."""
 
 import re
-from collections.abc import Iterable
+from collections.abc import Container
 from itertools import chain
 
-from flurm.core.jobs.arrays import cancelled_of, each_record_of
+from flurm.core.jobs.arrays import cancelled_of, each_record_of, records_of
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
-from flurm.core.records.awaiting import HAS_CHANGED, SINGLETON, Stirred, awaited_by
+from flurm.core.records.awaiting import SINGLETON, Awaited, awaited_by
 from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
@@ -106,9 +106,8 @@ def stir(cluster: Cluster, job: Job) -> Cluster:
     """Have what an array waits for looked at when this command is over, where some of its tasks may go already."""
     if job.array is None or job.array.task_id is not None or job.state is not JobState.PENDING:
         return cluster
-    asked = [each.job_id for each in job.dependencies if each.kind == AFTERCORR and each.whole_array]
-    stirred = cluster.stirred.update({key: cluster.stirred.get(key, HAS_CHANGED) for key in asked})
-    return cluster.with_(stirred=stirred) if asked else cluster
+    asked = {each.job_id: 1 for each in job.dependencies if each.kind == AFTERCORR and each.whole_array}
+    return cluster.with_(stirred=cluster.stirred.update(asked)) if asked else cluster
 
 
 def describe(dependencies: tuple[Dependency, ...]) -> str | None:
@@ -131,7 +130,7 @@ class Look:
     """One look at what waiting jobs depend on. What several of them ask is found out once: thousands may wait for the
     same array, or be singletons."""
 
-    def __init__(self, cluster: Cluster, now_s: int, changed: Stirred | None = None) -> None:
+    def __init__(self, cluster: Cluster, now_s: int, changed: Container[Awaited] | None = None) -> None:
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
         self._records: dict[int, dict[int | None, list[Job]]] = {}
@@ -147,8 +146,6 @@ class Look:
         elif self._is_by_task(job, dependency):
             states = list(self._states_of(tasks_of(job), dependency))
             state = states[0] if len(states) == 1 else UNFULFILLED
-        elif self._is_far_from_over(dependency):
-            return dependency
         else:
             state = self._state(dependency)
         return dependency if state == dependency.state else dependency.with_(state=state)
@@ -161,21 +158,11 @@ class Look:
                 groups = [part for group in groups for part in self._states_of(group, dependency).values()]
         return groups
 
-    def _is_far_from_over(self, dependency: Dependency) -> bool:
-        """Whether it is for an array of which tasks still wait, and none has failed just now: then nobody need ask all
-        its tasks, at each start and end of one."""
-        if not (dependency.whole_array and dependency.state == UNFULFILLED and self._changed is not None):
-            return False
-        rest = self._cluster.jobs.get(dependency.job_id)
-        if rest is None or rest.array is None or rest.array.job_id != rest.id or rest.state is not JobState.PENDING:
-            return False
-        return self._changed[dependency.job_id] == HAS_CHANGED
-
-    def targets(self, dependency: Dependency) -> Iterable[Job]:
+    def targets(self, dependency: Dependency) -> list[Job]:
         """The records that a condition is about."""
         cluster, job_id, task_id = self._cluster, dependency.job_id, dependency.task_id
         if dependency.whole_array:
-            return chain(each_record_of(cluster, job_id), cancelled_of(cluster, job_id))
+            return [*records_of(cluster, job_id), *cancelled_of(cluster, job_id)]
         if task_id is None:
             return [cluster.jobs[job_id]] if job_id in cluster.jobs else []
         if (by_task := self._records.get(job_id)) is None:
@@ -190,8 +177,9 @@ class Look:
         if is_of_tasks and dependency.kind not in ("after", "afterburstbuffer"):  # these ask for more than an end
             meant = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
             return {state for state, tasks in _by_state(self._cluster, dependency).items() if tasks & meant}
-        found = set()
-        for other in self.targets(dependency):
+        found, cluster, job_id = set(), self._cluster, dependency.job_id
+        all_tasks = chain(each_record_of(cluster, job_id), cancelled_of(cluster, job_id))
+        for other in all_tasks if dependency.whole_array else self.targets(dependency):
             found.add(_one(other, dependency, self._now_s))
             if UNFULFILLED in found:
                 break

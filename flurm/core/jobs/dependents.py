@@ -13,7 +13,7 @@ from flurm.core.effects import Effect, JobEnded, ScheduleSoon
 from flurm.core.jobs import arrays
 from flurm.core.jobs.dependencies import Look
 from flurm.core.jobs.submission import waiting_reason
-from flurm.core.records.awaiting import Stirred
+from flurm.core.records.awaiting import Awaited
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
@@ -34,7 +34,7 @@ def settle(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
 
 
 def look_again(
-    cluster: Cluster, job_ids: Iterable[int], now_s: int, changed: Stirred | None = None
+    cluster: Cluster, job_ids: Iterable[int], now_s: int, changed: "Map[Awaited, int] | None" = None
 ) -> tuple[Cluster, list[Effect]]:
     """Test the dependencies of these jobs, those on what has `changed` alone where that is given."""
     look = Look(cluster, now_s, changed)

@@ -19,9 +19,6 @@ Awaited = int | tuple[int, str]
 """A job id, or a user with the name of his jobs."""
 Waiting = Map[Awaited, Map[int, int]]
 """By what is waited for: the ids of the waiting jobs."""
-Stirred = Map[Awaited, int]
-HAS_CHANGED, HAS_FAILED = 1, 2
-"""How something is stirred: the second where a job of it has ended without success."""
 
 
 _JOB_ID = attrgetter("job_id")
@@ -56,18 +53,13 @@ def _all_awaited(job: Job | None) -> frozenset[Awaited]:
     return found - {_NO_JOB} | {name_of(job)} if _NO_JOB in found else found
 
 
-def stirred_by(stirred: Stirred, waiting: Waiting, before: Job | None, job: Job) -> Stirred:
-    """With what somebody waits for of this job that has changed."""
+def stirred_by(waiting: Waiting, before: Job | None, job: Job) -> Iterator[Awaited]:
+    """What somebody waits for of this job that has changed."""
     if not waiting or (before is not None and _condition(before) == _condition(job)):
-        return stirred
-    has_lost_tasks = before and before.array and job.array and job.array.cancelled != before.array.cancelled
-    has_failed = has_lost_tasks or (job.state.is_finished and job.state is not JobState.COMPLETED)
-    how = HAS_FAILED if has_failed else HAS_CHANGED
-    for each in (job,) if before is None else (before, job):
-        for key in _known_as(each):
-            if key in waiting and stirred.get(key, 0) < how:
-                stirred = stirred.set(key, how)
-    return stirred
+        return
+    for each in (before, job):
+        if each is not None:
+            yield from (key for key in _known_as(each) if key in waiting)
 
 
 def _condition(job: Job) -> tuple[object, ...]:

@@ -39,7 +39,9 @@ def put(cluster: Cluster, job: Job) -> Cluster:
     """Store a job under its id."""
     before = cluster.jobs.get(job.id)
     pending, active, ended, timed, dependent = _places(job)
-    were_active = len(cluster.active)
+    stirred, were_active = cluster.stirred, len(cluster.active)
+    for key in stirred_by(cluster.awaited, before, job):
+        stirred = stirred.set(key, 1)
     cluster = cluster.with_(
         jobs=cluster.jobs.set(job.id, job),
         pending=_member(cluster.pending, job.id, pending),
@@ -53,7 +55,7 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         namesakes=namesakes.after(
             cluster.namesakes, None if job.id in cluster.ended else before, job if ended is None else None
         ),
-        stirred=stirred_by(cluster.stirred, cluster.awaited, before, job),
+        stirred=stirred,
         touched=cluster.touching(job.id),
     )
     if cluster.accounting.enforced:
