@@ -212,9 +212,10 @@ def test_a_buffer_that_cannot_be_torn_down_is_given_up():
     assert (site.used_mib, site.shown(job)) == (0, "complete burst_buffer/lua: teardown: busy")
 
 
-def test_only_afterburstbuffer_waits_for_the_data():
+@pytest.mark.parametrize("asked", [{}, {"array": "1"}])
+def test_only_afterburstbuffer_waits_for_the_data(asked):
     site = Depot()
-    job = site.run()
+    job = site.run(**asked)
     patient, hasty = (site.submit(dependency=f"{kind}:{job}") for kind in ("afterburstbuffer", "afterok"))
     site.end(job)
     assert site.schedule() == [hasty]
