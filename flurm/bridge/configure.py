@@ -107,6 +107,7 @@ def _settings(config: Config) -> Settings:
         memory_is_consumed="MEMORY" in config.select_type_parameters.upper(),
         least_loaded="CR_LLN" in config.select_type_parameters.upper().split(","),
         kill_invalid_dependency=config.kill_invalid_depend,
+        singletons_are_local=config.disable_remote_singleton,
         return_to_service=config.return_to_service,
         priority_type=config.priority_type.removeprefix("priority/"),
         user_may_top=config.enable_user_top,

@@ -140,6 +140,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     enable_stepmgr: bool = False
     enable_user_top: bool = False
     kill_invalid_depend: bool = False
+    disable_remote_singleton: bool = False
     max_switch_wait: int = 300
     no_ctld_in_addr_any: bool = False
     no_env_cache: bool = False

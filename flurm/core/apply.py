@@ -50,6 +50,12 @@ def _wake(cluster: Cluster, command: c.Wake) -> Outcome:
     return lifecycle.wake(cluster, command.now_s)
 
 
+def _of_a_federation(cluster: Cluster, command: c.Hear | c.Delivered | c.TendFederation) -> Outcome:
+    from flurm.core.federation import rules
+
+    return rules.OWN[type(command)](cluster, command)
+
+
 RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.SubmitJob: submission.submit,
     c.UpdateJob: control.update,
@@ -116,6 +122,9 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.UseJoinToken: join_tokens.use,
     c.RevokeJoinToken: join_tokens.revoke,
     c.EndLogin: logins.end,
+    c.Hear: _of_a_federation,
+    c.Delivered: _of_a_federation,
+    c.TendFederation: _of_a_federation,
 }
 
 
@@ -130,6 +139,18 @@ def _settled(outcome: Outcome, now_s: int) -> Outcome:
             return outcome
 
 
+def _carried_out(rule: machine.Rule, cluster: Cluster, command: c.AnyCommand) -> Outcome:
+    """A cluster that is in no federation, and does not come into one, has not even imported its rules."""
+    if cluster.federation is None:
+        outcome = rule(cluster, command)
+        after = outcome.cluster
+        if type(command) not in c.NAMING_MEMBERS or not after.registry.federation_of(after.settings.cluster_name):
+            return _settled(outcome, command.now_s)
+    from flurm.core.federation import rules
+
+    return rules.carry_out(rule, cluster, command, _settled)
+
+
 def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
     """Apply one committed command.
 
@@ -141,7 +162,7 @@ def apply(cluster: Cluster, command: c.AnyCommand) -> Outcome:
         return Outcome(cluster.with_(version=cluster.version + 1), known)
     try:
         rule = machine.later_rule(cluster.machine_version, type(command)) or RULES[type(command)]
-        outcome = _settled(rule(cluster, command), command.now_s)
+        outcome = _carried_out(rule, cluster, command)
     except Exception:
         failed = RuleFailed(type(command).__name__, traceback.format_exc())
         outcome = Outcome(cluster, Rejected(Refusal.INTERNAL), (failed,))

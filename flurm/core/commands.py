@@ -9,6 +9,7 @@ import contextlib
 import msgspec
 
 from flurm.core import first_release, machine
+from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records import encoding
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
@@ -18,6 +19,7 @@ from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
+from flurm.core.records.letters import Requeue, Said, Sync, Word
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
 from flurm.core.records.registry import Row
@@ -53,6 +55,8 @@ class SubmitJob(Command, frozen=True):
     the job wait."""
     followers: tuple["SubmitJob", ...] = ()
     """The further parts of a heterogeneous job."""
+    job_id: int = 0
+    """Of a copy: the one that its origin has given it."""
 
     @property
     def task_count(self) -> int:
@@ -90,6 +94,8 @@ class KillJob(Command, frozen=True):
     spares_crontabs: bool = False
     hurry: bool = False
     """--hurry: nothing is staged out of its burst buffer."""
+    sibling: str = ""
+    """Only the copy that this cluster of the federation has."""
 
 
 class KillJobs(Command, frozen=True):
@@ -654,6 +660,49 @@ class Reported(Command, frozen=True):
     index: int
 
 
+class Offered(Word, frozen=True):
+    """An `Offer` as it is heard: the submission of the copy, or why this cluster would refuse that."""
+
+    job: SubmitJob | Rejected
+    viable: int = 0
+    round: int = 0
+
+
+class Updated(Word, frozen=True):
+    """Likewise an `Amend`."""
+
+    change: UpdateJob | Rejected
+    viable: int = 0
+
+
+Heard = Said | Offered | Updated | Requeue | Sync
+
+
+class Hear(Command, frozen=True):
+    """A sibling says these, each with the number of its letter. Reply: Done, or Rejected where the last one asks for a
+    lock in vain."""
+
+    sibling: int
+    words: tuple[tuple[int, Heard], ...]
+    blobs: dict[str, bytes] = {}
+
+
+class Delivered(Command, frozen=True):
+    """A sibling has its letters up to this number. Reply: Done or Rejected."""
+
+    sibling: int
+    upto: int = 0
+    answers: tuple[tuple[int, int, bool], ...] = ()
+    """To those that ask for a lock: their number, the job, and whether it is granted."""
+
+
+class TendFederation(Command, frozen=True):
+    """Time has come for claims, or there is something to tell of watches. Reply: Done."""
+
+
+NAMING_MEMBERS = (ChangeRegistry, Configure)
+"""The commands by which a cluster may join or leave a federation."""
+
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone
@@ -665,16 +714,29 @@ AnyCommand = (
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
     | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
     | LookAtBuffers | BufferCallDone
-    | SetCrontab | Recur
+    | SetCrontab | Recur | Hear | Delivered | TendFederation
 )  # fmt: skip
 
 _encoder = encoding.encoder()
 _decoder: msgspec.msgpack.Decoder[AnyCommand] = encoding.decoder(AnyCommand)
 
 
+def hearing(sibling: int, words: list[tuple[int, Heard]], now_s: int) -> Hear:
+    """The command for these words, which brings the scripts of all copies along, each once."""
+    blobs: dict[str, bytes] = {}
+    bare: list[tuple[int, Heard]] = []
+    for number, word in words:
+        if isinstance(word, Offered) and isinstance(word.job, SubmitJob):
+            blobs |= word.job.blobs
+            bare.append((number, word.with_(job=word.job.with_(blobs={}))))
+        else:
+            bare.append((number, word))
+    return Hear(sibling, tuple(bare), blobs, now_s=now_s)
+
+
 def blobs_in(command: AnyCommand) -> dict[str, bytes]:
     """The contents that a command brings along, by digest."""
-    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab) else {}
+    return command.blobs if isinstance(command, SubmitJob | CreateStep | SetCrontab | Hear) else {}
 
 
 def encode(command: AnyCommand) -> bytes:

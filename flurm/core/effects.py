@@ -131,6 +131,10 @@ class ProgramsChanged(msgspec.Struct, frozen=True):
     """`Cluster.programs` is another one: run what is new in it, end what is no longer there."""
 
 
+class SiblingsChanged(msgspec.Struct, frozen=True):
+    """The federation has other members, or there are other letters for them."""
+
+
 class RuleFailed(msgspec.Struct, frozen=True):
     """A rule raised instead of answering: a bug to be reported."""
 
@@ -154,6 +158,7 @@ Effect = (
     | AskAgain
     | RebootNode
     | ProgramsChanged
+    | SiblingsChanged
     | RuleFailed
 )
 

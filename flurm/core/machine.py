@@ -69,6 +69,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - jobs may have burst buffers (`flurm.core.buffers`);
+- clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
 """
 

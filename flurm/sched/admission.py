@@ -7,6 +7,7 @@ it is open to him again. Groups are what the host's database says, so whoever as
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from itertools import filterfalse
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -73,6 +74,21 @@ def admitted(
     cluster: Cluster, order: tuple[int, ...], groups_of: GroupsOf, completing: frozenset[str] = frozenset()
 ) -> Admitted:
     """The queue without what may not start; for partitions that are `completing` see `that_complete`."""
+    if cluster.federation is None:
+        return _in_open_partitions(cluster, order, groups_of, completing)
+    from flurm.core.federation.rules import is_barred
+
+    if not cluster.federation.here.starts_jobs:
+        return Admitted(cluster, ())
+    barred = {job.id: job for job in map(cluster.jobs.__getitem__, order) if job.tie and is_barred(cluster, job)}
+    rest = _in_open_partitions(cluster, tuple(filterfalse(barred.__contains__, order)), groups_of, completing)
+    told = [Outlook(job.id, Reason.FED_JOB_LOCK) for job in barred.values() if job.reason is not Reason.FED_JOB_LOCK]
+    return rest._replace(outlooks=(*rest.outlooks, *told))
+
+
+def _in_open_partitions(
+    cluster: Cluster, order: tuple[int, ...], groups_of: GroupsOf, completing: frozenset[str]
+) -> Admitted:
     cluster = with_members(cluster, (cluster.jobs[job_id].spec.user_id for job_id in order), groups_of)
     restricted = {
         name for name, each in cluster.partitions.items()

@@ -159,7 +159,7 @@ def is_ready(job: Job, now_s: int) -> bool:
     """Whether nothing but resources and limits keeps the job: not held, begin time reached, dependencies gone."""
     if job.priority == 0 or job.dependencies or job.spec.begin_s > now_s:
         return False
-    return job.state is _PENDING and (job.flags is _NO_FLAGS or job.is_pending)
+    return job.state is _PENDING and (job.flags is _NO_FLAGS or (job.is_pending and not job.flags & JobFlag.REVOKED))
 
 
 def partitions_to_try(cluster: Cluster, job: Job) -> list[str]:

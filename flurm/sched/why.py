@@ -14,7 +14,7 @@ from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import MEMORY
@@ -37,6 +37,8 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
 def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     if job.state is JobState.SUSPENDED:
         return f"is suspended until {'an operator resumes it' if job.pause.by_hand else 'its CPUs are free again'}"
+    if job.is_elsewhere and job.is_pending:
+        return "is another cluster's to run: `squeue --federation` shows whose"
     if not job.is_pending:
         return f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
     if not job.priority:
@@ -45,6 +47,10 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     if job.dependencies:
         in_vain = " in vain" if job.reason is Reason.DEPENDENCY_NEVER_SATISFIED else ""
         return f"waits{in_vain} for other jobs: {dependencies.describe(job.dependencies)}"
+    if job.flags & JobFlag.REVOKED:
+        return "waits on other clusters of the federation: `squeue --sibling` shows why"
+    if job.reason is Reason.FED_JOB_LOCK:
+        return "may start once the cluster that it was submitted to says that no other one does"
     left_s = job.spec.begin_s - now_s
     return f"is not to begin for another {_count(left_s, 'second')}" if left_s > 0 else None
 

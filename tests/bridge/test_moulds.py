@@ -23,6 +23,7 @@ from flurm.core.records.gres import Grant
 from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobSpec, NodeShare, Pause, Script
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_all
+from flurm.core.records.ties import Tie
 from protocol.codec import pack
 from protocol.constants import MessageType, ShowFlag
 from protocol.errors import EncodeError
@@ -65,6 +66,7 @@ OF_A_JOB = {
     "pause": (Pause(), Pause(NOW_S, 3), Pause(NOW_S, 4, by_hand=True)),
     "parts": ((),),
     "buffer": (None, Buffer(), Buffer(Stage.RUNNING), Buffer(failures=((NOW_S, "no luck"),))),
+    "tie": (None, Tie(1), Tie(3, active=1), Tie(3, active=2)),
     "ending_steps": ((),),
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "ageless_s", "preempted_s"), TIMES),

@@ -29,7 +29,7 @@ NAME, PATH, LINE = 1024, 4096, 128 * 1024
 LONGEST = {
     **dict.fromkeys(
         ("name", "account", "qos", "wckey", "comment", "admin_comment", "extra", "partition", "reservation", "licenses",
-         "mcs_label", "network", "mail_user", "cluster_features", "x11_magic_cookie", "x11_target",
+         "mcs_label", "network", "mail_user", "clusters", "cluster_features", "x11_magic_cookie", "x11_target",
          *asks.TEXTS),
         NAME,
     ),

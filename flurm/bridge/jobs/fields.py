@@ -96,6 +96,7 @@ FIELDS = (
     # On which nodes
     _text("features"),
     _text("prefer"),
+    _text("clusters", shown=""),
     _text("cluster_features"),
     _text("batch_features"),
     _text("required_nodes", "req_nodes"),

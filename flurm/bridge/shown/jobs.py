@@ -11,7 +11,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterable
 from copy import copy
-from itertools import pairwise
+from itertools import filterfalse, pairwise
 from operator import attrgetter
 
 from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
@@ -29,6 +29,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
 from flurm.core.records.statuses import signal_text
+from flurm.core.records.ties import Membership, Tie, bit, origin_of
 from protocol.constants import (
     MEM_PER_CPU,
     NO_VAL,
@@ -37,6 +38,7 @@ from protocol.constants import (
     JobFlag,
     JobReason,
     JobShared,
+    JobStateFlag,
     ShowFlag,
 )
 from protocol.hostlist import fold
@@ -54,6 +56,7 @@ __all__ = [
     "in_listing_order",
     "is_blocked",
     "is_hidden",
+    "is_revoked",
     "job_info",
     "of_place",
     "of_script",
@@ -113,6 +116,8 @@ def job_info(
     if job.state.is_finished and not job.node_names and not spec.num_tasks:
         info.num_tasks = NO_VAL
     _show_nodes(info, cluster, job)
+    if job.tie is not None and cluster.federation is not None:
+        _show_siblings(info, cluster.federation, job.tie, origin_of(job.id))
     if version >= Version.V25_05:
         info.user_name = spec.user_name or user_name(spec.user_id)
     return info
@@ -188,18 +193,27 @@ def _form_of(
 
 def is_hidden(cluster: Cluster, job: Job, show_flags: int, closed: frozenset[str] = frozenset()) -> bool:
     """Whether a job is left out because all its partitions are hidden, or `closed` to whoever asks, and the client did
-    not ask for all."""
+    not ask for all; or because it is another cluster's to run."""
     if show_flags & ShowFlag.ALL:
         return False
+    if cluster.federation is not None and is_revoked(job):
+        return True
     names = (job.partition,) if job.allocation is not None else job.spec.partitions or (job.partition,)
     found = [cluster.partitions[name] for name in names if name in cluster.partitions]
     return bool(found) and all(partition.hidden or partition.name in closed for partition in found)
+
+
+def is_revoked(job: Job) -> bool:
+    """Whether it is only the record that a job's origin keeps."""
+    return bool(int(job.flags) & JobStateFlag.REVOKED)
 
 
 def unhidden(
     cluster: Cluster, jobs: Iterable[Job], show_flags: int, closed: frozenset[str] = frozenset()
 ) -> Iterable[Job]:
     """Those that are not `is_hidden`."""
+    if cluster.federation is not None and not show_flags & ShowFlag.ALL:
+        jobs = filterfalse(is_revoked, jobs)
     if show_flags & ShowFlag.ALL or not (closed or any(each.hidden for each in cluster.partitions.values())):
         return jobs
     hides: dict[tuple[str, tuple[str, ...], bool], bool] = {}
@@ -342,6 +356,12 @@ def _show_array(info: JobInfo, job: Job) -> None:
     info.array_max_tasks = array.max_running
     if array.task_id is None and array.waiting and job.state is JobState.PENDING:
         info.array_task_str = f"0x{array.waiting:0{array.highest // 4 + 1}X}"
+
+
+def _show_siblings(info: JobInfo, federation: Membership, tie: Tie, origin: int) -> None:
+    info.has_fed_origin_str, info.fed_origin_str = True, federation.names_in(bit(origin))
+    info.fed_siblings_active, info.fed_siblings_active_str = tie.active, federation.names_in(tie.active)
+    info.fed_siblings_viable, info.fed_siblings_viable_str = tie.viable, federation.names_in(tie.viable)
 
 
 def _show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition | None, sizes: Sizes) -> None:

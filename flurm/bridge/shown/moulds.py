@@ -18,6 +18,7 @@ from flurm.core.jobs.dependencies import describe
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
+from flurm.core.records.ties import origin_of
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag
 from protocol.errors import EncodeError
@@ -32,7 +33,7 @@ MOST = 4096
 
 _IN_HOLES = {
     *("id", "array", "priority", "script", "dependencies", "allocation", "node_names", "planned_nodes"),
-    *("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s"),
+    *("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "tie"),
 }
 """Fields of `Job` that fill holes; what else follows from them is in the key of a mould."""
 _NOT_SHOWN = {
@@ -99,7 +100,7 @@ class Moulds:
                 not job.priority, not job.dependencies, not job.node_names, not start_s, job.script.digest is None,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares)),
-                job.parts and job_id,
+                job.parts and job_id, job.tie and (job.tie.viable, job.tie.active, origin_of(job_id)),
             )  # fmt: skip
             mould = mould_of(key) or self._mould(cluster, job, key, user_name)
             script, where, _, blank = mould.last
@@ -123,7 +124,8 @@ class Moulds:
 
     def _mould(self, cluster: Cluster, job: Job, key: object, user_name: UserName) -> _Mould:
         info = self._record(cluster, job, user_name)
-        return _kept(self._moulds, key, _Mould(job, info, self._stencil.cut(info)))
+        stencil = _stencil(self._version, is_federated=True) if info.has_fed_origin_str else self._stencil
+        return _kept(self._moulds, key, _Mould(job, info, stencil.cut(info)))
 
     def _press(self, cluster: Cluster, job: Job, mould: _Mould) -> Blank:
         script, _, texts, _ = mould.last
@@ -153,8 +155,9 @@ class Moulds:
 
 
 @cache
-def _stencil(version: int) -> Stencil:
-    return Stencil(JobInfo, version, _SETS, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": False})
+def _stencil(version: int, *, is_federated: bool = False) -> Stencil:
+    """Both have the same holes, so what one has cut fits the other."""
+    return Stencil(JobInfo, version, _SETS, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated})
 
 
 def _kept(table: dict[Any, T], key: object, value: T) -> T:

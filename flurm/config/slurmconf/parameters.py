@@ -77,6 +77,7 @@ PARAMETERS = (
     *_all("CommunicationParameters", "NoAddrCache block_null_hash CheckGhalQuiesce DisableIPv4 "
           "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", State.ACCEPTED, _NETWORK),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
+    Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
     Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
     *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill NoShared UsePss no_file_cache", State.ACCEPTED,

@@ -16,6 +16,7 @@ from flurm.core.policy.terms import terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.ties import ID_BITS, origin_of
 
 
 def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
@@ -136,8 +137,15 @@ def _check_array(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 
 def _check_dependency(cluster: Cluster, command: SubmitJob) -> Rejected | None:
-    never_was = any(dependency.job_id >= cluster.next_job_id for dependency in command.dependencies)
+    never_was = any(_never_was(cluster, dependency.job_id) for dependency in command.dependencies)
     return Rejected(Refusal.DEPENDENCY) if command.strict and never_was else None
+
+
+def _never_was(cluster: Cluster, job_id: int) -> bool:
+    federation, origin = cluster.federation, origin_of(job_id)
+    if federation is None or origin not in federation.members:
+        return job_id >= cluster.next_job_id and job_id not in cluster.jobs
+    return origin == federation.own and job_id - (origin << ID_BITS) >= cluster.next_job_id
 
 
 def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:

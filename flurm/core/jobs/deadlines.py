@@ -88,7 +88,11 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     wake = False
     for job_id in cluster.timed:
         job = cluster.jobs[job_id]
-        if job.spec.deadline_s and now_s + 60 * least_minutes(cluster, job.spec) > job.spec.deadline_s:
+        if (
+            job.spec.deadline_s
+            and not job.is_elsewhere
+            and now_s + 60 * least_minutes(cluster, job.spec) > job.spec.deadline_s
+        ):
             past_deadline.append(job_id)  # it cannot end in time any more
         else:
             wake = wake or is_woken(cluster, job, now_s)

@@ -14,6 +14,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Dependency, Job
 from flurm.core.records.members import NO_MEMBERS, tasks_of
+from flurm.core.records.ties import Phase, bit, origin_of
 
 MOST_AT_ONCE = 1_000_000
 """So many conditions all waiting jobs may have together: they are kept in memory, and looked at again and again."""
@@ -126,6 +127,15 @@ def _name(dependency: Dependency) -> str:
     return f"{dependency.kind}:{dependency.job_id}{task}{delay}"
 
 
+def silent(cluster: Cluster, job: Job, dependency: Dependency) -> list[int]:
+    """The siblings that have yet to find that a singleton of this cluster has no namesake before it."""
+    federation = cluster.federation
+    if federation is None or dependency.kind != SINGLETON or cluster.settings.singletons_are_local:
+        return []
+    is_own = origin_of(job.id) == federation.own
+    return [each for each in federation.siblings if is_own and not dependency.agreed & bit(each)]
+
+
 class Look:
     """One look at what waiting jobs depend on. What several of them ask is found out once: thousands may wait for the
     same array, or be singletons."""
@@ -142,7 +152,11 @@ class Look:
         if self._changed is not None and awaited_by(job, dependency) not in self._changed:
             return dependency
         if dependency.kind == SINGLETON:
-            state = UNFULFILLED if self._has_earlier_namesake(job) else FULFILLED
+            state = (
+                UNFULFILLED if silent(self._cluster, job, dependency) or self._has_earlier_namesake(job) else FULFILLED
+            )
+        elif (federation := self._cluster.federation) is not None and federation.is_foreign(dependency.job_id):
+            state = dependency.state if origin_of(dependency.job_id) in federation.members else FAILED
         elif self._is_by_task(job, dependency):
             states = list(self._states_of(tasks_of(job), dependency))
             state = states[0] if len(states) == 1 else UNFULFILLED
@@ -205,8 +219,13 @@ class Look:
     def _has_earlier_namesake(self, job: Job) -> bool:
         own, jobs = job.array.job_id if job.array else None, self._cluster.jobs
         known = namesakes.of(self._cluster.namesakes, namesakes.name_of(job))
-        earlier = (jobs[other].array for other in known if other < job.id)
+        earlier = (jobs[other].array for other in known if other < job.id or _has_overtaken(jobs[other], job))
         return any(array is None or array.job_id != own for array in earlier)
+
+
+def _has_overtaken(other: Job, job: Job) -> bool:
+    """Ids of different origins say nothing of which job is the earlier one: that is the one that runs."""
+    return (other.state is not JobState.PENDING or other.is_elsewhere) and origin_of(other.id) != origin_of(job.id)
 
 
 def test(cluster: Cluster, job: Job, now_s: int, look: Look | None = None) -> tuple[tuple[Dependency, ...], str]:
@@ -246,7 +265,8 @@ def _by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:
 def _one(other: Job, dependency: Dependency, now_s: int) -> str:
     finished = other.state.is_finished and not other.completing
     if dependency.kind == "after":
-        began = other.state is not JobState.PENDING and (other.start_s or other.end_s)
+        is_away = other.tie is not None and other.tie.phase is Phase.AWAY
+        began = (other.state is not JobState.PENDING or is_away) and (other.start_s or other.end_s)
         return FULFILLED if began and now_s >= began + 60 * dependency.delay_min else UNFULFILLED
     if not finished or (dependency.kind == "afterburstbuffer" and other.buffer_stage not in (None, Stage.COMPLETE)):
         return UNFULFILLED

@@ -36,7 +36,7 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     spec = entitlement.completed(cluster, command.spec)
     if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
         return Outcome(cluster, refusal)
-    cluster, job_id = give_id(cluster)
+    cluster, job_id = (cluster, command.job_id) if command.job_id else give_id(cluster)
     cluster, priority = first_priority(cluster, spec, held=command.hold)
     by_user = command.hold or not is_operator(cluster, spec.user_id)
     job = Job(

@@ -16,6 +16,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.crontabs import Crontab
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job, ProgramRun
+from flurm.core.records.letters import Awaits, Claim, Letter, Line
 from flurm.core.records.members import Members
 from flurm.core.records.namesakes import Namesakes
 from flurm.core.records.nodes import Node, Partition, Switch
@@ -25,6 +26,7 @@ from flurm.core.records.registry import FIRST, Registry
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.scheduling import Payer, Ranking, Scheduling
 from flurm.core.records.steps import JobSteps
+from flurm.core.records.ties import Membership
 from flurm.core.records.triggers import Trigger, TriggerEvents
 
 
@@ -61,6 +63,8 @@ class Settings(Record, frozen=True):
     least_loaded: bool = False
     """Whether nodes with the most free CPUs come first in all partitions."""
     kill_invalid_dependency: bool = False
+    singletons_are_local: bool = False
+    """Whether namesakes on siblings do not count."""
     return_to_service: int = 1
     priority_type: str = "basic"
     user_may_top: bool = False
@@ -229,6 +233,15 @@ class Cluster(Record, frozen=True):
     """Rises when a plan that was made before could break a reservation or a limit."""
     crontabs: Map[int, Crontab] = Map()
     """By uid."""
+    federation: Membership | None = None
+    """What follows from the registry (`flurm.core.federation`); the next five are empty without one."""
+    lines: Map[int, Line] = Map()
+    """By the number of a sibling."""
+    letters: Map[int, Letter] = Map()
+    last_letter: int = 0
+    claims: Map[int, Claim] = Map()
+    watches: Map[int, Awaits] = Map()
+    """Both by the id of a sibling's job."""
     reported_index: int = 0
     """An accounting daemon has all up to this entry of the log."""
     touched: Index[tuple[Any, ...] | None] = None

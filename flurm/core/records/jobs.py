@@ -7,6 +7,7 @@ from flurm.core.records.gres import Grants
 from flurm.core.records.record import Record
 from flurm.core.records.resources import NOTHING, Resources
 from flurm.core.records.steps import Step
+from flurm.core.records.ties import Tie
 
 HIGHEST_PRIORITY = 0xFFFF0000 - 1
 """Priority of the first job under priority/basic; each later one gets one less."""
@@ -88,6 +89,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     tmp_disk_mib: int = 0
     features: str | None = None
     prefer: str | None = None
+    clusters: str | None = None
     cluster_features: str | None = None
     batch_features: str | None = None
     required_nodes: str | None = None
@@ -205,6 +207,8 @@ class Dependency(Record, frozen=True):
     """unfulfilled, fulfilled or failed."""
     any_of: bool = False
     """Joined with the other ones by `?` (one is enough) instead of `,` (all are needed)."""
+    agreed: int = 0
+    """Of a singleton in a federation: the siblings that have found no namesake before it."""
 
 
 class NodeShare(Record, frozen=True):
@@ -353,6 +357,8 @@ class Job(Record, frozen=True):
     parts: tuple[int, ...] = ()
     """The ids of all parts of its heterogeneous job (`flurm.core.jobs.parts`)."""
     buffer: Buffer | None = None
+    tie: Tie | None = None
+    """To the other clusters of a federation (`flurm.core.federation`)."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -369,6 +375,11 @@ class Job(Record, frozen=True):
     def is_pending(self) -> bool:
         """Whether it waits and nothing of an earlier run is left."""
         return self.state is JobState.PENDING and not self.is_completing
+
+    @property
+    def is_elsewhere(self) -> bool:
+        """Whether this is only its origin's record, and another cluster has started it or is about to."""
+        return self.tie is not None and self.tie.is_elsewhere
 
     @property
     def is_awaited(self) -> bool:

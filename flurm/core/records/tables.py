@@ -21,6 +21,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.members import NO_MEMBERS, Members
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import Payer, payer_of
+from flurm.core.records.ties import ID_BITS
 
 K = TypeVar("K", int, str, Payer)
 V = TypeVar("V")
@@ -273,11 +274,12 @@ def give_id(cluster: Cluster) -> tuple[Cluster, int]:
     """Take the next free job id; after the highest one counting begins again. Where a new configuration has left fewer
     ids than there are jobs, it goes on above them."""
     first, last = cluster.settings.first_job_id, cluster.settings.max_job_id
-    job_id = following = cluster.next_job_id
-    if job_id in cluster.jobs or job_id in cluster.arrays:
+    own, jobs, arrays = cluster.federation.own << ID_BITS if cluster.federation else 0, cluster.jobs, cluster.arrays
+    number = following = cluster.next_job_id
+    if own + number in jobs or own + number in arrays:
         in_order = chain(range(following, max(following, last) + 1), range(first, last + 1), count(last + 1))
-        job_id = next(each for each in in_order if each not in cluster.jobs and each not in cluster.arrays)
-    return cluster.with_(next_job_id=job_id + 1 if job_id < last else first), job_id
+        number = next(each for each in in_order if own + each not in jobs and own + each not in arrays)
+    return cluster.with_(next_job_id=number + 1 if number < last else first), own + number
 
 
 def put_node(cluster: Cluster, node: Node) -> Cluster:
