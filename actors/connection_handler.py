@@ -19,6 +19,7 @@ import structlog
 
 from actors.accounting.session import admit
 from actors.environment import ControllerEnvironment
+from actors.federation.door import is_of_a_sibling, welcome
 from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival, send_all
 from actors.net.reception import SERVE, Reception
@@ -160,6 +161,10 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         began_s = time.monotonic()
         connection = arrival.connection
         try:
+            if is_of_a_sibling(arrival.data):
+                step_aside()
+                welcome(arrival, self.system)
+                return
             if (form := self._opens(arrival)) is not None:
                 step_aside()
                 admit(arrival, form, self.system)

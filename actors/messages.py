@@ -151,7 +151,8 @@ class NodeRequest(msgspec.Struct, frozen=True):
 
 
 class Changed(msgspec.Struct, frozen=True):
-    """To the scheduler engine: something changed that may let a job start."""
+    """To the scheduler engine: something changed that may let a job start. To the federation's processes: there is
+    something to send."""
 
 
 class RunCycle(msgspec.Struct, frozen=True):

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, NamedTuple, Protocol
 
 from actors.messages import Snapshots
+from flurm.bridge.federation.contacts import Contact
 from flurm.bridge.shown.kept import KeptForms
 from flurm.bridge.shown.nodes import Load
 from flurm.core.records.cluster import Cluster
@@ -104,6 +105,8 @@ class Published:
     """Wire forms of records, of the protocol encoder."""
     loads: dict[str, Load]
     """What each node has said last: of whoever has heard it, in a registration or in the answer to a ping."""
+    contacts: dict[int, Contact]
+    """By the number of a sibling: of its line, and of its session."""
     job_counters: JobCounters | None = None
     """Of the job manager."""
     verdicts: Mapping[int, Verdict] = {}
@@ -119,6 +122,7 @@ class Published:
     def __init__(self) -> None:
         self.written = Counters()
         self.loads = {}
+        self.contacts = {}
 
     def has_vote(self, member: str) -> bool:
         """Whether `member` belongs to the cluster of controllers, rather than waits to be added or is just learning."""

@@ -24,7 +24,16 @@ from flurm.accounting.chronicle import reports_of
 from flurm.accounting.outbox import Outbox
 from flurm.core import commands, machine, snapshot
 from flurm.core.apply import apply
-from flurm.core.effects import AskAgain, Effect, JobEnded, ProgramsChanged, Reply, RuleFailed, ScheduleSoon
+from flurm.core.effects import (
+    AskAgain,
+    Effect,
+    JobEnded,
+    ProgramsChanged,
+    Reply,
+    RuleFailed,
+    ScheduleSoon,
+    SiblingsChanged,
+)
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
 from flurm.core.watching import watched
@@ -40,6 +49,7 @@ CONSENSUS = "flurm_consensus"
 NODE_MANAGER = "flurm_node_manager"
 JOB_MANAGER = "flurm_job_manager"
 SCHEDULER = "flurm_scheduler_engine"
+FEDERATION_MANAGER = "flurm_federation_manager"
 SNAPSHOT_AGAIN = "snapshot again"
 SNAPSHOT_RESTED = "snapshot rested"
 CHECKPOINT = "checkpoint"
@@ -196,6 +206,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         log.info("in charge", term=state.term, index=state.index)
         for owner in (NODE_MANAGER, JOB_MANAGER, SCHEDULER):
             self.cast(owner, m.TookCharge())
+        if state.cluster.federation is not None:
+            self.cast(FEDERATION_MANAGER, m.Changed())
 
     def _give_up_charge(self, state: State) -> None:
         if state.in_charge:
@@ -309,11 +321,13 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _carry_out(self, effects: list[Effect]) -> None:
         """Hand each effect to its owner."""
         for_nodes, for_jobs = [], []
-        schedule = False
+        schedule = for_siblings = False
         for effect in effects:
             match effect:
                 case ScheduleSoon():
                     schedule = True
+                case SiblingsChanged():
+                    for_siblings = True
                 case JobEnded() | ProgramsChanged():
                     for_jobs.append(effect)
                 case RuleFailed(command, traceback):
@@ -324,6 +338,8 @@ class StateManager(GenServer[ControllerEnvironment]):
             self.cast(NODE_MANAGER, m.Carry(tuple(for_nodes)))
         if schedule:
             self.cast(SCHEDULER, m.Changed())
+        if for_siblings:
+            self.cast(FEDERATION_MANAGER, m.Changed())
         if for_jobs:
             self.cast(JOB_MANAGER, m.Carry(tuple(for_jobs)))
 

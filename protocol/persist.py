@@ -286,13 +286,14 @@ class PersistServer(_Connection):
         self._open(version)
         return self._reply(PersistReply(comment, flags, 0, version))
 
-    def refuse(self, rc: int, comment: str | None = None, *, flags: int = 0) -> bytes:
-        """Do not take the connection; also the last word after an opening that made no sense."""
+    def refuse(self, rc: int, comment: str | None = None, *, flags: int = 0, version: int | None = None) -> bytes:
+        """Do not take the connection; also the last word after an opening that made no sense. A sibling is told the
+        `version` all the same: one of 22.05 makes its next try in whatever stands there."""
         if self.version is not None:
             raise PersistError("the connection was accepted before")
         self._need(State.OPENING, State.FAILED)
         self.state = State.CLOSED
-        return self._reply(PersistReply(comment, flags, rc, self._init_number))
+        return self._reply(PersistReply(comment, flags, rc, version or self._init_number))
 
     def answer(self, number: int, record: Record | bytearray | None = None) -> bytes:
         """The answer to the oldest request without one: a record, or its bytes. Raises EncodeError."""

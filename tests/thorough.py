@@ -74,6 +74,7 @@ PARTS = {
         "accounting",
     ),
     "clusters": Part("several clusters with one database: -M, federations in accounting, beside Slurm", 2, "clusters"),
+    "federation": Part("sibling jobs and their lock: between FLURM's clusters, and with slurmctld", 6, "federation"),
     "scheduling": Part(
         "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
         14,

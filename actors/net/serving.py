@@ -37,6 +37,7 @@ from flurm.accounting.chronicle.deeds import ACTIONS
 from flurm.bridge import replies
 from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
+from flurm.bridge.federation.reroutes import rerouted
 from flurm.bridge.jobs import allocations, steps
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.bridge.jobs.hooks import Verdict
@@ -170,7 +171,7 @@ class Service:
         self._authority = env.authority
         self._request_ids = env.request_ids
         self._forwarder = env.forwarder
-        self._hooks = Chain()
+        self.hooks = Chain()
         self._buffer_script = BufferScript()
 
     def open(self, data: bytes, peer: tuple[str, int], forwarded: Forwarded | None = None) -> Exchange:
@@ -279,6 +280,8 @@ class Service:
         refused = refusal(frame.msg_type, context)
         if refused is not None:
             return self._reply(frame, *replies.to_wire(request.form, refused, context))
+        if context.cluster.federation and (elsewhere := rerouted(frame.msg_type, exchange.record, context)):
+            return self._reply(frame, *elsewhere)
         verdict = self._asked_hooks(exchange, context, system)
         if verdict.code:
             text = ReturnCodeText(return_code=verdict.code & 0xFFFFFFFF, err_msg=verdict.message)
@@ -377,7 +380,7 @@ class Service:
             for record, job in to_look_at(exchange.frame.msg_type, exchange.record, context):
                 step_aside()
                 with self.pool.waiting(system):
-                    verdict = self._hooks.look(record, job, context)
+                    verdict = self.hooks.look(record, job, context)
                 if verdict.failure is not None:
                     self.env.failures.tell("job submit plugins", verdict.failure)
                 if verdict.code:
@@ -410,12 +413,17 @@ class Service:
         self.refused[kind] = self.refused.get(kind, 0) + 1
 
     def _context(self, exchange: Exchange) -> Context:
+        return self.context(exchange.identity, exchange.frame.version, exchange.peer)
+
+    def context(self, who: Identity, version: int, peer: tuple[str, int]) -> Context:
+        """What a request of his may look at now."""
         store = self.env.store
         return Context(
             cluster=self.published.cluster,
-            version=exchange.frame.version,
-            uid=exchange.identity.uid,
-            gid=exchange.identity.gid,
+            version=version,
+            uid=who.uid,
+            gid=who.gid,
+            contacts=self.published.contacts,
             now_s=int(self._clock.time()),
             config=self.env.config,
             config_files=self.env.config_files,
@@ -427,7 +435,7 @@ class Service:
             kept=self.published.kept,
             verdicts=self.published.verdicts,
             started_s=self.env.started_s,
-            peer=exchange.peer,
+            peer=peer,
             authority=self._authority,
         )
 

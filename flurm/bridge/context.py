@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
 from flurm.bridge import users
+from flurm.bridge.federation.contacts import Contact
 from flurm.bridge.sackds import Sackds
 from flurm.bridge.shown import nodes as show_nodes
 from flurm.bridge.shown import stats as show_stats
@@ -61,6 +62,10 @@ class Context:
     introduce_blobs: Callable[[list[bytes]], tuple[list[str], dict[str, bytes]]] = _no_store
     """Digests of these contents, and those contents by digest that are not stored yet."""
     peer: tuple[str, int] = ("", 0)
+    submit_host: str | None = None
+    """Where a sibling says that a job was submitted; else `peer` tells."""
+    contacts: Mapping[int, Contact] = field(default_factory=dict)
+    """How this controller stands with each sibling."""
     counters: show_stats.Counters = field(default_factory=show_stats.Counters)
     kept: KeptForms = field(default_factory=KeptForms)
     verdicts: Mapping[int, Verdict] = field(default_factory=dict)

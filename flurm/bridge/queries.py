@@ -31,7 +31,6 @@ __all__ = [
     "burst_buffer_status",
     "config_files",
     "control_status",
-    "federation_info",
     "front_end_info",
     "hostlist",
     "license_info",
@@ -156,5 +155,4 @@ def _empty(msg_type: MessageType, make: Callable[[int], Record]) -> Callable[[ob
 
 front_end_info = _empty(MessageType.RESPONSE_FRONT_END_INFO, lambda now_s: wire.FrontEndInfoResponse(0, now_s, []))
 topology_config = _empty(MessageType.RESPONSE_TOPO_CONFIG, lambda now_s: wire.TopoConfig())
-federation_info = _empty(MessageType.RESPONSE_FED_INFO, lambda now_s: wire.DbFederation())
 burst_buffer_status = _empty(MessageType.RESPONSE_BURST_BUFFER_STATUS, lambda now_s: wire.BurstBufferStatusResponse())

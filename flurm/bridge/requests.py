@@ -21,6 +21,7 @@ from flurm.bridge import queries, reservations, rights, shares, tokens, triggers
 from flurm.bridge.buffers import shown as buffers
 from flurm.bridge.calls import Answer, Mapped
 from flurm.bridge.context import Context
+from flurm.bridge.federation.shown import federation_info
 from flurm.bridge.jobs import allocations, broadcast, control, crontabs, layout, priorities, steps, submission, will_run
 from flurm.bridge.jobs import queries as job_queries
 from flurm.bridge.nodes import addresses, power_saving, reports
@@ -106,8 +107,8 @@ def refusal(msg_type: int, context: Context) -> Rejected | None:
 
 _EINVAL = errno.EINVAL
 _NOT_BUILT = Refused(Errno.ESLURM_NOT_SUPPORTED, "not built")
-_NO_FEDERATION = Refused(Errno.ESLURM_ACCESS_DENIED, "there is no federation")
-_NO_PERSISTENCE = Refused(_EINVAL, "there is no federation, and srun keeps no connection")
+_OF_SIBLINGS = Refused(Errno.ESLURM_ACCESS_DENIED, "siblings alone say this, on a connection that they keep")
+_NO_PERSISTENCE = Refused(_EINVAL, "only siblings and accounting keep connections")
 
 _BRIEF_READS = frozenset({queries.ping, job_queries.job_ready, job_queries.allocation_info})
 
@@ -206,7 +207,7 @@ TABLE: dict[int, Request] = {
     MessageType.REQUEST_LICENSE_INFO: Request(ANYBODY, queries.license_info, By.INFORMED),
     MessageType.REQUEST_ASSOC_MGR_INFO: Request(ANYBODY, shares.assoc_mgr_info, By.INFORMED),
     MessageType.REQUEST_SHARE_INFO: Request(ANYBODY, shares.share_info, By.INFORMED),
-    MessageType.REQUEST_FED_INFO: Request(ANYBODY, queries.federation_info, By.INFORMED),
+    MessageType.REQUEST_FED_INFO: Request(ANYBODY, federation_info, By.INFORMED),
     MessageType.REQUEST_BURST_BUFFER_INFO: Request(ANYBODY, buffers.info, By.INFORMED),
     MessageType.REQUEST_BURST_BUFFER_STATUS: Request(ANYBODY, queries.burst_buffer_status, By.SURE),
     # what nothing here carries out
@@ -232,9 +233,9 @@ TABLE: dict[int, Request] = {
     MessageType.ACCOUNTING_UPDATE_MSG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
     MessageType.ACCOUNTING_FIRST_REG: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
     MessageType.ACCOUNTING_REGISTER_CTLD: Request(ADMINS_13, admin.accounts_changed, By.IN_CHARGE),
-    MessageType.REQUEST_CTLD_MULT_MSG: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),
-    MessageType.REQUEST_SIB_JOB_LOCK: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),
-    MessageType.REQUEST_SIB_JOB_UNLOCK: Request(OPERATORS_2002, _NO_FEDERATION, By.INFORMED),
+    MessageType.REQUEST_CTLD_MULT_MSG: Request(OPERATORS_2002, _OF_SIBLINGS, By.INFORMED),
+    MessageType.REQUEST_SIB_JOB_LOCK: Request(OPERATORS_2002, _OF_SIBLINGS, By.INFORMED),
+    MessageType.REQUEST_SIB_JOB_UNLOCK: Request(OPERATORS_2002, _OF_SIBLINGS, By.INFORMED),
     MessageType.REQUEST_PERSIST_INIT: Request(ANYBODY, _NO_PERSISTENCE, By.INFORMED),
     MessageType.REQUEST_PERSIST_INIT_TLS: Request(ANYBODY, _NO_PERSISTENCE, By.INFORMED),
 }

@@ -1,8 +1,9 @@
-"""The asking end of a persistent connection (`protocol.persist`) to whoever keeps accounts."""
+"""The asking end of a persistent connection (`protocol.persist`) to whoever keeps accounts, or to a sibling."""
 
 from __future__ import annotations
 
 import contextlib
+import selectors
 import socket
 import time
 from collections.abc import Sequence
@@ -46,7 +47,9 @@ class Connection:
         source: str = "",
     ) -> None:
         self._where = "{}:{}".format(*address)
-        self._client = PersistClient(Form.ACCOUNTING, version)
+        self._client = PersistClient(
+            Form.CONTROLLER if init.persist_type == PersistType.FED else Form.ACCOUNTING, version
+        )
         try:
             self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source)
         except OSError as error:
@@ -66,10 +69,17 @@ class Connection:
             raise TurnedDown(answer.record.rc, answer.record.comment)
         return answer.record
 
+    @property
+    def is_hung_up(self) -> bool:
+        """Whether the other end, which says nothing unasked, has closed it. Raises nothing."""
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._socket, selectors.EVENT_READ)
+            return bool(selector.select(0))
+
     def close(self) -> None:
         """Say so, and hang up; what was not committed is forgotten. Raises nothing."""
         with self._socket, contextlib.suppress(OSError):
-            if self._client.state is State.OPEN:
+            if self._client.state is State.OPEN and self._client.form is Form.ACCOUNTING:
                 self._socket.sendall(self._client.close())
 
     def __enter__(self) -> Connection:

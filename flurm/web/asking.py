@@ -41,7 +41,7 @@ from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame, encode_frame
 from protocol.logout import Logout
-from protocol.messages import ForwardData, JobInfo, ReturnCode, ReturnCodeText
+from protocol.messages import ForwardData, JobInfo, Reroute, ReturnCode, ReturnCodeText
 from protocol.schema import Record
 from protocol.versions import NEWEST
 
@@ -142,6 +142,9 @@ class Asker:
         if answer.msg_type in _PLAIN_ANSWERS and isinstance(body, ReturnCode | ReturnCodeText) and body.return_code:
             number = body.return_code - (1 << 32) if body.return_code >= 1 << 31 else body.return_code
             raise TurnedDown(number, getattr(body, "err_msg", None))
+        if isinstance(body, Reroute):
+            there = body.working_cluster_rec.name
+            raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, f"That is for {there} to do, another cluster: ask there")
         if body is None:
             raise TurnedDown(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         return body

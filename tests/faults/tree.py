@@ -10,7 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = "flurm_sup"
-UNNAMED, SESSION = "flurm_connection_handler", "flurm_accounting_session"
+UNNAMED = "flurm_connection_handler"
+SESSIONS = ("flurm_accounting_session", "flurm_sibling_line", "flurm_sibling_visit")
 """There are as many as are needed, and they have no names."""
 
 _PAGE = Path(__file__).parents[2] / "docs/architecture.md"
@@ -39,7 +40,7 @@ for _depth, _name, _strategy, _children in _documented():
     if _strategy:
         _above.append(_name)
         STRATEGY[_name] = _strategy
-        CHILDREN[_name] = tuple(each for each in _children if each not in (UNNAMED, SESSION))
+        CHILDREN[_name] = tuple(each for each in _children if each not in (UNNAMED, *SESSIONS))
 PARENT = {child: parent for parent, children in CHILDREN.items() for child in children}
 SUPERVISORS = tuple(STRATEGY)
 WORKERS = tuple(name for name in PARENT if name not in STRATEGY)

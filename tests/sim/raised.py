@@ -54,7 +54,7 @@ STORY = (
     Fault(at_s=12, kind="said", target="c1"),
 )
 """What else happens, so that there are messages that only then are sent."""
-LEFT_OUT = {"flurm_prometheus_exporter", *tree.below("flurm_accounting_sup")}
+LEFT_OUT = {"flurm_prometheus_exporter", *tree.below("flurm_accounting_sup"), *tree.below("flurm_federation_sup")}
 ALWAYS = {tree.ROOT, *tree.PARENT} - LEFT_OUT - set(tree.CHILDREN["flurm_sched_plugin_sup"])
 """The processes that every simulated controller has; policies are started by the one in charge."""
 SNAPSHOT_EVERY = 10

@@ -9,10 +9,11 @@ from collections.abc import Callable, Iterator
 from flurm.accounting import reports
 from flurm.accounting.chronicle import deeds, jobs, nodes, reservations, steps
 from flurm.accounting.reports import Own, Report, Text
-from flurm.core.commands import ChangeRegistry, SubmitJob, Wake
+from flurm.core.commands import ChangeRegistry, Hear, Offered, SubmitJob, Wake
 from flurm.core.effects import Done, Submitted
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Script
 from flurm.core.watching import Change
 from flurm.storage.errors import StorageError
 from protocol.constants import DbdMessageType as Dbd
@@ -35,13 +36,22 @@ def reports_of(change: Change, read_blob: Callable[[str], bytes]) -> Iterator[Re
     yield from deeds.of(change)
     if isinstance(command, ChangeRegistry) and command.reports and reply == Done():
         yield from reports.decode(command.reports)
-    if after.accounting.stored and isinstance(command, SubmitJob) and isinstance(reply, Submitted):
-        script, environment = jobs.stored(after, command.script)
+    for each in _scripts(change) if after.accounting.stored else ():
+        script, environment = jobs.stored(after, each)
         with contextlib.suppress(StorageError):  # a replay, of a job that is forgotten and was reported long ago
             if script:
                 yield Own.TEXT, Text(script, read_blob(script), True)
             if environment:
                 yield Own.TEXT, Text(environment, read_blob(environment).replace(b"\0", b"\n") + b"\n", False)
+
+
+def _scripts(change: Change) -> list[Script]:
+    """Those of new jobs, and of new copies of a sibling's."""
+    command, (after, reply, _) = change.command, change.outcome
+    if isinstance(command, Hear):
+        offered = (word.job_id for _, word in command.words if isinstance(word, Offered))
+        return [after.jobs[each].script for each in offered if each in after.jobs]
+    return [command.script] if isinstance(command, SubmitJob) and isinstance(reply, Submitted) else []
 
 
 def census(cluster: Cluster, now_s: int) -> Iterator[Report]:
@@ -61,3 +71,5 @@ def _of_records(change: Change) -> Iterator[Report]:
             yield from jobs.of(was, job, change)
             if "nosteps" not in enforced and (job.node_names or (was and was.node_names)):
                 yield from steps.of(was, job, change)
+        elif isinstance(key, int):
+            yield from jobs.revoked(change.before.jobs.get(key), change)

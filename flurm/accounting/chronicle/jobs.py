@@ -13,6 +13,7 @@ from flurm.bridge.shown.resources import Sizes
 from flurm.core.commands import (
     AnyCommand,
     BatchEnded,
+    Hear,
     KillJob,
     KillJobs,
     LookAtPower,
@@ -26,7 +27,9 @@ from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
+from flurm.core.records.letters import Signal
 from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
+from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
@@ -35,9 +38,10 @@ from protocol.hostlist import fold
 from protocol.messages import DbdJobComplete, DbdJobStart, DbdJobSuspend
 from protocol.versions import NEWEST
 
-__all__ = ["index_of", "of", "places", "runs", "stored", "written"]
+__all__ = ["index_of", "of", "places", "revoked", "runs", "stored", "written"]
 
 _SHOWN = attrgetter("state", "spec", "script", "array", "priority", "eligible_s", "time_limit_min", "queued_s")
+_ELSEWHERE = (Phase.AWAY, Phase.OVER)
 _SCHEDULED_BY = {"Main": int(DbJobFlag.SCHED), "Backfill": int(DbJobFlag.BACKFILL)}
 
 
@@ -65,6 +69,13 @@ def stored(cluster: Cluster, script: Script) -> tuple[str | None, str | None]:
 def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     """`was` is None for a job that is new."""
     cluster, command = change.outcome.cluster, change.command
+    if job.tie is not None:
+        if job.tie.holder and job.tie.phase in _ELSEWHERE:
+            yield from revoked(was, change)
+            return
+        if was is not None and was.submit_s != job.submit_s:  # another copy has taken its place
+            yield from revoked(was, change)
+            was = None
     if was is not None:
         if was.state.is_finished and job.state.is_finished:
             return
@@ -89,7 +100,13 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if not (runs(was) and job.state.is_finished):
         yield Dbd.DBD_JOB_START, _start(cluster, job, was or job)
     if job.state.is_finished:
-        yield _end(job, job.state, change)
+        yield _end(job, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
+
+
+def revoked(was: Job | None, change: Change) -> Iterator[Report]:
+    """The end of a federated job's record here, as it is no longer this cluster's to run."""
+    if was is not None and was.tie is not None and was.is_pending and was.tie.phase not in _ELSEWHERE:
+        yield _end(was.with_(end_s=change.command.now_s), JobStateFlag.REVOKED, change)
 
 
 def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
@@ -198,10 +215,16 @@ def _end(job: Job, state: int, change: Change) -> Report:
         extra=job.script.extra if "job_extra" in flags else None,
         job_id=job.id,
         job_state=int(state),
-        req_uid=command.user_id if isinstance(command, KillJob | KillJobs) else INFINITE,
+        req_uid=_who_has_asked(job, command),
         submit_time=queued_s,
         tres_alloc_str=_with_energy(cluster, job, command),
     )
+
+
+def _who_has_asked(job: Job, command: AnyCommand) -> int:
+    words = [word for _, word in command.words] if isinstance(command, Hear) else []
+    afar = (each.user_id for each in words if isinstance(each, Signal) and each.job_id == job.id and not each.requeues)
+    return command.user_id if isinstance(command, KillJob | KillJobs) else next(afar, INFINITE)
 
 
 def _with_energy(cluster: Cluster, job: Job, command: AnyCommand) -> str | None:

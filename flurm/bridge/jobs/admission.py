@@ -20,7 +20,7 @@ __all__ = ["host_of_client", "keep_open_partitions"]
 def host_of_client(context: Context) -> str | None:
     """The host that a request came from, as this controller calls it; not what the client says."""
     address = context.peer[0]
-    return users.host_of(address) if address else None
+    return users.host_of(address) if address else context.submit_host
 
 
 def keep_open_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:

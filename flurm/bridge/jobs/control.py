@@ -8,7 +8,7 @@ from flurm.bridge import releases, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.admission import keep_open_partitions
-from flurm.bridge.jobs.asked import LINE, asked, dependencies_of
+from flurm.bridge.jobs.asked import LINE, NAME, asked, dependencies_of
 from flurm.bridge.jobs.owner import owner_of, vouched_for
 from flurm.bridge.jobs.submission import mail_address
 from flurm.bridge.orders import Notify
@@ -103,6 +103,8 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     operator = is_operator(context.cluster, context.uid)
     if not operator and not _OPERATORS_ONLY.isdisjoint(changes):
         return Rejected(Refusal.ACCESS_DENIED)
+    if changes.get("clusters") and not all(job.tie and not job.array for job in jobs):
+        return Rejected(Refusal.JOB_NOT_FEDERATED)
     if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):
         return Rejected(Refusal.NOT_SUPPORTED)
     refusal = _check_times(changes, jobs, context)
@@ -177,6 +179,8 @@ def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
 def _kill(target: Target | None, record: wire.KillStep, context: Context, *, batch_only: bool = False) -> Mapped:
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
+    if record.sibling and context.cluster.federation is None:
+        return Rejected(Refusal.JOB_NOT_FEDERATED)
     return for_jobs(
         KillJob(
             now_s=context.now_s,
@@ -188,6 +192,7 @@ def _kill(target: Target | None, record: wire.KillStep, context: Context, *, bat
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
             spares_crontabs=_spares_crontabs(record.flags, context),
             hurry=bool(record.flags & KillFlag.HURRY),
+            sibling=(record.sibling or "")[:NAME],
         )
     )
 

@@ -11,7 +11,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import steps as show_steps
-from flurm.bridge.shown.jobs import in_listing_order
+from flurm.bridge.shown.jobs import in_listing_order, is_revoked
 from flurm.bridge.shown.kept import View
 from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import records_of
@@ -22,6 +22,7 @@ from flurm.core.records.jobs import Job
 from protocol import messages as wire
 from protocol.constants import ARRAY_NO_TASK, NO_VAL, MessageType, PrivateData, ShowFlag
 from protocol.errno import Errno
+from protocol.versions import Version
 
 __all__ = [
     "allocation_info",
@@ -52,6 +53,8 @@ def job_info(request: wire.JobInfoRequest, context: Context) -> Answer:
 
 def _listing(context: Context, show_flags: int, user_id: int | None = None) -> Answer:
     """All jobs, or one user's, that whoever asks is listed."""
+    may_skip = context.cluster.federation is not None and context.version > Version.V22_05
+    skips_revoked = may_skip and not show_flags & ShowFlag.ALL  # until 22.05 operators are listed them unasked
     show_flags = rights.shown(context, show_flags)
     if rights.hides(context, PrivateData.JOBS):
         if _coordinates(context):
@@ -60,7 +63,8 @@ def _listing(context: Context, show_flags: int, user_id: int | None = None) -> A
         if user_id not in (None, context.uid):
             return _jobs(context, [], show_flags)
         user_id = context.uid
-    view = View(user_id, frozenset() if show_flags & ShowFlag.ALL else rights.closed_partitions(context))
+    closed = frozenset() if show_flags & ShowFlag.ALL else rights.closed_partitions(context)
+    view = View(user_id, closed, skips_revoked)
     backfill_s = context.counters.backfill.last_s
     body = context.kept.all_jobs(
         context.cluster, context.version, show_flags, context.now_s, backfill_s, context.names.user, view
@@ -81,7 +85,7 @@ def _has_no_news(context: Context, last_update_s: int) -> bool:
 def job_info_single(request: wire.JobIdRequest, context: Context) -> Answer:
     """Who knows a job's id is shown it in a hidden partition as well."""
     show_flags = rights.shown(context, request.show_flags)
-    jobs = _seen(context, _job_id(request))
+    jobs = [job for job in _seen(context, _job_id(request)) if request.show_flags & ShowFlag.ALL or not is_revoked(job)]
     return _jobs(context, jobs, show_flags) if jobs else _NO_SUCH_JOB
 
 

@@ -15,9 +15,10 @@ import weakref
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from itertools import filterfalse
 from typing import NamedTuple
 
-from flurm.bridge.shown.jobs import UserName, in_listing_order, unhidden
+from flurm.bridge.shown.jobs import UserName, in_listing_order, is_revoked, unhidden
 from flurm.bridge.shown.listing import Listing, listing_of
 from flurm.bridge.shown.moulds import Moulds
 from flurm.bridge.shown.news import News
@@ -46,13 +47,16 @@ class View(NamedTuple):
     """Whose; None: everybody's."""
     closed: frozenset[str] = frozenset()
     """Partitions that count as hidden."""
+    skips_revoked: bool = False
+    """Even where all that is hidden is shown."""
 
     def jobs(self, cluster: Cluster) -> list[Job]:
         """Those of this user, in slurmctld's order."""
         his: Iterable[Job] | None = None
         if self.user_id is not None:
             his = (job for job in cluster.jobs.values() if job.spec.user_id == self.user_id)
-        return list(map(cluster.jobs.__getitem__, in_listing_order(cluster, his)))
+        jobs = map(cluster.jobs.__getitem__, in_listing_order(cluster, his))
+        return list(filterfalse(is_revoked, jobs) if self.skips_revoked else jobs)
 
 
 _EVERYBODYS = View()

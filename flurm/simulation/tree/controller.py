@@ -46,10 +46,10 @@ TREE = msgspec.structs.replace(
     children=tuple(
         Child(each.id, METRICS) if each.id == "flurm_metrics_sup" else each
         for each in flurm_sup.SPEC.children
-        if each.id != "flurm_accounting_sup"
+        if each.id not in ("flurm_accounting_sup", "flurm_federation_sup")
     ),
 )
-"""The controller's tree, but for HTTP and the books, which need sockets and a database."""
+"""The controller's tree, but for HTTP, the books and siblings, which need sockets and a database."""
 HANDLERS, HANDLERS_MAX = 4, 64
 
 

@@ -1,0 +1,10 @@
+"""A visit for each sibling; one that fails takes its connection along."""
+
+from flurm.otp import SIMPLE_ONE_FOR_ONE, TEMPORARY, Child, Supervisor
+
+SPEC = Supervisor(
+    strategy=SIMPLE_ONE_FOR_ONE,
+    intensity=100,
+    period_s=10,
+    children=(Child("flurm_sibling_visit", "actors.federation.visit:Visit", restart=TEMPORARY, shutdown_ms=1000),),
+)

@@ -1,0 +1,84 @@
+"""Jobs that wait for jobs of other clusters."""
+
+import pytest
+
+from flurm.core.records.enums import Reason
+from tests.federation.league import League
+
+
+def settled(league: League) -> None:
+    league.talk()
+    league.wait(1)
+    league.talk()
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "reason"),
+    [
+        ("afterok", 0, Reason.NONE),
+        ("afterok", 256, Reason.DEPENDENCY_NEVER_SATISFIED),
+        ("afternotok", 256, Reason.NONE),
+        ("afterany", 256, Reason.NONE),
+    ],
+)
+def test_the_origin_of_a_job_tells_how_it_has_ended_wherever_it_ran(kind, status, reason):
+    league = League("abc")
+    first = league.b.submit()
+    second = league.a.submit(dependency=f"{kind}:{first}", strict=True)
+    assert league.start_on(league.c) == [first]
+    settled(league)
+    assert league.a.job(second).reason is Reason.DEPENDENCY and not league.b.has(second)
+    league.c.end(first, status)
+    settled(league)
+    assert league.a.job(second).reason is reason
+    assert league.b.has(second) == (reason is Reason.NONE) and not league.b.cluster.watches
+
+
+def test_after_comes_true_when_a_job_starts_on_a_sibling():
+    league = League()
+    first = league.a.submit()
+    second = league.a.submit(dependency=f"after:{first}")
+    league.start_on(league.b)
+    assert league.a.schedule() == [second]
+
+
+def test_a_job_waits_for_all_of_a_siblings_array():
+    league = League()
+    array = league.b.submit(array="1-2")
+    waits = league.a.submit(dependency=f"afterok:{array}")
+    for _ in range(2):
+        settled(league)
+        assert league.a.job(waits).reason is Reason.DEPENDENCY
+        league.b.end(*league.b.schedule())
+    settled(league)
+    assert league.a.schedule() == [waits]
+
+
+@pytest.mark.parametrize("are_local", [False, True])
+def test_a_singleton_waits_for_a_namesake_on_a_sibling_unless_the_site_says_not_to(are_local):
+    league = League(singletons_are_local=are_local)
+    first = league.b.start(clusters="b", name="one")
+    second = league.a.submit(name="one", dependency="singleton")
+    settled(league)
+    assert league.a.schedule() == [second] * are_local
+    league.b.end(first)
+    settled(league)
+    assert league.a.schedule() == [second] * (not are_local)
+
+
+def test_a_watch_ends_with_the_job_that_waits():
+    league = League()
+    waits = league.a.submit(dependency=f"afterok:{league.b.submit(hold=True)}")
+    league.talk()
+    assert league.b.cluster.watches
+    league.a.kill(waits)
+    league.talk()
+    assert not league.b.cluster.watches
+
+
+def test_a_dependency_on_a_cluster_that_leaves_has_failed():
+    league = League()
+    waits = league.a.submit(dependency=f"afterany:{league.b.submit(hold=True)}")
+    del league.states["b"]
+    league.announce()
+    assert league.a.job(waits).reason is Reason.DEPENDENCY_NEVER_SATISFIED
