@@ -1,0 +1,64 @@
+"""The setup of docs/federation.md, as it stands there; and what that page says of a sibling that hangs."""
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.slurm import roots
+from tests.slurm.flurm_cluster import PROGRAMS
+from tests.slurm.sandbox import MUNGE_KEY, PATH, Sandbox
+from tests.thorough import thorough_only
+
+PAGE = (Path(__file__).parents[2] / "docs/federation.md").read_text()
+*FILES, COMMANDS = re.findall(r"^```\w+\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL)
+
+pytestmark = thorough_only
+
+
+def typed(machine: Sandbox, lines: str) -> str:
+    done = machine.run(f"set -e; {lines}", env={"PATH": f"{PROGRAMS}:{PATH}"}, timeout_s=180)
+    assert done.exit == 0, (done, machine.run("tail -n 20 $(find /var/l* /var/spool -name '*.log')").stdout)
+    return done.stdout
+
+
+@pytest.fixture(scope="module")
+def tried():
+    if reason := roots.missing():
+        pytest.skip(reason)
+    with Sandbox() as machine:
+        typed(machine, "for each in /var/lib /var/log /var/spool /etc/munge; do mount -t tmpfs tmpfs $each; done")
+        typed(machine, f"cp {MUNGE_KEY} /etc/munge/")
+        for text in FILES:
+            machine.write(text.split()[1], text)
+        yield machine, typed(machine, COMMANDS)
+
+
+def test_the_first_configuration_works(tried):
+    machine, printed = tried
+    machine.write("/mnt/east.toml", '[flurm]\nslurm_conf = "/etc/slurm/slurm.conf"\n')
+    assert "flurm_line_2" in typed(machine, "flurm tree --config /mnt/east.toml")
+    assert "west" in printed.splitlines() and re.search(r"67108865 .* R .* east1", printed)
+
+
+def test_a_sibling_that_hangs_costs_only_its_own_work_and_then_goes_on(tried):
+    machine, _ = tried
+    west = "env SLURM_CONF=/etc/slurm/west.conf"
+    printed = typed(
+        machine,
+        f"""
+        {west} flurm sbatch -M west -J blocker -o /dev/null --wrap 'sleep 600' > /dev/null
+        until {west} flurm squeue -h -t running | grep -q blocker; do sleep 0.5; done
+        flurm sbatch -J theirs -o /dev/null --wrap 'echo $SLURM_CLUSTER_NAME >> theirs' > /dev/null
+        until {west} flurm squeue -h | grep -q theirs; do sleep 0.5; done
+        kill -STOP $(cat /run/east.pid)
+        {west} flurm scancel -n blocker
+        {west} flurm srun -Q printenv SLURM_CLUSTER_NAME
+        {west} flurm squeue -h -n theirs -o %r
+        kill -CONT $(cat /run/east.pid)
+        until [ -s theirs ]; do sleep 0.5; done; cat theirs
+        flurm sacctmgr -i modify cluster west set fedstate=drain+remove > /dev/null
+        while flurm scontrol show federation | grep -q west; do sleep 0.5; done
+        """,
+    )
+    assert printed.split() == ["west", "FedJobLock", "west"]
