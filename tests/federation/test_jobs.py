@@ -235,6 +235,15 @@ def test_copies_come_and_go_with_the_clusters_that_a_job_names():
     assert (league.b.has(job), league.c.has(job)) == (True, False)
 
 
+def test_what_is_changed_while_the_lock_is_out_counts_once_it_is_back():
+    league = League("abc")
+    job = lent(league)
+    assert league.a.update(job, clusters="a,c") == league.a.kill(job, sibling="c") == Done()
+    league.wait(copies.UNUSED_S)
+    league.talk()
+    assert (league.b.has(job), league.c.has(job), league.a.schedule()) == (False, False, [job])
+
+
 def test_a_user_takes_his_job_from_one_sibling():
     league = League("abc")
     job = league.a.submit()

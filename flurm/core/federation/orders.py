@@ -1,6 +1,8 @@
 """How the ordinary commands differ in a federation. Each function is given the ordinary rule, and calls it if at all.
 
 Users are sent to a job's origin with what they want of it (`flurm.bridge.federation.reroutes`), which passes it on.
+A slurmctld takes the lock of each waiting job for a moment in every pass. So one that is LENT may be changed like any
+that waits: that counts once the lock is back, and has come too late if the job starts.
 """
 
 from collections.abc import Callable
@@ -119,7 +121,7 @@ def _take_from(cluster: Cluster, job: Job, name: str) -> Outcome:
     tie, sibling = tie_of(job), federation_of(cluster).number_of(name)
     if federation_of(cluster).is_foreign(job.id):
         return _not_here(cluster, job)
-    if tie.phase > Phase.OFFERED or not job.is_pending:
+    if tie.phase > Phase.LENT or not job.is_pending:
         return rejected(cluster, Refusal.JOB_NOT_PENDING)
     if sibling is None:
         return rejected(cluster, Refusal.INVALID_CLUSTER_NAME)
@@ -186,7 +188,7 @@ def _refusal_elsewhere(cluster: Cluster, job: Job, command: c.UpdateJob) -> Reje
     tie, changes = tie_of(job), command.spec_changes
     if not tie.is_elsewhere:
         return None
-    if command.dependencies is not None or (tie.phase is Phase.AWAY and not _WHILE_AWAY.issuperset(changes)):
+    if tie.phase is Phase.AWAY and (command.dependencies is not None or not _WHILE_AWAY.issuperset(changes)):
         return Rejected(Refusal.JOB_NOT_PENDING)
     limit, partition = changes.get("time_limit_min"), cluster.partitions.get(job.partition)
     is_longer = isinstance(limit, int) and (partition is None or limit > time_limit_of(job, partition))
@@ -200,7 +202,7 @@ def _viable_after(cluster: Cluster, job: Job, command: c.UpdateJob) -> int | Rej
     where = {name: value for name, value in command.spec_changes.items() if name in _WHERE}
     if not where:
         return tie.viable
-    if tie.phase > Phase.OFFERED:
+    if tie.phase > Phase.LENT:
         return Rejected(Refusal.JOB_NOT_PENDING)
     spec: JobSpec = job.spec.with_(**where)
     if "clusters" in where and not are_members(federation, spec.clusters):

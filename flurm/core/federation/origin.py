@@ -129,7 +129,7 @@ def started(cluster: Cluster, job: Job, sibling: int, start_s: int) -> Cluster:
     if tie.phase is Phase.AWAY or not _speaks_for(job, sibling, start_s):
         return cluster
     away = tie.with_(phase=Phase.AWAY, holder=sibling, since_s=start_s)
-    return put(cluster, _without_outlook(job).with_(tie=away))
+    return put(cluster, _not_waiting(job).with_(tie=away))
 
 
 def ended(cluster: Cluster, job: Job, sibling: int, word: Ended, now_s: int) -> Cluster:
@@ -143,8 +143,8 @@ def ended(cluster: Cluster, job: Job, sibling: int, word: Ended, now_s: int) -> 
     if job.state.is_finished:
         return put(cluster, over)
     state = word.state if word.state.is_finished else JobState.CANCELLED
-    over = _without_outlook(over).with_(
-        state=state, exit_status=word.exit_status, start_s=word.start_s or now_s, end_s=now_s, dependencies=()
+    over = _not_waiting(over).with_(
+        state=state, exit_status=word.exit_status, start_s=word.start_s or now_s, end_s=now_s
     )
     how = tie.requeue or _requeue_for_its_code(cluster, over)
     if how is None:
@@ -171,5 +171,5 @@ def _requeue_for_its_code(cluster: Cluster, job: Job) -> str | None:
     return "special" if code in settings.requeue_exit_hold else "free" if code in settings.requeue_exit else None
 
 
-def _without_outlook(job: Job) -> Job:
-    return job.with_(reason=Reason.NONE, reason_text=None, planned_nodes=0)
+def _not_waiting(job: Job) -> Job:
+    return job.with_(reason=Reason.NONE, reason_text=None, planned_nodes=0, dependencies=())

@@ -81,9 +81,10 @@ def hear(cluster: Cluster, command: c.Hear) -> Outcome:
         cluster, _, more = _take(post.with_line(cluster, sibling, heard=number), sibling, word, now_s)
         effects += more
     last = command.words[-1][1] if command.words else None
-    job = _own(cluster, last.job_id) if isinstance(last, said.Lock) else None
-    is_refused = isinstance(last, said.Lock) and (job is None or not origin.is_holder(job, sibling))
-    return Outcome(cluster.with_(jobs_changed_s=now_s), _REFUSED if is_refused else Done(), (*effects, ScheduleSoon()))
+    if not isinstance(last, said.Lock):
+        return Outcome(cluster.with_(jobs_changed_s=now_s), effects=(*effects, ScheduleSoon()))
+    job = _own(cluster, last.job_id)
+    return Outcome(cluster, Done() if job is not None and origin.is_holder(job, sibling) else _REFUSED, tuple(effects))
 
 
 def _own(cluster: Cluster, job_id: int) -> Job | None:
