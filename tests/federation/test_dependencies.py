@@ -2,7 +2,8 @@
 
 import pytest
 
-from flurm.core.records.enums import Reason
+from flurm.core import commands as c
+from flurm.core.records.enums import Reason, Refusal
 from tests.federation.league import League
 
 
@@ -64,6 +65,15 @@ def test_a_singleton_waits_for_a_namesake_on_a_sibling_unless_the_site_says_not_
     league.b.end(first)
     settled(league)
     assert league.a.schedule() == [second] * (not are_local)
+
+
+def test_a_job_of_this_cluster_that_is_forgotten_or_never_was_cannot_be_waited_for():
+    a = League().a
+    gone = a.start()
+    a.end(gone)
+    a.do(c.PurgeJobs((gone,), now_s=1000))
+    for dependency in (f"afterok:{gone}", f"afterany:{gone + 5}", f"afterany:{9 << 26}"):
+        assert a.refused(dependency=dependency, strict=True) is Refusal.DEPENDENCY
 
 
 def test_a_watch_ends_with_the_job_that_waits():

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import re
-
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.dependencies import FAILED, FULFILLED, UNFULFILLED
 from flurm.core.records.awaiting import SINGLETON
@@ -30,12 +28,11 @@ _STATES = {
     FAILED: DependencyState.FAILED,
 }
 _KIND_OF, _STATE_OF = ({int(number): name for name, number in each.items()} for each in (_KINDS, _STATES))
-_STATE = re.compile(r"\([a-z]*\)")
 
 
 def asked_in(text: str | None) -> tuple[Dependency, ...]:
     """Those of a text as `dependencies.describe` makes it; none where it is not one."""
-    return (text and dependencies.parse(_STATE.sub("", text))) or ()
+    return (text and dependencies.parse(text)) or ()
 
 
 def listed(verdicts: tuple[Dependency, ...], own: int) -> wire.DependencyList:

@@ -8,6 +8,7 @@ from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job
+from flurm.core.records.ties import origin_of
 
 __all__ = ["circular", "unknown"]
 
@@ -16,9 +17,10 @@ _BY_OUTCOME = ("afterok", "afternotok")
 
 def unknown(cluster: Cluster, asked: tuple[Dependency, ...]) -> Rejected | None:
     """Nobody can say how a job has ended that is forgotten or never was; the one that asks would start at once."""
-    look = dependencies.Look(cluster, 0)
+    look, own = dependencies.Look(cluster, 0), cluster.federation and cluster.federation.own
     for each in dependencies.on(cluster, asked):
-        if each.kind in _BY_OUTCOME and each.job_id <= cluster.settings.max_job_id and not look.targets(each):
+        is_from_here = each.job_id <= cluster.settings.max_job_id or origin_of(each.job_id) == own
+        if each.kind in _BY_OUTCOME and is_from_here and not look.targets(each):
             return Rejected(Refusal.DEPENDENCY)
     return None
 
