@@ -46,6 +46,7 @@ AT_ONCE = 500
 ASK_S = 10.0
 COPY_S = 60.0
 """The daemon says when its registry changes; that may get lost."""
+_NONE = "-no feature is called so"
 _NEWS = (
     MessageType.ACCOUNTING_FIRST_REG,
     MessageType.ACCOUNTING_TRES_CHANGE_DB,
@@ -108,6 +109,8 @@ class Courier(Embedded):
             self._hang_up()
         elif self._connection is None:
             self._register()
+        elif self.is_missed:
+            self._have_siblings_told(self._connection)
         if self._connection is not None and time.monotonic() >= self._copy_at_s:
             self._copy_registry(self._connection)
         if self._to_send.waiting == 1 or (self._connection is not None and not self._to_send.waiting):
@@ -171,6 +174,17 @@ class Courier(Embedded):
         if not self._to_send.waiting:  # slurmdbd takes a cluster for down from when its controller hangs up
             self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s))])
         log.info("registered for accounting", release=connection.version.name)
+
+    def _have_siblings_told(self, connection: Connection) -> None:
+        """An older slurmdbd tells them of no registration, but of any change of features: so of one that is none."""
+        self.is_missed = False
+        if connection.version < Version.V24_11:
+            which, change = (
+                wire.DbClusterCond(cluster_list=[self.own_cluster]),
+                wire.DbCluster(fed_feature_list=[_NONE]),
+            )
+            connection.ask(Dbd.DBD_MODIFY_CLUSTERS, wire.DbdModifyClusters(which, change))
+            connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
     def _copy_registry(self, connection: Connection) -> None:
         self._copy_at_s, known = time.monotonic() + COPY_S, self.registry()

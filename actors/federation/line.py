@@ -119,7 +119,8 @@ class Line(GenServer[ControllerEnvironment]):
             has_moved = registered not in (None, state.registered)
             if not (is_unvisited or has_moved or state.refusals >= MOST_REFUSALS or state.connection.is_hung_up):
                 return state.connection
-            state.patience_s = min(2 * state.patience_s, LONGEST_UNVISITED_S) if is_unvisited else state.patience_s
+            if is_unvisited:
+                self._be_found(state)
             self._hang_up(state)
         version = contact.version if contact.visit is not None or site is None else site.version
         state.connection = self._connect([each for each in (registered, contact.came_from) if each], version)
@@ -127,6 +128,12 @@ class Line(GenServer[ControllerEnvironment]):
         state.refusals = 0
         log.info("connected to a sibling", sibling=state.name, release=state.connection.version.name)
         return state.connection
+
+    def _be_found(self, state: State) -> None:
+        """A slurmctld may go on calling an earlier leader."""
+        if state.patience_s > UNVISITED_S and self.system.env.accounts is not None:
+            self.system.env.accounts.is_missed = True
+        state.patience_s = min(2 * state.patience_s, LONGEST_UNVISITED_S)
 
     def _connect(self, addresses: list[Address], version: int) -> Connection:
         env, config = self.system.env, self.system.env.config

@@ -33,6 +33,8 @@ class Keeper(ABC):
     """That of the controller, where it is one."""
     form = Form.ACCOUNTING
     """Of the connections that it takes."""
+    is_missed = False
+    """Set where a sibling seems not to know where this controller is: the daemon is to tell it."""
 
     def __init__(self, books: Books) -> None:
         self.books = books

@@ -5,6 +5,7 @@ import pytest
 from tests.accounting.office import why_not
 from tests.clusters.campus import FLURM, NEWER, OLDER, Campus
 from tests.federation.story import golden, members, play
+from tests.slurm.sandbox import MUNGE_KEY
 from tests.thorough import thorough_only
 
 pytestmark = thorough_only
@@ -28,3 +29,18 @@ def test_a_federation_does_what_two_real_clusters_do(alpha, controllers, beta, k
         assert play("shared", campus) == golden("shared", clients).read_text()
         if alpha == FLURM:
             campus.does("grep -q 'letters wait for a sibling' /mnt/cluster/alpha*.out.log")
+
+
+def test_a_slurmctld_that_has_the_address_of_an_earlier_leader_finds_the_one_in_charge():
+    if reason := why_not(NEWER):
+        pytest.skip(reason)
+    synced = "scontrol show federation | grep -q 'Recv:Yes/Yes Synced:Yes'"
+    with Campus(members(FLURM, OLDER), OLDER) as campus:
+        campus.does("sacctmgr -i modify cluster alpha set features=near")
+        campus.federate("both", "alpha", "beta")
+        campus.until(synced)
+        campus.does(f"python -m tests.federation.stale_address {MUNGE_KEY}", host=True)
+        campus.until("scontrol -M beta show federation | grep -q alpha:127.0.0.1:6816")
+        campus.does("""flurm eval --config /mnt/cluster/alpha.toml 'system.kill("flurm_line_2")'""", host=True)
+        campus.until("scontrol -M beta show federation | grep -q 'alpha:127.0.0.1:6817 .* Features:near '")
+        campus.until(synced)
