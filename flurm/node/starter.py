@@ -16,7 +16,7 @@ from typing import Any
 
 from flurm.node import identity, task_files
 from flurm.node.cgroups import StepGroup
-from flurm.portable import files
+from flurm.portable import IS_LINUX, files
 from flurm.portable.sockets import message_pair
 
 __all__ = ["PROGRAM", "SOURCES", "is_there", "spawn"]
@@ -38,7 +38,7 @@ _PLAIN_PROGRAMS = {
 
 def is_there() -> bool:
     """Whether it was built, and is not turned off."""
-    return os.environ.get("FLURM_NATIVE") != "0" and os.access(PROGRAM, os.X_OK)
+    return IS_LINUX and os.environ.get("FLURM_NATIVE") != "0" and os.access(PROGRAM, os.X_OK)
 
 
 def spawn(plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None) -> tuple[int, socket.socket] | None:

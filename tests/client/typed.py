@@ -115,7 +115,7 @@ class Desk:
         """FLURM's, which asks this controller."""
         with self._surroundings(typed) as (out, error):
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr("flurm.client.main._Once", lambda: lambda: controller)
+                patch.setattr("flurm.client.main._Once.__call__", lambda _: controller)
                 status = run_command(typed.program, [*typed.words, *operands])
             return Said(*(stream.buffer.getvalue().decode() for stream in (out, error)), status)  # type: ignore[attr-defined]
 

@@ -26,8 +26,10 @@ FOR_LINUX = {
     "actors/net/peers/wire.py": "the same",
     "flurm/cli/daemons/daemon.py": "in the place of Slurm's daemons",
     "flurm/node/cgroups.py": "control groups",
+    "flurm/node/identity.py": "the way back to root, for SPANK plugins alone",
     "flurm/node/pmix/server.py": "PMIx",
     "flurm/node/private_dirs.py": "a job's own /tmp",
+    "flurm/node/spank/host.py": "SPANK plugins",
     "flurm/node/spool.py": "an access control list, where there are such",
     "flurm/storage/owner_lock.py": "locks of the first release, which ran on Linux alone",
 }
