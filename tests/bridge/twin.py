@@ -14,6 +14,7 @@ from flurm.bridge.jobs.fields import split
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobSpec, NodeShare, Script
+from flurm.core.records.members import NO_MEMBERS
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.resources import Resources
 from protocol.constants import JobFlag, MailFlag
@@ -89,7 +90,8 @@ def cluster(release: str, moment: str, version: int) -> Cluster:
         table[seen.job_id] = job(seen, made, release)
         if seen.array_job_id:
             arrays[seen.array_job_id] = (*arrays.get(seen.array_job_id, ()), seen.job_id)
-    return made.with_(jobs=Map(table), arrays=Map(arrays))
+    members = {array: NO_MEMBERS.after((), [table[each] for each in ids], 0) for array, ids in arrays.items()}
+    return made.with_(jobs=Map(table), arrays=Map(members))
 
 
 def nodes_and_partitions(release: str, moment: str, version: int) -> Cluster:
