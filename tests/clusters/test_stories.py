@@ -18,6 +18,7 @@ pytestmark = [pytest.mark.slurm, thorough_only]
         ("several", FLURM, OLDER, "flurmdbd", FLURM),
         ("federated", NEWER, NEWER, "flurmdbd", NEWER),
         ("federated", OLDER, OLDER, "flurmdbd", FLURM),
+        ("federated", FLURM, FLURM, "flurmdbd", FLURM),
     ],
 )
 def test_commands_print_what_they_print_under_slurm(name, alpha, beta, keeper, clients):
