@@ -82,8 +82,8 @@ class State(msgspec.Struct):
     """Of the cluster of controllers at `index`; None while it is the one that consensus began with."""
     leading_term: int = 0
     in_charge: bool = False
-    resting_from: int | None = None
-    """The snapshot that was taken a moment ago."""
+    rests: int = 0
+    """Snapshots that were taken a moment ago."""
 
 
 class MissingEntries(Exception):
@@ -346,7 +346,7 @@ class StateManager(GenServer[ControllerEnvironment]):
     def _maybe_snapshot(self, state: State) -> None:
         """Every so many entries; members at different ones, for all are slower while they write a large state out."""
         config = self.system.env.config
-        jobs = JOBS_AN_INTERVAL if state.resting_from is None else JOBS_AN_INTERVAL_IN_A_RUSH
+        jobs = JOBS_AN_INTERVAL_IN_A_RUSH if state.rests else JOBS_AN_INTERVAL
         every = config.raft_snapshot_interval * max(1, len(state.cluster.jobs) // jobs)
         if state.index - state.snapshot_index <= every // 2:
             return
@@ -392,8 +392,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         elif message == SNAPSHOT_AGAIN:
             state.snapshot_begun = False
             self._snapshot(state)
-        elif message == (SNAPSHOT_RESTED, state.resting_from):
-            state.resting_from = None
+        elif message == SNAPSHOT_RESTED:
+            state.rests -= 1
             self._maybe_snapshot(state)
         elif message == CHECKPOINT:
             self._look_after_checkpoints()
@@ -410,8 +410,8 @@ class StateManager(GenServer[ControllerEnvironment]):
         log.info("snapshot taken", index=done.index, took_s=round(done.took_s, 3))
         self.cast(CONSENSUS, SnapshotTaken(done.index, done.term))
         if len(state.cluster.jobs) > JOBS_AN_INTERVAL_IN_A_RUSH:
-            state.resting_from = done.index
-            self.send_after(SNAPSHOT_REST * done.took_s, (SNAPSHOT_RESTED, done.index))
+            state.rests += 1
+            self.send_after(SNAPSHOT_REST * done.took_s, SNAPSHOT_RESTED)
 
     def _snapshot_failed(self, done: m.SnapshotTaken, reason: str, before: m.Snapshots) -> None:
         self.system.env.published.snapshots = m.Snapshots(before.taken, before.took_s, before.failed + 1, reason)

@@ -8,6 +8,7 @@ import typing
 import msgspec
 import pytest
 
+from flurm.bridge.readable import as_given
 from flurm.bridge.requests import TABLE
 from flurm.net import rpc
 from protocol.auth import Signer
@@ -74,5 +75,5 @@ def test_a_submission_with_odd_words_is_taken_and_its_texts_are_what_a_program_i
     client = Client(cluster.address, Signer(cluster.signer.key, USER, USER))
     about = {"user_id": USER, "group_id": USER, "priority": 0}
     job = client.submit("true", argv=[None, NO_UNICODE], name="a\0b", comment="gr\u00fcn", **about)
-    assert cluster.evaluate(f"cluster().jobs[{job}].script.argv") == ["/b\ufffd"]
+    assert [as_given(each) for each in cluster.evaluate(f"cluster().jobs[{job}].script.argv")] == [NO_UNICODE]
     assert (client.jobs()[job].name, client.jobs()[job].comment) == ("a", "gr\u00fcn")

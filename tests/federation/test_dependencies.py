@@ -2,6 +2,8 @@
 
 import pytest
 
+from flurm.bridge import configure
+from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.records.enums import Reason, Refusal
 from tests.federation.league import League
@@ -55,9 +57,15 @@ def test_a_job_waits_for_all_of_a_siblings_array():
     assert league.a.schedule() == [waits]
 
 
+@pytest.mark.keys("DependencyParameters.disable_remote_singleton")
 @pytest.mark.parametrize("are_local", [False, True])
-def test_a_singleton_waits_for_a_namesake_on_a_sibling_unless_the_site_says_not_to(are_local):
-    league = League(singletons_are_local=are_local)
+def test_a_singleton_waits_for_a_namesake_on_a_sibling_unless_the_site_says_not_to(are_local, tmp_path):
+    (conf := tmp_path / "slurm.conf").write_text(
+        "ClusterName=a\nSlurmctldHost=ctl\n" + "DependencyParameters=disable_remote_singleton\n" * are_local
+    )
+    config = load(None, overrides={"slurm_conf": str(conf)})
+    settings = configure.command(config, now_s=0, keep_changes=False).settings
+    league = League(singletons_are_local=settings.singletons_are_local)
     first = league.b.start(clusters="b", name="one")
     second = league.a.submit(name="one", dependency="singleton")
     settled(league)

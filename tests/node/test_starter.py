@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -32,6 +33,8 @@ exec grep -E '^(Umask|[UG]id|Groups|Sig[BI]|Cap|NoNew|Cpus_allowed)' /proc/self/
 """
 WHO_STARTED = "head -c 15 /proc/$$/environ > first\n"
 """The one difference: where in the environment its own number stands."""
+OF_LIBC = re.compile(r"(?<=SigIgn:\\t0{7})[01][08]")
+"""Two signals that libc keeps for itself: make leaves them ignored, and a fork of Python cannot undo that."""
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +62,7 @@ def story(node, script, **changes):
     files = {each.name: each.read_bytes() for each in node.work.iterdir() if each.is_file()}
     by_starter = files.pop("first", b"") == b"SLURM_TASK_PID="
     told = ended.wait_status, ended.slurm_rc, getattr(ended, "error", None), sorted(files.items())
-    return repr(told).replace(str(node.place), ""), by_starter
+    return OF_LIBC.sub("", repr(told).replace(str(node.place), "")), by_starter
 
 
 def test_it_is_built_and_the_python_is_written_for_its_source():

@@ -99,7 +99,7 @@ def test_a_jobs_output_is_never_the_daemons(node):
     ("output", "reason"),
     [
         (".", "Is a directory"),
-        ("slurm-%j.out/../x", "No such file or directory"),
+        ("/dev/null/x", "Not a directory"),
         pytest.param("link", "Permission denied", marks=as_root),
         ("a\0b", "embedded null byte"),
     ],

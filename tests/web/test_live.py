@@ -51,7 +51,7 @@ def test_a_stream_ends_with_its_login(own_stage):
     visitor = Visitor(own_stage.port, token_of(own_stage.env, "nobody"))
     with visitor.events("/tree") as events:
         assert next(events) == ("user", "nobody")
-        own_stage.env.clock = type("Tomorrow", (), {"time": staticmethod(lambda: time.time() + 86400)})
+        own_stage.env.clock = SimpleNamespace(time=lambda: time.time() + 86400, monotonic=time.monotonic)
         assert list(events)[-1] == ("user", "")
 
 
