@@ -220,7 +220,7 @@ class PackFiles:
             number, size = _number(path), path.stat().st_size
             if number >= self._number:
                 break
-            live = [digest for digest, place in list(self._places.items()) if place.pack == number]
+            live = [digest for digest, place in self._places.copy().items() if place.pack == number]
             used = sum(self._places[digest].length + _OVERHEAD for digest in live)
             if live and used * 2 >= size:
                 continue
@@ -323,7 +323,7 @@ class PackFiles:
             self._device.sync(self._fd)
             self._sync_names()
         except OSError:
-            self._suspect.update(digest for digest, number in list(self._volatile.items()) if number == self._number)
+            self._suspect.update(digest for digest, number in self._volatile.copy().items() if number == self._number)
             self._close_pack()
             raise
 

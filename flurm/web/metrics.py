@@ -169,11 +169,11 @@ def _scheduler(published: Published) -> Iterator[Metric]:
 def _protocol(env: ControllerEnvironment) -> Iterator[Metric]:
     service = env.service
     family = CounterMetricFamily("flurm_protocol_requests", "Protocol requests by type", labels=("type",))
-    for msg_type, calls in list(env.counters.by_type.items()):
+    for msg_type, calls in env.counters.by_type.copy().items():
         family.add_metric((message_name(msg_type),), calls.count)
     yield from _both(family)
     refused = CounterMetricFamily("flurm_protocol_refused", "Requests refused by kind", labels=("kind",))
-    for kind, count in list(service.refused.items()):
+    for kind, count in service.refused.copy().items():
         refused.add_metric((kind,), count)
     yield refused
     listener = env.listener
@@ -196,7 +196,7 @@ def _munge(service: MungeService | None) -> Iterator[Metric]:
     if served is None:
         return
     answers = CounterMetricFamily("flurm_munge_requests", "Answers of the MUNGE socket", labels=("type", "result"))
-    for labels, count in list(served.counters.answers.items()):
+    for labels, count in served.counters.answers.copy().items():
         answers.add_metric(labels, count)
     yield answers
     dropped = CounterMetricFamily("flurm_munge_dropped", "Connections without an answer", labels=("kind",))

@@ -97,7 +97,7 @@ class Loader:
 
     def modules(self) -> dict[str, ModuleType]:
         """The loaded modules that may be replaced."""
-        return {name: module for name, module in list(sys.modules.items()) if self._is_ours(name)}
+        return {name: module for name, module in sys.modules.copy().items() if self._is_ours(name)}
 
     def source(self, name: str) -> str | None:
         """The source that a loaded module runs; None for a module that is not loaded or has none."""
