@@ -17,6 +17,7 @@ from tests.thorough import thorough_only
 PAGE = Path(__file__).parents[2] / "docs/logins.md"
 CONF, AS_ROOT, AS_USER = re.findall(r"^```\w+\n(.*?)^```", PAGE.read_text(), re.MULTILINE | re.DOTALL)
 ADOPT = "account required pam_slurm_adopt.so action_adopt_failure=deny"
+LIMITS_MEMORY = "JobAcctGatherParams=OverMemoryKill"
 
 pytestmark = [thorough_only, pytest.mark.skipif(bool(roots.missing()), reason=str(roots.missing()))]
 
@@ -46,7 +47,7 @@ class WithPrivateFolders(Site):
 
 @pytest.fixture(scope="module")
 def site():
-    conf = ("PrologFlags=X11", "ProctrackType=proctrack/pgid", "JobContainerType=job_container/tmpfs")
+    conf = ("PrologFlags=X11", "ProctrackType=proctrack/pgid", "JobContainerType=job_container/tmpfs", LIMITS_MEMORY)
     with WithPrivateFolders("22.05", *conf, f"Prolog={CLUSTER_DIR}/prolog") as site:
         site.sandbox.write(f"{CLUSTER_DIR}/prolog", "#!/bin/sh\n[ $SLURM_JOB_USER != bob ]\n", mode=0o755)
         site.admit_by(ADOPT)
