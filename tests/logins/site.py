@@ -53,7 +53,12 @@ AuthorizedKeysFile /mnt/keys/%u.pub
 PidFile none
 UsePAM yes
 """
-_HELPERS = "SshdSessionPath /mnt/ssh/usr/lib/openssh/sshd-session\nSshdAuthPath /mnt/ssh/usr/lib/openssh/sshd-auth\n"
+_OF_NEWER = """\
+SshdSessionPath /mnt/ssh/usr/lib/openssh/sshd-session
+SshdAuthPath /mnt/ssh/usr/lib/openssh/sshd-auth
+# else it shuts an address out after a few refusals in a row
+PerSourcePenalties no
+"""
 
 
 class Site:
@@ -129,7 +134,7 @@ class Site:
         for name in ("host", *USERS):
             self.say(f"/run/unpacked /mnt/ssh/usr/bin/ssh-keygen -q -t ed25519 -N '' -f /mnt/keys/{name}")
         self.say("cd /mnt/keys; chown alice alice; chown bob bob; echo n1,localhost $(cat host.pub) > known")
-        self.sandbox.write("/mnt/keys/sshd_config", _SSHD_CONFIG + _HELPERS * self.foreign)
+        self.sandbox.write("/mnt/keys/sshd_config", _SSHD_CONFIG + _OF_NEWER * self.foreign)
         sshd = ["/run/unpacked", "/mnt/ssh/usr/sbin/sshd", "-De", "-f", "/mnt/keys/sshd_config"]
         self.sandbox.spawn(sshd, f"{CLUSTER_DIR}/sshd.out.log", foreign=self.foreign)
         self.until(f"grep -o listening {CLUSTER_DIR}/sshd.out.log", "listening")
