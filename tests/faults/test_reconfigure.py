@@ -76,7 +76,8 @@ def test_a_controller_with_an_old_file_says_so_and_does_not_bring_it_back_when_i
     assert reconfigure(cluster) == (0, "")
     wanted = {"c1": "same", "c2": "DIFFERS", "c3": "same"}
     cluster.await_that("c2 is told of", lambda: configurations(cluster, "c3") == wanted)
-    assert "configuration of the cluster not followed" in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log")
+    said = "configuration of the cluster not followed"
+    cluster.await_that("c2 says so", lambda: said in cluster.sandbox.read(f"{CLUSTER_DIR}/c2.out.log"))
     assert "c2" in cluster.status("c1")["warning"]
 
     lead_by(cluster, "c2")
