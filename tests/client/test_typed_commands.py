@@ -99,6 +99,7 @@ DIFFERENT = {
         "scontrol update jobid=70038 arraytaskthrottle=x": WRONG,
         "scontrol update partitionname=debug maxnodes=x": WRONG,
         "scontrol update partitionname=debug nodes+=n5": LATER,
+        "scontrol update partitionname=debug nodes-=n1": LATER,
         "scontrol update nodename=n1 state=alloc": WRONG,
         "scontrol update stepid=70000.x timelimit=10": WRONG,
         "scontrol update stepid=70000.0 timelimit=+5": "a step without a limit has none to add to",
