@@ -13,6 +13,7 @@ from flurm.bridge.replies import Form, errno_of_unavailable, number
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Done, Rejected, Result, Results
+from flurm.core.jobs.arrays import label, records_of
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusal
 from flurm.core.records.jobs import Dependency
@@ -21,6 +22,7 @@ from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
 from tests.bridge.sent import ALICE, BOB, CONFIG, NOW_S, ROOT, SLURM, ask, cluster, context, releases_of, sent, with_job
+from tests.core.world import World
 
 
 def mapped(message, record, uid=ALICE, **kwargs):
@@ -194,6 +196,25 @@ def test_the_controller_picks_the_jobs_that_scancel_means(fields, names):
         state, _ = with_job(state, name=name, partition=partition)
     record = wire.KillJobs(**{"state": 12, "signal": 9, **fields})
     assert names_of(command("REQUEST_KILL_JOBS", record, state=state), state) == names
+
+
+@pytest.mark.parametrize(
+    ("fields", "left"),
+    [
+        ({"state": 0}, ["1_0", "1_1"]),
+        ({"state": 1}, ["1_[2-9]"]),
+        ({"nodelist": "n1"}, ["1_1", "1_[2-9]"]),
+        ({"state": 0, "jobs_array": ["1"]}, ["1_0", "1_1"]),
+        ({"state": 1, "jobs_array": ["1"]}, ["1_[2-9]"]),
+        ({"state": 0, "jobs_array": ["1_[1-3]"]}, ["1_0", "1_1", "1_[4-9]"]),
+    ],
+)
+def test_the_controller_picks_the_records_of_an_array_each_by_itself(fields, left):
+    world = World(cpus=1)
+    world.submit(array="0-9")
+    world.schedule()
+    world.do(command("REQUEST_KILL_JOBS", wire.KillJobs(**{"state": 12, "signal": 9, **fields}), state=world.cluster))
+    assert [label(job) for job in records_of(world.cluster, 1) if not job.state.is_finished] == left
 
 
 def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():

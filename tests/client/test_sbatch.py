@@ -173,6 +173,16 @@ def test_scancel_picks_many_jobs_and_cancels_a_thousand_at_once(capsys):
     assert capsys.readouterr().err == "scancel: error: Kill job error on job id 2500: Access/permission denied\n"
 
 
+def test_scancel_of_what_waits_names_the_waiting_tasks_of_an_array_and_not_the_array(monkeypatch):
+    monkeypatch.setattr(scancel, "TASKS_AT_ONCE", 4)
+    controller = Holder(2, knows=True)
+    rest, running = controller.jobs
+    rest.array_job_id, rest.array_task_str = 1, "0x2F8"
+    running.array_job_id, running.array_task_id, running.job_state = 1, 2, 1
+    assert scancel.run(["-u", "5", "-t", "PENDING"], lambda: controller) == 0
+    assert [each.jobs_array for each in controller.kept] == [["1_[3-6]", "1_[7,9]"]]
+
+
 def test_scancel_cancels_one_by_one_where_that_is_all_that_the_controller_knows(capsys):
     controller = Holder(3, knows=False)
     assert scancel.run(["-u", "5"], lambda: controller) == Errno.ESLURM_ACCESS_DENIED & 0xFF

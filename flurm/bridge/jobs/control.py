@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 
 from flurm.bridge import releases, users
 from flurm.bridge.calls import Mapped, for_jobs
@@ -16,10 +17,11 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs import futile
-from flurm.core.jobs.arrays import records_named
+from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.outcome import is_operator
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.record import UNLIMITED
@@ -218,11 +220,9 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
     found = _targets(texts, context) if len(texts) <= _MOST_NAMED else []
     if len(found) < len(texts):
         return Rejected(Refusal.INVALID_JOB_ID)
-    named = together(found)
-    jobs = (context.cluster.jobs[job_id] for job_id in sorted({*context.cluster.pending, *context.cluster.active}))
-    targets = named or [Target(job.id) for job in jobs if may_touch(context.cluster, job, context.uid)]
+    targets = together(found)
     if record.state != JOB_STATE_END or matching.is_narrow:
-        targets = [target for target in targets if matching.accepts(_first(target, context))]
+        targets = list(_among(targets, matching, context.cluster) if targets else _picked(matching, context))
     return for_jobs(
         KillJobs(
             now_s=context.now_s,
@@ -267,9 +267,9 @@ class _Filter:
         """Whether there is any condition but the state."""
         return bool(self._spec or self._name or self._partition or self._nodes or self.user_id is not None)
 
-    def accepts(self, job: Job | None) -> bool:
+    def accepts(self, job: Job) -> bool:
         """Whether the job is meant."""
-        if job is None or any(getattr(job.spec, name) != value for name, value in self._spec.items()):
+        if any(getattr(job.spec, name) != value for name, value in self._spec.items()):
             return False
         if self._name and job.script.name != self._name:
             return False
@@ -280,6 +280,31 @@ class _Filter:
         if self._state is not None and int(job.state) != self._state:
             return False
         return not self._nodes or bool(self._nodes & set(job.node_names))
+
+
+def _picked(matching: _Filter, context: Context) -> Iterator[Target]:
+    """All that fit, of the jobs that whoever asks may touch."""
+    cluster = context.cluster
+    for job in map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active})):
+        if may_touch(cluster, job, context.uid) and matching.accepts(job):
+            yield _no_more_than(job)
+
+
+def _among(targets: list[Target], matching: _Filter, cluster: Cluster) -> Iterator[Target]:
+    """What fits of these jobs; the records of an array each by itself."""
+    for target in targets:
+        jobs = records_named(cluster, target)
+        if jobs and jobs[0].array is not None:
+            yield from (_no_more_than(job, target.tasks) for job in jobs if matching.accepts(job))
+        elif jobs and matching.accepts(jobs[0]):
+            yield target
+
+
+def _no_more_than(job: Job, tasks: int | None = None) -> Target:
+    """Just this record, or these of its tasks: the id of an array alone would mean its other records as well."""
+    if job.array is None or job.array.job_id != job.id:
+        return Target(job.id)
+    return Target(job.id, tasks_of(job) & (tasks or -1))
 
 
 def _first(target: Target | None, context: Context) -> Job | None:

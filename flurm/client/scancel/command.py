@@ -6,7 +6,7 @@ import os
 import re
 import signal as signals
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
 
@@ -15,7 +15,7 @@ from flurm.bridge.users import uid_of
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.jobs import job_id_text, on_node
+from flurm.client.jobs import job_id_text, on_node, ranges, task_ids
 from flurm.client.options import flag, parse, takes
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
@@ -64,6 +64,8 @@ _FILTERS = ("account", "me", "name", "nodelist", "partition", "qos", "reservatio
 _CANCELLABLE = (JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED)
 AT_ONCE = 1000
 """So many jobs are cancelled by one request."""
+TASKS_AT_ONCE = 10_000
+"""So many waiting tasks are named in one text, which a controller takes only up to some length."""
 _OVER = (Errno.ESLURM_ALREADY_DONE, Errno.ESLURM_INVALID_JOB_ID)
 
 
@@ -115,11 +117,12 @@ def _jobs(request: Request, controller: Controller) -> int:
         return max([_one(request, target, controller) for target in request.targets], default=0)
     chosen = _matching(request, controller)
     if "interactive" in request.options:
-        return max([_one(request, _target_of(job), controller) for job in chosen if _confirmed(job)], default=0)
+        return max([_one(request, each, controller) for each in _targets_of(filter(_confirmed, chosen))], default=0)
+    targets = list(_targets_of(chosen))
     if "sibling" in request.options or any(job.fed_origin_str for job in chosen):  # each has to find its origin
-        return max([_one(request, _target_of(job), controller) for job in chosen], default=0)
-    parts = [chosen[first : first + AT_ONCE] for first in range(0, len(chosen), AT_ONCE)]
-    return max([_together(request, [_target_of(job) for job in part], controller) for part in parts], default=0)
+        return max([_one(request, target, controller) for target in targets], default=0)
+    parts = [targets[first : first + AT_ONCE] for first in range(0, len(targets), AT_ONCE)]
+    return max([_together(request, part, controller) for part in parts], default=0)
 
 
 def understand(argv: list[str]) -> Request:
@@ -186,16 +189,21 @@ def _matching(request: Request, controller: Controller) -> list[JobInfo]:
         found = federation.jobs_of(members, lambda each: each.fetch(JobInfoResponse, kind, asked).jobs)
     except Refused as error:
         raise CommandError(f"scancel: error: slurm_load_jobs error: {error}") from error
-    return [job for job in found if _fits(request, job)]
+    named, nodes = set(request.targets), set(expand(request.options.get("nodelist") or ""))
+    return [
+        job
+        for job in found
+        if _fits(request.options, job)
+        and (not nodes or on_node(job.nodes, nodes))
+        and (not named or not named.isdisjoint(_names_of(job)))
+    ]
 
 
-def _fits(request: Request, job: JobInfo) -> bool:
-    options = request.options
+def _fits(options: dict[str, str | None], job: JobInfo) -> bool:
     if job.job_state & 0xFF not in _CANCELLABLE:
         return False
     uid = os.getuid() if "me" in options else int(options["user"] or 0) if "user" in options else None
     states = options.get("state")
-    nodes = options.get("nodelist")
     return (
         (uid is None or job.user_id == uid)
         and _is(options, "name", job.name)
@@ -205,8 +213,6 @@ def _fits(request: Request, job: JobInfo) -> bool:
         and _is(options, "reservation", job.resv_name)
         and _is(options, "wckey", job.wckey)
         and (not states or job.job_state & 0xFF in [job_state_named(each) for each in states.split(",")])
-        and (not nodes or on_node(job.nodes, set(expand(nodes))))
-        and (not request.targets or any(_names(target, job) for target in request.targets))
     )
 
 
@@ -214,17 +220,23 @@ def _is(options: dict[str, str | None], name: str, value: str | None) -> bool:
     return name not in options or options[name] == value
 
 
-def _names(target: str, job: JobInfo) -> bool:
+def _names_of(job: JobInfo) -> set[str]:
     ids = {str(job.job_id), job_id_text(job)}
     if job.array_job_id:
         ids.add(str(job.array_job_id))
-    return target in ids
+    return ids
 
 
-def _target_of(job: JobInfo) -> str:
-    if job.array_job_id and not job.array_task_str and job.array_task_id != NO_VAL:
-        return f"{job.array_job_id}_{job.array_task_id}"
-    return str(job.job_id)
+def _targets_of(jobs: Iterable[JobInfo]) -> Iterator[str]:
+    """Just these records: the id that an array's waiting tasks have would mean those that run as well."""
+    for job in jobs:
+        if tasks := task_ids(job.array_task_str or ""):
+            for first in range(0, len(tasks), TASKS_AT_ONCE):
+                yield f"{job.array_job_id}_[{ranges(tasks[first : first + TASKS_AT_ONCE])}]"
+        elif job.array_job_id and job.array_task_id != NO_VAL:
+            yield f"{job.array_job_id}_{job.array_task_id}"
+        else:
+            yield str(job.job_id)
 
 
 def _confirmed(job: JobInfo) -> bool:
