@@ -88,7 +88,7 @@ def _body(
         partition=job.partition,
         start_time_s=job.start_s,
         end_time_s=min(job.end_s, job.start_s + _A_YEAR_S) if job.time_limit_min == UNLIMITED else job.end_s,
-        restart_count=job.restarts,
+        restart_count=job.restarts & 0xFFFF,  # nodes tell runs apart by it, and a crontab's job has no last one
         std_in=as_given(script.std_in),
         std_out=as_given(script.std_out),
         std_err=as_given(script.std_err),

@@ -16,6 +16,8 @@ __all__ = ["Backfill", "Calls", "Counters", "Passes", "stats_response"]
 
 _EXIT_REASONS = 6
 _BACKFILL_EXIT_REASONS = 6
+_MOST = 0xFFFFFFFF
+"""Of most numbers on the wire. Counts go round there; passes are counted anew, or their means would be wrong."""
 
 
 class Calls(msgspec.Struct):
@@ -44,6 +46,9 @@ class Passes(msgspec.Struct):
 
     def add(self, duration_us: int, depth: int, queue_length: int) -> None:
         """Count one more pass that looked at `depth` of `queue_length` jobs and came to its end."""
+        duration_us = min(duration_us, _MOST)
+        if max(self.total_us + duration_us, self.total_depth + depth) > _MOST:
+            self.count = self.total_us = self.total_depth = self.exits[0] = 0
         self.count += 1
         self.last_us = duration_us
         self.longest_us = max(self.longest_us, duration_us)
@@ -79,6 +84,11 @@ class Backfill(msgspec.Struct):
 
     def add(self, duration_us: int, depth: int, tried: int, queue_length: int, table_size: int, now_s: int) -> None:
         """Count one more pass that came to its end."""
+        duration_us = min(duration_us, _MOST)
+        sums = self.count, self.total_depth, self.total_depth_tried, self.total_queue_length, self.total_table_size
+        if max(sums) + max(1, depth, tried, queue_length, table_size) > _MOST:
+            self.count = self.total_us = self.total_depth = self.total_depth_tried = self.exits[0] = 0
+            self.total_queue_length = self.total_table_size = 0
         self.count += 1
         self.last_us, self.last_s = duration_us, now_s
         self.longest_us = max(self.longest_us, duration_us)
@@ -176,10 +186,10 @@ def stats_response(counters: Counters, cluster: Cluster, now_s: int) -> StatsRes
         bf_exit=list(backfill.exits),
         rpc_type_size=len(by_type),
         rpc_type_id=[number for number, _ in by_type],
-        rpc_type_cnt=[calls.count for _, calls in by_type],
+        rpc_type_cnt=[calls.count & _MOST for _, calls in by_type],
         rpc_type_time=[calls.total_us for _, calls in by_type],
         rpc_user_size=len(by_user),
         rpc_user_id=[uid for uid, _ in by_user],
-        rpc_user_cnt=[calls.count for _, calls in by_user],
+        rpc_user_cnt=[calls.count & _MOST for _, calls in by_user],
         rpc_user_time=[calls.total_us for _, calls in by_user],
     )
