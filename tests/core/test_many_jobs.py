@@ -100,6 +100,8 @@ def test_what_is_known_of_an_array_as_a_whole_is_what_its_records_say(seed, monk
         cluster = world.cluster
         assert cluster.arrays == load(dump(cluster)).arrays
         assert arrays.running_tasks(cluster, array) == len(cluster.active)
+        having = [job for job in arrays.records_of(cluster, array) if arrays.tasks_of(job) & some.tasks]
+        assert arrays.records_named(cluster, some) == having
         records = *cluster.jobs.values(), *arrays.cancelled_of(cluster, array)
         for kind, task in product(("after", "afterany", "afterok", "afternotok"), (None, chance.randrange(13))):
             condition = Dependency(kind, array, task, whole_array=task is None)
@@ -134,6 +136,17 @@ def test_a_task_costs_the_same_however_many_have_ended_before_it(kind):
     for _ in range(60):
         a_task()
     assert calls_of(a_task) < early + 50
+
+
+def test_naming_a_task_costs_the_same_however_many_have_a_record():
+    def calls(tasks):
+        world = World()
+        array = world.submit(array="0-99")
+        world.update(f"{array}_[0-{tasks}]", priority=0)
+        task = Dependency("afterok", array, 1)
+        return calls_of(lambda: (world.kill(f"{array}_1"), dependencies.Look(world.cluster, 0).targets(task)))
+
+    assert calls(60) < calls(5) + 20
 
 
 def test_jobs_that_wait_for_others_cost_the_clock_and_further_submissions_nothing():

@@ -17,7 +17,7 @@ from protocol.constants import NO_VAL
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.messages import DbJobCond, SelectedStep
 
-__all__ = ["conditions", "is_named", "numbers", "one_of", "with_window"]
+__all__ = ["conditions", "is_named", "numbers", "one_of", "task_named", "with_window"]
 
 job = t.jobs.c
 
@@ -80,8 +80,11 @@ def conditions(cond: DbJobCond, draft: Draft) -> Iterator[Any]:
 
 
 def _named(named: list[SelectedStep]) -> Iterator[Any]:
-    ids = [each.step_id.job_id for each in named if each.step_id.job_id]
+    ids = [each.step_id.job_id for each in named if each.step_id.job_id and task_named(each) == NO_VAL]
     yield from (one_of(column, ids) for column in (job.jobid, job.array_job_id, job.het_job_id))
+    if tasks := {(each.step_id.job_id, task) for each in named if (task := task_named(each)) != NO_VAL}:
+        arrays, numbers = zip(*tasks, strict=True)
+        yield one_of(job.array_job_id, arrays) & one_of(job.array_task_id, numbers)
     if unique := [t.signed(each.step_id.sluid) for each in named if each.step_id.sluid]:
         yield from (one_of(column, unique) for column in (job.sluid, job.db_index))
 
@@ -111,6 +114,11 @@ def _was(state: int, start_s: int, end_s: int) -> Any:
             its = pause.jobid == job.jobid, pause.submit == job.submit, pause.cluster == job.cluster
             return sa.exists().where(*its, pause.start <= end_s, pause.end >= start_s)
     return (job.end_state == state) & (job.end + 0 <= end_s)
+
+
+def task_named(named: SelectedStep) -> int:
+    """The one task of an array that is meant; NO_VAL where it is anything else."""
+    return NO_VAL if named.step_id.sluid or named.array_bitmap else min(named.array_task_id, NO_VAL)
 
 
 def is_named(row: dict[str, Any], named: SelectedStep, flags: int) -> bool:

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import having
-from flurm.accounting.history.job_filter import conditions, is_named, one_of, with_window
+from flurm.accounting.history.job_filter import conditions, is_named, one_of, task_named, with_window
 from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UNSIGNED
 from flurm.accounting.registry.draft import Draft, denied, lines, unchanged
@@ -54,9 +54,10 @@ class _Search:
         self._texts = [(flag.name or "").lower() for flag in (JobCondFlag.SCRIPT, JobCondFlag.ENV) if cond.flags & flag]
         self._shown = Shown(draft.registry)
         self._associations = {(each.cluster, each.id): each for each in draft.registry.associations.values()}
-        self._named: dict[int, list[wire.SelectedStep]] = defaultdict(list)
+        self._named: dict[tuple[int, int], list[wire.SelectedStep]] = defaultdict(list)
+        """By job, and by task where just one is meant."""
         for each in cond.step_list or ():
-            self._named[t.signed(each.step_id.sluid) or each.step_id.job_id].append(each)
+            self._named[t.signed(each.step_id.sluid) or each.step_id.job_id, task_named(each)].append(each)
         nodes = set(hostlist.expand(cond.used_nodes))
         self._is_there = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
         self._owner = cache(self._owner_of)
@@ -96,7 +97,8 @@ class _Search:
 
     def _steps_named(self, row: Row) -> set[int]:
         ids = "jobid", "array_job_id", "het_job_id", "sluid", "db_index"
-        named = (each for by in ids for each in self._named.get(row[by], ()))
+        keys = {(row["array_job_id"], row["array_task_id"]), *((row[by], NO_VAL) for by in ids)}
+        named = (each for key in keys for each in self._named.get(key, ()))
         return {each.step_id.step_id for each in named if is_named(row, each, self._cond.flags)}
 
     def _may_read(self, row: Row) -> bool:

@@ -14,7 +14,8 @@ from flurm.bridge.shown import steps as show_steps
 from flurm.bridge.shown.jobs import in_listing_order, is_revoked
 from flurm.bridge.shown.kept import View
 from flurm.config.accounting import has_extern_steps
-from flurm.core.jobs.arrays import records_of
+from flurm.core.jobs.arrays import records_of, records_with
+from flurm.core.jobs.targets import MOST_TASKS
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -108,16 +109,19 @@ def job_state(request: wire.JobStateRequest, context: Context) -> Answer:
         return MessageType.RESPONSE_JOB_STATE, show_steps.job_states(_all_jobs(context))
     found: dict[int, Job] = {}
     for item in request.items:
-        for job in _seen(context, item.job_ids_step_id_job_id):
-            task_id = item.job_ids_array_task_id
-            if task_id == ARRAY_NO_TASK or (job.array is not None and _has_task(job, task_id)):
-                found[job.id] = job
+        job_id, task_id = item.job_ids_step_id_job_id, item.job_ids_array_task_id
+        jobs = (
+            _records(context.cluster, job_id) if task_id == ARRAY_NO_TASK else _task(context.cluster, job_id, task_id)
+        )
+        found |= {job.id: job for job in jobs if rights.may_see_job(context, job)}
     return MessageType.RESPONSE_JOB_STATE, show_steps.job_states(found.values())
 
 
-def _has_task(job: Job, task_id: int) -> bool:
-    assert job.array is not None
-    return job.array.task_id == task_id or bool(job.array.waiting >> task_id & 1)
+def _task(cluster: Cluster, job_id: int, task_id: int) -> list[Job]:
+    """The record that has this task, of the array or of the single task with that id."""
+    if job_id in cluster.arrays:
+        return records_with(cluster, job_id, 1 << min(task_id, MOST_TASKS))
+    return [job for job in _records(cluster, job_id) if job.array is not None and job.array.task_id == task_id]
 
 
 def _job_id(request: wire.JobIdRequest | wire.AllocationInfoRequest) -> int:

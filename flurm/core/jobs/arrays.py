@@ -22,6 +22,7 @@ __all__ = [
     "new_array",
     "records_named",
     "records_of",
+    "records_with",
     "running_tasks",
     "split",
     "split_all",
@@ -120,7 +121,15 @@ def records_named(cluster: Cluster, target: Target) -> list[Job]:
         if single is not None and (single.array is None or single.array.job_id != single.id):
             return [single]
         return records_of(cluster, target.job_id)
-    return [job for job in records_of(cluster, target.job_id) if tasks_of(job) & target.tasks]
+    return records_with(cluster, target.job_id, target.tasks)
+
+
+def records_with(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
+    """Those of `records_of` that have any of these tasks, without a look at the others."""
+    members, rest = cluster.arrays.get(array_job_id, NO_MEMBERS), cluster.jobs.get(array_job_id)
+    waiting = tasks & rest.array.waiting if rest and rest.array and array_job_id in members.ids else 0
+    ids = [members.by_task[task_id] for task_id in bits_of(tasks & members.tasks & ~waiting)]
+    return [cluster.jobs[job_id] for job_id in ([*ids, array_job_id] if waiting else ids)]
 
 
 def target_of(job: Job) -> Target:

@@ -4,7 +4,7 @@ import re
 from collections.abc import Container
 from itertools import chain
 
-from flurm.core.jobs.arrays import cancelled_of, each_record_of, records_of
+from flurm.core.jobs.arrays import cancelled_of, each_record_of, records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
 from flurm.core.records.awaiting import SINGLETON, Awaited, awaited_by
@@ -143,7 +143,6 @@ class Look:
     def __init__(self, cluster: Cluster, now_s: int, changed: Container[Awaited] | None = None) -> None:
         self._cluster, self._now_s, self._changed = cluster, now_s, changed
         self._states: dict[Dependency, str] = {}
-        self._records: dict[int, dict[int | None, list[Job]]] = {}
 
     def at(self, job: Job, dependency: Dependency) -> Dependency:
         """A condition of a job as it is now; as it was where nothing has changed of it."""
@@ -179,11 +178,8 @@ class Look:
             return [*records_of(cluster, job_id), *cancelled_of(cluster, job_id)]
         if task_id is None:
             return [cluster.jobs[job_id]] if job_id in cluster.jobs else []
-        if (by_task := self._records.get(job_id)) is None:
-            by_task = self._records[job_id] = {}
-            for job in (*each_record_of(cluster, job_id), *cancelled_of(cluster, job_id)):
-                by_task.setdefault(job.array.task_id if job.array else None, []).append(job)
-        return by_task.get(task_id) or [job for job in by_task.get(None, ()) if tasks_of(job) >> task_id & 1]
+        cancelled = (job for job in cancelled_of(cluster, job_id) if tasks_of(job) >> task_id & 1)
+        return records_with(cluster, job_id, 1 << task_id) or list(cancelled)
 
     def verdicts(self, dependency: Dependency) -> set[str]:
         """Of the jobs that are meant, as far as it takes to know the state."""

@@ -24,6 +24,8 @@ class Members(Record, frozen=True):
     succeeded: int = 0
     failed: int = 0
     """Masks: the tasks that these records stand for, and those of which nothing is left on any node."""
+    by_task: Map[int, int] = Map()
+    """The job ids of the tasks that have a record of their own."""
 
     def __iter__(self) -> Iterator[int]:
         return iter(self.ids)
@@ -46,6 +48,7 @@ class Members(Record, frozen=True):
             self.tasks if has_its_tasks else _toggled(self.tasks, [*gone, *come]),
             _toggled(self.succeeded, [job for job in over if job.state is JobState.COMPLETED]),
             _toggled(self.failed, [job for job in over if job.state is not JobState.COMPLETED]),
+            self.by_task if has_its_tasks else _by_task(self.by_task, gone, come),
         )
 
 
@@ -56,6 +59,17 @@ def tasks_of(job: Job) -> int:
     """The tasks that an array's record stands for."""
     assert job.array is not None
     return job.array.waiting if job.array.task_id is None else 1 << job.array.task_id
+
+
+def _by_task(known: Map[int, int], gone: Sequence[Job], come: Sequence[Job]) -> Map[int, int]:
+    changing = known.mutate()
+    for job in gone:
+        if job.array is not None and job.array.task_id is not None and job.array.task_id in changing:
+            del changing[job.array.task_id]
+    for job in come:
+        if job.array is not None and job.array.task_id is not None:
+            changing[job.array.task_id] = job.id
+    return changing.finish()
 
 
 _WORD = 4096
