@@ -100,7 +100,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             restarts = job.restarts if job else 0
             return [Task(Kind.TERMINATE, name, job_id, restarts) for name in nodes]
         case SignalJob(job_id, nodes):
-            return [Task(Kind.SIGNAL, name, job_id, signal=effect) for name in nodes]
+            signal = msgspec.structs.replace(effect, nodes=())  # or each hash of a task would take all their names
+            return [Task(Kind.SIGNAL, name, job_id, signal=signal) for name in nodes]
         case PauseJob(job_id, nodes):
             return [Task(Kind.PAUSE, name, job_id) for name in nodes]
         case LaunchStep(job_id, step_id, nodes):

@@ -9,6 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple, Protocol
 
+from msgspec.structs import replace
+
 from flurm.bridge import releases, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.nodes.credentials import credential_of, sluid_of
@@ -23,6 +25,7 @@ from flurm.core.jobs.following import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.records.nodes import Node
 from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
 from protocol import messages as wire
@@ -77,6 +80,19 @@ class Verdict(NamedTuple):
     retry: bool = False
     drains: bool = False
     """Whether the fault is the node's own, which is to get no further job."""
+
+
+class _ForAll(NamedTuple):
+    """What each node of a job is told of all of them."""
+
+    nodes: str
+    gres: list[wire.GresAllocation] | None
+    credential: wire.CredentialBody
+
+
+_WIDE = 16
+"""Nodes from which on that is worked out once, and not for each of them."""
+_OF_WIDE_JOBS = Memo[tuple[int, int, int], tuple[Job, _ForAll]]("node_order shape_version", most=16)
 
 
 def batch_launch(
@@ -151,10 +167,10 @@ def offer_a_short_end(record: wire.BatchLaunch, job: Job, cluster: Cluster, conf
 
 def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, now_s: int) -> wire.PrologLaunch:
     """The record of REQUEST_LAUNCH_PROLOG: run the job's prolog now, before anything of it is launched."""
-    spec, script, nodes = job.spec, job.script, fold(job.node_names)
-    body = credential_of(job, cluster, now_s, version=version, step_id=EXTERN_STEP, step_nodes=nodes)
+    spec, script = job.spec, job.script
+    nodes, granted, body = _for_all(job, cluster, now_s, version, EXTERN_STEP)
     record = wire.PrologLaunch(
-        job_gres_prep=gres.for_programs(job, cluster),
+        job_gres_prep=granted,
         job_id=job.id,
         uid=spec.user_id,
         gid=spec.group_id,
@@ -170,6 +186,25 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
         record.x11, record.x11_alloc_host, record.x11_alloc_port = x11.nodes, spec.response_host, spec.notice_port
         record.x11_magic_cookie, record.x11_target, record.x11_target_port = x11.cookie, x11.target, x11.port
     return record
+
+
+def _for_all(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> _ForAll:
+    if len(job.node_names) < _WIDE:
+        return _worked_out(job, cluster, now_s, version, step_id)
+    kept, key = _OF_WIDE_JOBS.of(cluster), (job.id, version, step_id)
+    job = job.with_(completing=0, ending_steps=())  # these change with each node that answers
+    known, found = kept.get(key, (None, None))
+    if found is None or known != job:
+        found = _worked_out(job, cluster, now_s, version, step_id)
+        kept[key] = job, found
+    return found._replace(credential=replace(found.credential, ctime=now_s))
+
+
+def _worked_out(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> _ForAll:
+    nodes = fold(job.node_names)
+    of_step = "" if step_id == NO_VAL else nodes
+    body = credential_of(job, cluster, now_s, version=version, step_id=step_id, step_nodes=of_step)
+    return _ForAll(nodes, gres.for_programs(job, cluster), body)
 
 
 _APPEND = 1
@@ -316,11 +351,12 @@ def termination(
     record.exit_code = job.exit_status
     record.derived_ec = job.derived_exit_status
     record.spank_job_env = list(job.spec.spank_environment)
-    record.nodes = fold(job.node_names) or node.name
     if cluster is not None and job.allocation is not None:
-        body = credential_of(job, cluster, now_s, version=version)
-        record.job_gres_prep = gres.for_programs(job, cluster)
+        nodes, record.job_gres_prep, body = _for_all(job, cluster, now_s, version, NO_VAL)
         record.has_slurm_cred, record.slurm_cred = 1, unsigned_or_token(body, version, signer, now_s)
+    else:
+        nodes = fold(job.node_names)
+    record.nodes = nodes or node.name
     if job.preempted_s and job.state in (JobState.PREEMPTED, JobState.PENDING):
         return MessageType.REQUEST_KILL_PREEMPTED, record
     expired = job.state is JobState.TIMEOUT and not job.exit_status

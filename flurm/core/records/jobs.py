@@ -1,5 +1,7 @@
 """What a job is: what was asked for, what it got, and what its programs are told. See `flurm.core.records.cluster`."""
 
+from bisect import bisect_left
+
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
 from flurm.core.records.buffers import Buffer, Stage
 from flurm.core.records.enums import JobFlag, JobState, Reason
@@ -244,6 +246,14 @@ class Allocation(Record, frozen=True):
         if not self.is_idle:
             return self
         return Allocation(tuple(e.with_(cores=EMPTY, held=e.held.with_(cpus=0)) for e in self.shares), owner=self.owner)
+
+    def on(self, node: int) -> "Allocation":
+        """Its part on the node with this index. Each node of a wide job asks, so the others get no look."""
+        if len(self.shares) == 1 and self.shares[0].node == node:
+            return self
+        at = bisect_left(self.shares, node, key=lambda share: share.node)
+        is_there = at < len(self.shares) and self.shares[at].node == node
+        return self.with_(shares=(self.shares[at],) if is_there else tuple(e for e in self.shares if e.node == node))
 
     @property
     def node_mask(self) -> int:

@@ -60,8 +60,8 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
     """Take back what the job holds of one node."""
     if job.id not in node.jobs or job.allocation is None:
         return cluster
-    allocation = job.allocation.in_use
-    share = next(s for s in allocation.shares if s.node == node.index)
+    allocation = job.allocation.on(node.index).in_use
+    share = allocation.shares[0]
     completing = tuple(i for i in node.completing_jobs if i != job.id)
     changes: dict[str, object] = {}
     cores, held = int(share.cores), share.held
@@ -96,6 +96,6 @@ def _counted(node: Node, share: NodeShare, cores: int) -> Resources:
 
 
 def _others(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:
-    """What the node's other jobs hold."""
+    """What the node's other jobs hold of it."""
     ids = [job_id for job_id in node.jobs if job_id != job.id]
-    return [held.in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]
+    return [held.on(node.index).in_use for job_id in ids if (held := cluster.jobs[job_id].allocation) is not None]

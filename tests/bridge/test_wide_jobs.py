@@ -1,0 +1,58 @@
+"""A job on many nodes: what each of them costs does not grow with the others."""
+
+import pytest
+
+from actors.net.agent import tasks_of
+from flurm.bridge.nodes import launch
+from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
+from protocol.versions import NEWEST
+from tests.core.test_many_jobs import calls_of
+from tests.core.world import ROOT, World
+
+
+def wide(nodes):
+    world = World(nodes=nodes)
+    return world, world.start(min_nodes=nodes, digest="script")
+
+
+def told(world, job_id, name):
+    job, how = world.job(job_id), {"version": NEWEST, "now_s": world.now_s, "signer": None}
+    ending = launch.termination(job_id, job, world.node(name), cluster=world.cluster, **how)
+    return ending, launch.prolog_launch(job, world.cluster, **how)
+
+
+def test_the_end_costs_each_node_the_same_however_many_there_are():
+    def calls(nodes):
+        world, job_id = wide(nodes)
+        world.do(c.SuspendJob(ROOT, Target(job_id), False, now_s=world.now_s))
+        world.kill(job_id)
+
+        def end_on(name):
+            told(world, job_id, name)
+            world.do(c.EpilogDone(job_id, name, now_s=world.now_s))
+            world.now_s += 1
+
+        end_on("n1")
+        return calls_of(lambda: end_on(f"n{nodes}"))
+
+    assert calls(64) < calls(16) + 20
+
+
+def test_nodes_are_told_what_holds_now_though_others_were_told_before():
+    world, job_id = wide(20)
+    for change in ({"comment": "a"}, {"comment": "b"}, {"min_nodes": 18}, {"time_limit_min": 5}, {}):
+        world.update(job_id, **change)
+        world.now_s += 1
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr(launch, "_WIDE", 100)
+            plainly = told(world, job_id, "n1")
+        assert told(world, job_id, "n1") == plainly
+    assert plainly[1].nodes == "n[1-18]"
+
+
+def test_a_signal_for_one_node_does_not_name_all_others():
+    world, job_id = wide(3)
+    world.kill(job_id, signal=10)
+    tasks = tasks_of(*world.effects, world.cluster)
+    assert [(task.node, task.signal.signal, task.signal.nodes) for task in tasks] == [(f"n{n}", 10, ()) for n in "123"]
