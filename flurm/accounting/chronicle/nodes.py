@@ -5,7 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from flurm.accounting.reports import Report
+from flurm.core.commands import RegisterNode
 from flurm.core.policy.tres import of_nodes
+from flurm.core.records.changes import changed_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
@@ -23,19 +25,17 @@ _TAKEN_OUT = int(NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWERED_DOWN)
 
 def resources(cluster: Cluster, now_s: int) -> DbdClusterTres:
     """All that the cluster has."""
-    nodes = list(cluster.nodes.values())
-    cpus, memory_mib = sum(each.cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
-    tres = f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0{_gres(cluster, nodes)}"
-    return DbdClusterTres(fold(cluster.node_order), now_s, tres)
+    return DbdClusterTres(fold(cluster.node_order), now_s, _amounts(cluster, list(cluster.nodes.values())))
 
 
 def of(change: Change) -> Iterator[Report]:
-    """Of all nodes where some have come or gone."""
+    """Also of nodes that have come or gone."""
     before, after, now_s = change.before, change.outcome.cluster, change.command.now_s
     names = [each for each in change.touched if isinstance(each, str)]
     if before.shape_version != after.shape_version:
-        names = sorted({*before.nodes, *after.nodes})
-        yield Dbd.DBD_CLUSTER_TRES, resources(after, now_s)
+        names = changed_nodes(before, after)
+        if not isinstance(change.command, RegisterNode) or _has(before, names) != _has(after, names):
+            yield Dbd.DBD_CLUSTER_TRES, resources(after, now_s)
     for name in names:
         node = after.nodes.get(name)
         if name in before.nodes and _absence(before.nodes[name]) == _absence(node):
@@ -45,6 +45,16 @@ def of(change: Change) -> Iterator[Report]:
             told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
             told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={node.cpus}{_gres(after, [node])}"
         yield Dbd.DBD_NODE_STATE, told
+
+
+def _has(cluster: Cluster, names: list[str]) -> str:
+    """What those of these nodes have that there are. Mostly one that registers has what was configured."""
+    return _amounts(cluster, [cluster.nodes[name] for name in names if name in cluster.nodes])
+
+
+def _amounts(cluster: Cluster, nodes: list[Node]) -> str:
+    cpus, memory_mib = sum(each.cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
+    return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0{_gres(cluster, nodes)}"
 
 
 def _gres(cluster: Cluster, nodes: list[Node]) -> str:

@@ -25,8 +25,7 @@ _DECLARED = ("declared", "weight", "features", "active_features", "gres")
 
 def has_room(cluster: Cluster, more: int = 1) -> bool:
     """Whether so many more nodes may be (slurm.conf(5), MaxNodeCount)."""
-    configured = sum(not is_dynamic(node) for node in cluster.nodes.values())
-    return len(cluster.nodes) + more <= max(cluster.settings.max_node_count, configured)
+    return len(cluster.nodes) + more <= cluster.settings.max_node_count
 
 
 def join(cluster: Cluster, joins: Node, now_s: int) -> Cluster | None:
@@ -81,10 +80,9 @@ def _fits(known: Node, joins: Node) -> bool:
 
 
 def _added(cluster: Cluster, nodes: tuple[Node, ...], now_s: int) -> Cluster:
-    table, order = cluster.nodes, cluster.node_order
-    for node in nodes:
-        table = table.set(node.name, node.with_(index=len(order), flags=node.flags | NodeFlag.DYNAMIC_NORM))
-        order = (*order, node.name)
+    table, order = cluster.nodes, (*cluster.node_order, *(node.name for node in nodes))
+    for index, node in enumerate(nodes, len(cluster.node_order)):
+        table = table.set(node.name, node.with_(index=index, flags=node.flags | NodeFlag.DYNAMIC_NORM))
     return with_members(cluster.with_(nodes=table, node_order=order), now_s)
 
 
@@ -93,9 +91,11 @@ def create(cluster: Cluster, command: CreateNodes) -> Outcome:
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     names = [node.name for node in command.nodes]
-    there = next((name for number, name in enumerate(names) if name in cluster.nodes or name in names[:number]), None)
-    if there is not None:
-        return rejected(cluster, Refusal.INVALID_NODE_NAME, f"Node '{there}' already exists in the node table")
+    seen: set[str] = set()
+    for name in names:
+        if name in cluster.nodes or name in seen:
+            return rejected(cluster, Refusal.INVALID_NODE_NAME, f"Node '{name}' already exists in the node table")
+        seen.add(name)
     if not has_room(cluster, len(names)):
         text = f"Unable to add node '{names[0]}', node table is full"
         return rejected(cluster, Refusal.INVALID_NODE_COUNT, text)

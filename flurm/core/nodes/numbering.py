@@ -10,8 +10,10 @@ from collections.abc import Mapping, Sequence
 from immutables import Map
 
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
+from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 
 
@@ -22,20 +24,24 @@ def renumbered(cluster: Cluster, names: list[str]) -> Cluster:
         return cluster.with_(node_order=order)
     new_index = {name: i for i, name in enumerate(order)}
     moves = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
-
-    def moved(mask: int) -> int:
-        return sum(1 << new for old, new in moves.items() if mask >> old & 1)
-
-    jobs = cluster.jobs
-    for job_id, job in list(cluster.jobs.items()):
-        changes: dict[str, object] = {"planned_nodes": moved(job.planned_nodes), "completing": moved(job.completing)}
-        if job.allocation is not None:
-            shares = tuple(s.with_(node=moves[s.node]) for s in job.allocation.shares if s.node in moves)
-            changes["allocation"] = job.allocation.with_(shares=tuple(sorted(shares, key=lambda s: s.node)))
-        jobs = jobs.set(job_id, job.with_(**changes))
+    placed = (job for job in cluster.jobs.values() if job.allocation or job.planned_nodes or job.completing)
+    jobs = cluster.jobs.update({job.id: _moved(job, moves) for job in placed})
     kept = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
     rebooting = Map({name: value for name, value in cluster.rebooting.items() if name in new_index})
     return cluster.with_(jobs=jobs, nodes=kept, node_order=order, rebooting=rebooting)
+
+
+def _moved(job: Job, moves: Mapping[int, int]) -> Job:
+    """The job with the new numbers of its nodes; those that have none are gone."""
+
+    def moved(mask: int) -> int:
+        return sum(1 << moves[old] for old in bits_of(mask) if old in moves)
+
+    job = job.with_(planned_nodes=moved(job.planned_nodes), completing=moved(job.completing))
+    if job.allocation is None:
+        return job
+    shares = (share.with_(node=moves[share.node]) for share in job.allocation.shares if share.node in moves)
+    return job.with_(allocation=job.allocation.with_(shares=tuple(sorted(shares, key=lambda share: share.node))))
 
 
 def with_members(cluster: Cluster, now_s: int) -> Cluster:
