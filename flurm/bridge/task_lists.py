@@ -14,8 +14,7 @@ def task_ids(text: str) -> list[int]:
     """The numbers in an array's task expression, which is a bitmap `0x..%limit` on the wire, or plain ranges."""
     text = text.partition("%")[0]
     if text.startswith("0x"):
-        mask = int(text, 16)
-        return [index for index in range(mask.bit_length()) if mask >> index & 1]
+        return [index for index, digit in enumerate(reversed(f"{int(text, 16):b}")) if digit == "1"]
     found: list[int] = []
     for part in filter(None, text.split(",")):
         ends, _, step = part.partition(":")

@@ -20,8 +20,7 @@ from flurm.client.scontrol.show_cluster import node_text, partition_text, partit
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
 from flurm.client.shortened import find, in_full
-from flurm.client.squeue.arrays import expand_arrays
-from flurm.client.squeue.chosen import JobSelector, parse_job_selectors
+from flurm.client.squeue.chosen import JobSelector, named, parse_job_selectors
 from flurm.client.squeue.fields import STEP_NAMES
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
@@ -82,7 +81,7 @@ def _jobs(which: str | None, settings: Settings, controller: Ask) -> int:
     except Refused as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
     if selector is not None:
-        found = _picked(found, selector)
+        found = list(named(found, [selector]))
     if not found:
         if selector is not None:
             print(f"Job {which} not found")
@@ -116,13 +115,6 @@ def _selector(which: str | None) -> JobSelector | None:
     except ValueError:
         raise CommandError("scontrol_print_job error: Invalid job id specified") from None
     return selector
-
-
-def _picked(found: list[JobInfo], selector: JobSelector) -> list[JobInfo]:
-    picked = [job for job in found if selector.picks(job)]
-    if selector.task_id is None:
-        return picked
-    return [job for job in expand_arrays(picked) if job.array_task_id == selector.task_id]
 
 
 def _threads(controller: Controller) -> dict[str, int]:

@@ -86,6 +86,7 @@ def group_nodes(
     """
     by_name = {node.name: node for node in nodes}
     found: dict[object, Group] = {}
+    counted: set[tuple[object, str]] = set()
     for index, part in enumerate(parts):
         here, kind = 0, part_alike(part)
         for name in expand(part.nodes) if part.nodes else []:
@@ -94,7 +95,8 @@ def group_nodes(
                 continue
             here += 1
             group = found.setdefault((kind, alike(node)), Group(part, index, []))
-            if node not in group.nodes:
+            if (kind, name) not in counted:
+                counted.add((kind, name))
                 group.nodes.append(node)
         if not here:
             found.setdefault((kind, None), Group(part, index, []))

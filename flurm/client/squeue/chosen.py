@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
@@ -17,7 +17,7 @@ from flurm.client.squeue.fields import step_id_text
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import JobInfo, StepInfo
 
-__all__ = ["Filter", "JobSelector", "parse_job_selectors", "parse_states", "parse_users"]
+__all__ = ["Filter", "JobSelector", "named", "parse_job_selectors", "parse_states", "parse_users"]
 
 _SHOWN_UNLESS_ASKED = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
 _ENDING = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT
@@ -33,17 +33,21 @@ class JobSelector(NamedTuple):
     step: str | None = None
     offset: int | None = None
 
-    def picks(self, job: JobInfo) -> bool:
-        """Whether the job is meant, alone or as part of an array."""
-        if self.offset is not None:
-            return (self.job_id, self.offset) == (job.het_job_id, job.het_job_offset)
-        if self.task_id is None:
-            return self.job_id in (job.job_id, job.array_job_id, job.het_job_id)
-        if self.job_id != (job.array_job_id or job.job_id):
-            return False
-        if job.array_task_str:
-            return self.task_id in jobs.task_ids(job.array_task_str)
-        return job.array_task_id == self.task_id
+
+def named(found: Iterable[JobInfo], selectors: Sequence[JobSelector]) -> Iterator[JobInfo]:
+    """The jobs that are meant; of an array's waiting tasks those that are. Workflow engines name thousands."""
+    whole = {each.job_id for each in selectors if each.offset is None and each.task_id is None}
+    parts = {(each.job_id, each.offset) for each in selectors if each.offset is not None}
+    tasks: dict[int, set[int]] = {}
+    for each in selectors:
+        if each.task_id is not None:
+            tasks.setdefault(each.job_id, set()).add(each.task_id)
+    for job in found:
+        ids, wanted = (job.job_id, job.array_job_id, job.het_job_id), tasks.get(job.array_job_id or job.job_id)
+        if not whole.isdisjoint(ids) or (job.het_job_id, job.het_job_offset) in parts:
+            yield job
+        elif wanted and not wanted.isdisjoint(jobs.task_ids(job.array_task_str or "") or [job.array_task_id]):
+            yield narrowed(job, wanted) if job.array_task_str else job
 
 
 class Filter(msgspec.Struct):
@@ -62,18 +66,11 @@ class Filter(msgspec.Struct):
 
     def chosen(self, found: Iterable[JobInfo]) -> list[JobInfo]:
         """The jobs that are shown; of an array's waiting tasks those that are named."""
-        return [self._of_array(job) for job in found if self.admits(job)]
+        return list(filter(self._admits, found if self.selectors is None else named(found, self.selectors)))
 
-    def _of_array(self, job: JobInfo) -> JobInfo:
-        picking = [each for each in self.selectors or () if each.picks(job)]
-        tasks = {each.task_id for each in picking if each.task_id is not None}
-        return narrowed(job, tasks) if job.array_task_str and 0 < len(tasks) == len(picking) else job
-
-    def admits(self, job: JobInfo) -> bool:
-        """Whether the job is shown."""
+    def _admits(self, job: JobInfo) -> bool:
         return (
-            (self.selectors is None or any(each.picks(job) for each in self.selectors))
-            and self._state_fits(job.job_state)
+            self._state_fits(job.job_state)
             and _has(self.users, job.user_id)
             and (self.partitions is None or not self.partitions.isdisjoint((job.partition or "").split(",")))
             and _has(self.names, _lowered(job.name))
