@@ -80,6 +80,8 @@ class State(msgspec.Struct):
 
     agents: Agents
     busy: set[agent.Task] = msgspec.field(default_factory=set)
+    retrying: set[agent.Task] = msgspec.field(default_factory=set)
+    """Tasks with a timer. Each heartbeat sends them as well, and must not leave one more behind."""
     failures: dict[str, int] = msgspec.field(default_factory=dict)
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
@@ -158,9 +160,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case Launched(task):
                 state.busy.discard(task)
             case Retry(task, attempt):
+                state.retrying.discard(task)
                 self._send(task, state, attempt)
             case "heartbeat":
                 self.send_after(self._heartbeat_s(), "heartbeat")
+                self._forget_deleted_nodes(state)
                 self._beat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
@@ -236,8 +240,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
             if not sent.reached:
                 self._silent(name, state)
             return
-        delay_s = sent.retry_after_s or RETRY_S[min(sent.attempt, len(RETRY_S) - 1)]
-        self.send_after(delay_s, Retry(sent.task, sent.attempt + 1))
+        if sent.task not in state.retrying:
+            state.retrying.add(sent.task)
+            delay_s = sent.retry_after_s or RETRY_S[min(sent.attempt, len(RETRY_S) - 1)]
+            self.send_after(delay_s, Retry(sent.task, sent.attempt + 1))
 
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
@@ -259,6 +265,13 @@ class NodeManager(GenServer[ControllerEnvironment]):
             state.failures[name] = failures - 1  # the next heartbeat counts it again
         elif failures == 1 or down:
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=down)))
+
+    def _forget_deleted_nodes(self, state: State) -> None:
+        """In a cloud no name comes twice."""
+        env, nodes = self.system.env, self._cluster().nodes
+        for table in (state.failures, env.published.loads, env.node_uids):
+            for name in [name for name in list(table) if name not in nodes]:
+                del table[name]
 
     def _beat(self, state: State) -> None:
         if not self.system.env.published.in_charge:

@@ -154,6 +154,41 @@ def test_a_launch_that_a_node_has_taken_is_not_sent_again_while_that_is_written_
     assert agents.kinds.count(agent.Kind.LAUNCH) == 2
 
 
+class Unkillable(Noting):
+    """Agents whose nodes never get rid of a job."""
+
+    def start(self, task, attempt, cluster, tell):
+        self.kinds.append(task.kind)
+        tell(agent.Sent(task, attempt, reached=True, done=task.kind is not agent.Kind.TERMINATE, retry_after_s=30.0))
+
+
+def watching(cluster, agents):
+    config = Config(heartbeat_interval=7001)
+    system = Simulation(surroundings({"cluster": cluster}, config=config, agents=lambda env: agents, node_uids={}))
+    for name in ("flurm_consensus", "flurm_tracer"):
+        system.spawn(Silent, name=name)
+    system.spawn(NodeManager, name="flurm_node_manager")
+    return system
+
+
+def test_a_job_that_does_not_end_is_not_told_so_more_and_more_often():
+    core, agents = World(nodes=1), Unkillable()
+    core.kill(core.start())
+    watching(core.cluster, agents).sleep(210)
+    assert 30 <= agents.kinds.count(agent.Kind.TERMINATE) <= 210 / 7 + 210 / 30 + 1
+
+
+def test_nothing_is_remembered_of_a_node_that_was_deleted():
+    system = watching(World(nodes=1).cluster, Answering())
+    env = system.env
+    for table in (env.published.loads, env.node_uids):
+        table.update(n1=0, gone=0)
+    system.info("flurm_node_manager", agent.Sent(agent.Task(agent.Kind.PING, "gone"), 0, reached=False, done=False))
+    system.sleep(8)
+    assert [*env.published.loads, *env.node_uids] == ["n1", "n1"]
+    assert system.call("flurm_node_manager", "status")["failures"] == {}
+
+
 class Beginning(Silent):
     """Consensus that began before the snapshot of its state manager's predecessor was on disk, and commits all anew."""
 
