@@ -57,6 +57,7 @@ class Around:
         self._tell = tell
         self._one_at_a_time = threading.Lock()
         self._prologs: OrderedDict[Run, PrologRan | None] = OrderedDict()
+        self._preparing: set[Run] = set()
         self._epilogs: set[int] = set()
         self._concluded: OrderedDict[tuple[int, ...], None] = OrderedDict()
 
@@ -68,6 +69,7 @@ class Around:
                 self._tell(msgspec.structs.replace(ran, reported=reported))
             return
         _remember(self._prologs, run, None)
+        self._preparing.add(run)
         programs = self._programs()
 
         def work() -> None:
@@ -78,6 +80,7 @@ class Around:
 
     def prepared(self, ran: PrologRan) -> None:
         """Take note that a prolog is over."""
+        self._preparing.discard((ran.job_id, ran.restart_count))
         _remember(self._prologs, (ran.job_id, ran.restart_count), ran)
 
     def unprepare(self, run: Run) -> None:
@@ -87,7 +90,7 @@ class Around:
 
     def is_preparing(self, job_id: int) -> bool:
         """Whether a prolog of a job runs."""
-        return any(run[0] == job_id and ran is None for run, ran in self._prologs.items())
+        return any(run[0] == job_id for run in self._preparing)
 
     def conclude(self, job_id: int, environment: dict[str, str]) -> None:
         """Run a job's epilog, unless it runs; `EpilogRan` comes when it is over."""
