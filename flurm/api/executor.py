@@ -10,7 +10,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError, Future
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import Any, ParamSpec, Protocol, TypeVar
 
 import cloudpickle
 import msgspec
@@ -29,9 +29,6 @@ from flurm.config import Config
 from flurm.config.nearby import is_started
 from protocol.constants import NO_VAL16
 
-if TYPE_CHECKING:
-    from flurm.api.cluster import Cluster
-
 __all__ = ["Executor"]
 
 MOST_WORKERS = 64
@@ -40,6 +37,12 @@ _TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
 """With one of these, workers are the tasks of one job."""
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
+
+
+class AnyCluster(Protocol):
+    """A `flurm.Cluster`, of which an executor needs to know only which one it is."""
+
+    config: Path | None
 
 
 class Executor(concurrent.futures.Executor):
@@ -60,7 +63,7 @@ class Executor(concurrent.futures.Executor):
         address: str | None = None,
         env: Mapping[str, str] | None = None,
         after: Named | Iterable[Named] = (),
-        cluster: Cluster | None = None,
+        cluster: AnyCluster | None = None,
         **options: Value,
     ) -> None:
         options = {name: value for name, value in options.items() if value is not None}
