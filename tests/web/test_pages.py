@@ -22,6 +22,7 @@ from flurm.core import commands as c
 from flurm.core.records.reservations import Wish
 from flurm.web.page import PAGES
 from flurm.web.pages import foresight, queue, words
+from flurm.web.pages.kinds import Kinds
 from protocol.versions import NEWEST
 from tests.application.controllers import until
 from tests.web.stage import PATIENCE_S, Visitor, campus, site_of, token_of, with_many_jobs
@@ -235,7 +236,7 @@ def test_a_job_is_of_a_kind_with_those_that_rights_treat_alike():
         context = Context(site.cluster, NEWEST, uid, uid, site.now_s, site.config)
         own = {job.id for job in site.cluster.jobs.values() if job.spec.user_id == uid}
         listed = {job.id for job in rights.listed_jobs(context, site.cluster.jobs.values())}
-        assert {job.id for kind in queue.Kinds().seen(context) for job in kind.jobs} == listed | own
+        assert {job.id for kind in Kinds().seen(context) for job in kind.jobs} == listed | own
 
 
 def test_what_users_write_stays_text_on_every_page(own_stage):

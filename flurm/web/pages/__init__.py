@@ -9,7 +9,8 @@ is sent as a document and, to the little script in `static/`, as a stream of its
     drawing, words      templates and static files; how values are written
     drawer              whose page is made next, and when
     sessions            the cookie, the local user, and from where a form may come
-    queue, rows, past   choosing among many jobs; what is told of one; those that only the accounts know
+    kinds, queue        jobs that are alike; choosing among many
+    rows, past          what is told of one; those that only the accounts know
     probes, meter       output and usage, from the nodes; `charts` draws the latter
     foresight           what the timetable is made of
 

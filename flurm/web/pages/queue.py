@@ -1,29 +1,27 @@
 """Choosing and ordering among a hundred thousand jobs, in the interpreter that also runs the cluster.
 
-Jobs of one user, account, partition and state are a `Kind`, and are sorted into those once for each state of the queue,
-for all visitors. Rights, most filters and all counts then concern a few kinds, and not each job. Ordering is done in
-pieces that are merged as far as the page reaches: a sort holds every other thread until it is done.
+Most filters and all counts look at one job of each kind (`kinds`). Ordering is done in pieces that are merged as far as
+the page reaches: a sort holds every other thread until it is done.
 """
 
 from __future__ import annotations
 
 import heapq
 import re
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, groupby, islice
 from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
 from flurm.bridge.states import job_state_compact, job_state_named
-from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.web.pages import rows
+from flurm.web.pages.kinds import Kind
 from flurm.web.pages.visit import Trouble, Visit
-from flurm.web.viewer import listed
 
-__all__ = ["GROUPS", "ORDERS", "Chosen", "Kind", "Kinds", "choose"]
+__all__ = ["GROUPS", "ORDERS", "Chosen", "choose"]
 
 PAGE = 200
 PIECE = 2048
@@ -51,38 +49,6 @@ GROUPS: dict[str, Callable[[Job], bool]] = {
     "all": lambda job: True,
 }
 """What `state` may name, beside squeue's words."""
-
-
-class Kind(NamedTuple):
-    """Jobs that are alike in all that rights and filters look at, and one of them."""
-
-    first: Job
-    jobs: list[Job]
-
-
-class Kinds:
-    """The kinds of the newest queue that somebody has looked at."""
-
-    def __init__(self) -> None:
-        self._known: tuple[object, list[Kind]] = (None, [])
-
-    def seen(self, context: Context) -> list[Kind]:
-        """Those that whoever asks is shown."""
-        every = self._of(context.cluster)
-        shown = {job.id for job in listed(context, [kind.first for kind in every])}
-        return [kind for kind in every if kind.first.id in shown]
-
-    def _of(self, cluster: Cluster) -> list[Kind]:
-        jobs, kinds = self._known
-        if jobs is not cluster.jobs:
-            alike = defaultdict(list)
-            for job in cluster.jobs.values():
-                spec = job.spec
-                where = job.partition, job.allocation is None
-                alike[spec.user_id, spec.account, spec.partitions, where, job.state, job.flags].append(job)
-            kinds = [Kind(each[0], each) for each in alike.values()]
-            self._known = cluster.jobs, kinds
-        return kinds
 
 
 class Chosen(NamedTuple):

@@ -5,9 +5,9 @@ from __future__ import annotations
 from actors.environment import ControllerSystem
 from flurm.web.pages.drawer import Drawer
 from flurm.web.pages.foresight import Foresight
+from flurm.web.pages.kinds import Kinds
 from flurm.web.pages.meter import Meter
 from flurm.web.pages.probes import Probes
-from flurm.web.pages.queue import Kinds
 
 __all__ = ["Site"]
 
