@@ -28,7 +28,7 @@ def config(served):
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("FLURM_CONF", str(served))
         patch.setattr(names, "PATIENCE_S", 100)
-        if not names.of("jobs"):
+        if not names.names_of("jobs"):
             assert main(["sbatch", "-H", "-J", "a\n$(touch x)\x1b", "--wrap", "true"]) == 0
         yield served
 

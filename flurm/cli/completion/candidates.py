@@ -6,7 +6,7 @@ import os
 import shlex
 
 from flurm.cli.catalogue import PASSES_TO, Entry, Option, entry_of
-from flurm.cli.completion import names
+from flurm.cli.completion.names import KINDS, names_of
 from flurm.client.help import ABOUT
 
 __all__ = ["candidates"]
@@ -28,7 +28,7 @@ def candidates(line: str) -> Found:
     entry, operands, waiting = entry_of(), list[str](), None
     for word in before[1:]:
         if waiting is not None:
-            _note(waiting, word)
+            _follow_config(waiting, word)
             waiting = None
         elif operands and _runs_operands(entry):
             return {}
@@ -36,14 +36,14 @@ def candidates(line: str) -> Found:
             name, equals, value = word.partition("=")
             if (option := _option(entry, name)) and (option.needs_value or "--jobs" in option.names):  # squeue's
                 waiting = None if equals else option
-                _note(option, value)
+                _follow_config(option, value)
         elif word in entry.commands:
             entry = entry_of(*entry.path, word)
         else:
             operands.append(word)
     if operands and (_runs_operands(entry) or entry.commands):
         return {}
-    found = _for(entry, operands, waiting, last)
+    found = _after(entry, operands, waiting, last)
     return dict([(word, about) for word, about in found.items() if word.startswith(last)][:MOST])
 
 
@@ -58,30 +58,32 @@ def _words(line: str) -> list[str]:
     return [""]
 
 
-def _note(option: Option, value: str) -> None:
+def _follow_config(option: Option, value: str) -> None:
+    """Names are to be those of the cluster that the line itself names."""
     if "--config" in option.names and value:
         os.environ["FLURM_CONF"] = os.path.expanduser(value)  # noqa: PTH111
 
 
-def _slurms(entry: Entry) -> str:
+def _slurm_command(entry: Entry) -> str:
     """The name of the command of Slurm's that this one is, or stands for."""
     name = " ".join(entry.path)
     return PASSES_TO.get(name, name)
 
 
 def _runs_operands(entry: Entry) -> bool:
-    return _slurms(entry) in ABOUT and ABOUT[_slurms(entry)].runs_them
+    return _slurm_command(entry) in ABOUT and ABOUT[_slurm_command(entry)].runs_them
 
 
 def _options(entry: Entry) -> tuple[Option, ...]:
-    return entry.options + (entry_of(_slurms(entry)).options if " ".join(entry.path) in PASSES_TO else ())
+    return entry.options + (entry_of(_slurm_command(entry)).options if " ".join(entry.path) in PASSES_TO else ())
 
 
 def _option(entry: Entry, name: str) -> Option | None:
     return next((each for each in _options(entry) if name in each.names), None)
 
 
-def _for(entry: Entry, operands: list[str], waiting: Option | None, last: str) -> Found:
+def _after(entry: Entry, operands: list[str], waiting: Option | None, last: str) -> Found:
+    """What may stand behind these operands, or behind an option that is `waiting` for its value."""
     name, equals, value = last.partition("=")
     if waiting is not None:
         return _values(entry, waiting, "", last)
@@ -95,13 +97,13 @@ def _for(entry: Entry, operands: list[str], waiting: Option | None, last: str) -
     if entry.commands or entry.choices:
         return entry.commands or dict.fromkeys(entry.choices, "")
     kind = "jobs" if "JOB" in entry.operands else "nodes" if entry.operands == "NODE" else None
-    return {word: about for word, about in names.of(kind).items() if word not in operands} if kind else {}
+    return {word: about for word, about in names_of(kind).items() if word not in operands} if kind else {}
 
 
 def _values(entry: Entry, option: Option, prefix: str, typed: str) -> Found:
     if option.choices:
         return {prefix + each: "" for each in option.choices}
-    if _slurms(entry) not in ABOUT:
+    if _slurm_command(entry) not in ABOUT:
         return {}
     kinds = _OF_OPTIONS | ({"--nodes": "nodes"} if entry.path == ("sinfo",) else {})  # for others it is how many
     return _listed(next((kinds[name] for name in option.names if name in kinds), None), prefix, typed)
@@ -110,7 +112,7 @@ def _values(entry: Entry, option: Option, prefix: str, typed: str) -> Found:
 def _listed(kind: str | None, prefix: str, typed: str) -> Found:
     """The next of a list with commas."""
     head, comma, _ = typed.rpartition(",")
-    return {prefix + head + comma + word: about for word, about in names.of(kind).items()} if kind else {}
+    return {prefix + head + comma + word: about for word, about in names_of(kind).items()} if kind else {}
 
 
 def _of_scontrol(operands: list[str], last: str) -> Found:
@@ -128,7 +130,7 @@ def _of_scontrol(operands: list[str], last: str) -> Found:
         case ["show"]:
             return dict.fromkeys(ENTITIES, "")
         case ["show", entity]:
-            return _listed(next((kind for kind in names.KINDS if kind.startswith(entity.lower())), None), "", last)
+            return _listed(next((kind for kind in KINDS if kind.startswith(entity.lower())), None), "", last)
         case [keyword, *_] if find(keyword, JOB_COMMANDS):
             return _listed("jobs", "", last)
     return {}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 
-__all__ = ["KINDS", "of"]
+__all__ = ["KINDS", "names_of"]
 
 KINDS = ("jobs", "nodes", "partitions")
 PATIENCE_S = 3.0
@@ -13,7 +13,7 @@ _PLAIN = re.compile(r"[\w.+-]+")
 """What may be put on a command line as it is."""
 
 
-def of(kind: str) -> dict[str, str]:
+def names_of(kind: str) -> dict[str, str]:
     """Names, each with a few words about it; none where no controller answers. Root is offered everybody's jobs."""
     from flurm.client.connection import configured
     from flurm.client.errors import NotSetUp, Refused
