@@ -17,7 +17,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import cgroups, private_dirs, processes, scratch, task
+from flurm.node import beside_tasks, cgroups, private_dirs, processes, scratch
 from flurm.node.cgroups import StepGroup
 from flurm.node.ending import Ending
 from flurm.node.meter import Reading
@@ -99,7 +99,7 @@ class ExternStep(StepManager):
         if self.plan["display"]:
             number, authority = self.plan["display"]["number"], str(scratch.authority_of(self.plan, 0))
             with contextlib.suppress(OSError):
-                task.as_user(self.plan, None, partial(scratch.variables_for_display, self.plan, 0))
+                beside_tasks.as_user(self.plan, None, partial(scratch.variables_for_display, self.plan, 0))
         return Served(Who.OWNER, lambda: wire.numbers(number) + wire.text(authority))
 
     def _adopt(self, pid: int) -> bytes:

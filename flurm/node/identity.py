@@ -15,6 +15,7 @@ from typing import Any
 
 from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
+from flurm.node.task_files import ESLURMD_SETUP_ENVIRONMENT_ERROR, SetupError
 from flurm.portable import files, kernel
 
 __all__ = [
@@ -65,7 +66,12 @@ def let_go(*kept: int) -> None:
 
 
 def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
-    """Takes this process, while it is root's, into the job's control group, folders, CPUs and limits."""
+    """Takes this process, while it is root's, into the job's control group, folders, CPUs and limits.
+
+    Raises SetupError where the job is to be kept from devices, and there is no control group to do that.
+    """
+    if plan.get("denied") and cgroup is None:
+        raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
     reset_signals()
     set_oom_score(0)
     kernel.leave_keyring()

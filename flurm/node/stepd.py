@@ -26,7 +26,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import cgroups, processes, scratch, spool, starter, task
+from flurm.node import beside_tasks, cgroups, processes, scratch, spool, starter, task
 from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.course import Course
@@ -240,13 +240,12 @@ class StepManager:
 
     def _run_epilog(self, child: Child) -> None:
         """Runs the site's TaskEpilog, as the job's user, before what the task left behind is killed."""
-        if not task.epilogs_of(self.plan):
+        if not beside_tasks.epilogs_of(self.plan):
             return
         own = child.plan.get("environment", {}) | {"TMPDIR": child.tmpdir}
+        epilogs = partial(beside_tasks.run_epilogs, self.plan, own, child.stderr)
         try:
-            self.epilog_pid = task.as_user(
-                self.plan, self.cgroup, partial(task.run_epilogs, self.plan, own, child.stderr), child.stderr
-            )
+            self.epilog_pid = beside_tasks.as_user(self.plan, self.cgroup, epilogs, child.stderr)
         except OSError as error:
             self._log(f"TaskEpilog: {error.strerror}")
         while self.epilog_pid and not self.ending.is_defied:
@@ -262,7 +261,7 @@ class StepManager:
         if self.unkillable or self._has_children():
             self.unkillable = True
             if programs.get("unkillable"):
-                task.spawn_detached(programs["unkillable"], self.plan)
+                beside_tasks.spawn_detached(programs["unkillable"], self.plan)
         self.meter.finish([child.pid for child in self.tasks], self.cgroup)
         if kills := self.ending.oom_kills():
             step = f"StepId={self.plan['job_id']}.{self.plan['step']}"
@@ -280,7 +279,7 @@ class StepManager:
         """Has the step's scratch folder removed. Nothing is killed meanwhile, also of a step that was cancelled."""
         until_s = time.monotonic() + SWEEP_S
         with contextlib.suppress(OSError):
-            task.as_user(self.plan, None, partial(scratch.sweep, self.plan))
+            beside_tasks.as_user(self.plan, None, partial(scratch.sweep, self.plan))
         while self._has_children() and time.monotonic() < until_s:
             self.loop.serve(200)
         self._kill_the_rest()
@@ -337,5 +336,5 @@ class StepManager:
         stderr = self.tasks[0].stderr
         if stderr >= 0 and time.monotonic() >= self.mute_until_s:
             with contextlib.suppress(OSError):
-                if not task.say(self.plan, stderr, data):
+                if not beside_tasks.say(self.plan, stderr, data):
                     self.mute_until_s = time.monotonic() + MUTE_S

@@ -11,8 +11,8 @@ socket that this execution closes, one JSON object a message:
     {"begins": true}      all is ready for the program, or for the site's TaskProlog before it
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
 
-A plain batch script goes the same way without a fork of Python, where the `starter` is built.
-Standard library only.
+A plain batch script goes the same way without a fork of Python, where the `starter` is built. The manager's
+other children are in `beside_tasks`. Standard library only.
 """
 
 from __future__ import annotations
@@ -22,12 +22,7 @@ import errno
 import json
 import os
 import re
-import select
-import signal
 import socket
-import subprocess
-import sys
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NoReturn, Protocol
 
@@ -39,19 +34,17 @@ from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
-from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
+from flurm.node.task_files import ESLURMD_SETUP_ENVIRONMENT_ERROR, SetupError, complain, make_tmpdir, open_files
 from flurm.node.terminal import take_as_own
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
-ESLURMD_SETUP_ENVIRONMENT_ERROR = 4014
 ESLURMD_FORK_FAILED = 4019
 MESSAGE_BYTES = 65536
 Streams = tuple[int, int, int]
 """Open files for a task to read and write: input, output, error output; -1: it opens its own."""
 NO_STREAMS = (-1, -1, -1)
 _MOST_TEXT = 4096
-_SAY_PATIENCE_S = 1.0
 
 
 class Plugins(Protocol):
@@ -93,95 +86,122 @@ def spawn(
             raise
         if pid == 0:
             ours.close()
-            _be_the_task(plan, own, cgroup, theirs, streams, plugins)
+            _Task(plan, own, theirs, plugins).run(cgroup, streams)
         _close((*streams, own.get("pmi", -1)))
     return pid, ours
 
 
-def _be_the_task(
-    plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None, manager: socket.socket, streams: Streams,
-    plugins: Plugins | None,
-) -> NoReturn:  # fmt: skip
-    stage, status = "setup", 1
-    program, speaker = "", speaker_of(plan)
-    try:
+class _Task:
+    """The child between its fork and its program. It never returns to its manager's code."""
+
+    def __init__(
+        self, plan: dict[str, Any], own: dict[str, Any], manager: socket.socket, plugins: Plugins | None
+    ) -> None:
+        self.plan, self.own, self.manager, self.plugins = plan, own, manager, plugins
+        self.stage, self.program = "setup", ""
+        """How far it has come, and what it tries to execute: for the case that it gets no further."""
+
+    def run(self, cgroup: StepGroup | None, streams: Streams) -> NoReturn:
+        """Becomes its program, or tells why not."""
+        status = 1
+        try:
+            self._leave_manager(streams)
+            self._enter_job(cgroup)
+            environment = self._open_files(streams)
+            environment = self._settle_in(environment)
+            self._execute(*self._begin(environment))
+        except SetupError as error:
+            _fail(self.manager, error.stage, str(error), wait_status=error.wait_status, slurm_rc=error.slurm_rc)
+        except OSError as error:
+            status = (error.errno or 1) & 0xFF
+            message = _describe(self.stage, self.program, error)
+            complain(2, message, speaker_of(self.plan))
+            _fail(self.manager, self.stage, message)
+        except BaseException as error:
+            _fail(self.manager, self.stage, repr(error))
+        finally:
+            os._exit(status)
+
+    def _leave_manager(self, streams: Streams) -> None:
+        """Takes a process group of its own, and closes what is not the task's."""
+        own = self.own
         if own.get("has_terminal"):
             take_as_own(streams[0])
         else:
             os.setpgid(0, 0)
-        if plugins:
-            plugins.let_go()
+        if self.plugins:
+            self.plugins.let_go()
         else:
-            let_go(manager.fileno(), *{*streams, own.get("pmi", -1)} - {-1})
+            let_go(self.manager.fileno(), *{*streams, own.get("pmi", -1)} - {-1})
         if "pmi" in own:
             os.set_inheritable(own["pmi"], True)
-        _enter(plan, cgroup)
-        bind_cpus(own.get("cpu_ids", []))
-        stage = "identity"
-        become_user(plan, for_good=plugins is None)
-        stage = "io"
-        if "tasks" not in plan:
-            _await_go(manager)
-        environment = plan["environment"] | own.get("environment", {})
+
+    def _enter_job(self, cgroup: StepGroup | None) -> None:
+        enter_job(self.plan, cgroup)
+        bind_cpus(self.own.get("cpu_ids", []))
+        self.stage = "identity"
+        become_user(self.plan, for_good=self.plugins is None)
+
+    def _open_files(self, streams: Streams) -> dict[str, str]:
+        """Returns its environment, with the TMPDIR that could be had."""
+        self.stage = "io"
+        plan, own, speaker = self.plan, self.own, speaker_of(self.plan)
+        is_script = "tasks" not in plan
+        if is_script:
+            _await_go(self.manager)
+        environment: dict[str, str] = plan["environment"] | own.get("environment", {})
         open_files(plan, own, streams, speaker)
         if own.get("labelled"):
-            _tell(manager, {"labeller": label_files(own["label"], own["labelled"])})
+            _tell(self.manager, {"labeller": label_files(own["label"], own["labelled"])})
         if "TMPDIR" in environment:
             environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
-        _tell(manager, {"opened": environment.get("TMPDIR", "")}, 2)
-        if "tasks" in plan:
-            _await_go(manager)
-        if plugins:
-            stage = "spank"
-            plugins.privileged(environment)
-        if own.get("notice"):
-            os.write(2, f"{own['notice'].format(pid=os.getpid())}\n".encode())
-        environment |= _grant_wishes(plan, own)
-        stage = "login"
-        if plan["login"]:
-            environment = _login(plan, manager) | environment
-        stage = "exec"
-        _tell(manager, {"begins": True})
+        _tell(self.manager, {"opened": environment.get("TMPDIR", "")}, 2)
+        if not is_script:
+            _await_go(self.manager)
+        return environment
+
+    def _settle_in(self, environment: dict[str, str]) -> dict[str, str]:
+        """The environment with what plugins, srun's wishes and the user's login add to it."""
+        if self.plugins:
+            self.stage = "spank"
+            self.plugins.privileged(environment)
+        if notice := self.own.get("notice"):
+            os.write(2, f"{notice.format(pid=os.getpid())}\n".encode())
+        environment |= _grant_wishes(self.plan, self.own)
+        self.stage = "login"
+        return _login(self.plan, self.manager) | environment if self.plan["login"] else environment
+
+    def _begin(self, environment: dict[str, str]) -> tuple[list[str], dict[str, str]]:
+        """Tells that the job has begun, and has plugins and prologs run: the words that plugins put before the command,
+        and the environment that is left. The manager waits for neither."""
+        self.stage = "exec"
+        _tell(self.manager, {"begins": True})
         environment["SLURM_TASK_PID"] = str(os.getpid())
-        programs, before = plan.get("programs", {}), []
-        if plugins:
-            manager.close()
-            before = plugins.unprivileged(environment)
-        for name, path in (("TaskProlog", programs.get("task_prolog")), ("--task-prolog", plan.get("task_prolog"))):
+        plan, before = self.plan, []
+        if self.plugins:
+            self.manager.close()
+            before = self.plugins.unprivileged(environment)
+        prologs = {"TaskProlog": plan.get("programs", {}).get("task_prolog"), "--task-prolog": plan.get("task_prolog")}
+        for name, path in prologs.items():
             if path:
-                manager.close()  # the job has begun: nobody waits for the program itself
+                self.manager.close()
                 environment = _prepared(name, path, plan, environment)
-        command, *arguments = _command(plan, own)
-        command = file_in(command, plan["job_id"], plan["step"], plan["node"])
-        if before:
-            command, arguments = before[0], [*before[1:], command, *arguments]
+        return before, environment
+
+    def _execute(self, before: list[str], environment: dict[str, str]) -> None:
+        plan = self.plan
+        command, *arguments = _command(plan, self.own)
+        argv = [*before, file_in(command, plan["job_id"], plan["step"], plan["node"]), *arguments]
         if plan.get("container"):
-            (command, *arguments), environment = _in_container(plan, own, [command, *arguments], environment)
-        program = find_program(command, environment)
-        os.execve(program, [program, *arguments], environment)  # noqa: S606 the user's, as in Slurm
-    except SetupError as error:
-        _fail(manager, error.stage, str(error), wait_status=error.wait_status, slurm_rc=error.slurm_rc)
-    except OSError as error:
-        status = (error.errno or 1) & 0xFF
-        message = _describe(stage, program, error)
-        complain(2, message, speaker)
-        _fail(manager, stage, message)
-    except BaseException as error:
-        _fail(manager, stage, repr(error))
-    finally:
-        os._exit(status)
+            argv, environment = _in_container(plan, self.own, argv, environment)
+        self.program = find_program(argv[0], environment)
+        os.execve(self.program, [self.program, *argv[1:]], environment)  # noqa: S606 the user's, as in Slurm
 
 
 def _await_go(manager: socket.socket) -> None:
     """A script waits until the spool knows of it, a task of srun for the others; neither outlives its manager here."""
     if not receive_message(manager, 16)[0]:
         os._exit(1)
-
-
-def _enter(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
-    if plan.get("denied") and cgroup is None:
-        raise SetupError("cgroup", "it cannot be kept to its devices", slurm_rc=ESLURMD_SETUP_ENVIRONMENT_ERROR)
-    enter_job(plan, cgroup)
 
 
 def _grant_wishes(plan: dict[str, Any], own: dict[str, Any]) -> dict[str, str]:
@@ -279,80 +299,6 @@ def _prepared(name: str, path: str, plan: dict[str, Any], environment: dict[str,
         complain(2, f"{name} failed status={status}", speaker)
         os._exit(status)
     return orders.environment
-
-
-def epilogs_of(plan: dict[str, Any]) -> list[str]:
-    """What is to be run after a task: srun's --task-epilog, then the site's TaskEpilog."""
-    return [path for path in (plan.get("task_epilog"), plan.get("programs", {}).get("task_epilog")) if path]
-
-
-def as_user(plan: dict[str, Any], cgroup: StepGroup | None, work: Callable[[], object], *kept: int) -> int:
-    """Has a child do some work in the job, with its identity and these open files; returns its process number."""
-    pid = fork()
-    if pid == 0:
-        try:
-            let_go(*kept)
-            _enter(plan, cgroup)
-            become_user(plan)
-            os.chdir("/tmp")  # noqa: S108 the user's, as in Slurm
-            work()
-        finally:
-            os._exit(0)
-    return pid
-
-
-def run_epilogs(plan: dict[str, Any], own: dict[str, str], stderr: int) -> None:
-    """Runs those of a task, whose own variables and error output these are; for `as_user`."""
-    os.dup2(stderr, 2)
-    with contextlib.suppress(OSError, ValueError):
-        os.chdir(plan["work_dir"])
-    for path in epilogs_of(plan):
-        _run_epilog(path, plan, plan["environment"] | own)
-
-
-def _run_epilog(path: str, plan: dict[str, Any], environment: dict[str, str]) -> None:
-    try:
-        task_programs.run_task_epilog(path, environment, plan["programs"]["slurm_conf"])
-    except OSError as error:
-        complain(2, f"TaskEpilog {path} cannot be executed: {error.strerror}", speaker_of(plan))
-
-
-def say(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
-    """Has a child with the user's identity say something in the job's error output. A pipe that nobody reads keeps that
-    child waiting, and its manager for a second at most: then it is False."""
-    reader, writer = os.pipe()
-    try:
-        pid = fork()
-        if pid == 0:
-            try:
-                let_go(stderr, writer)
-                become_user(plan)
-                os.write(stderr, data)
-            finally:
-                os._exit(0)
-    finally:
-        os.close(writer)
-        ended = select.select([reader], [], [], _SAY_PATIENCE_S)[0]
-        os.close(reader)
-    if not ended:
-        os.kill(pid, signal.SIGKILL)
-    return bool(ended)
-
-
-def spawn_detached(program: str, plan: dict[str, Any]) -> None:
-    """Starts the site's UnkillableStepProgram as this process's user; nobody waits for it."""
-    environment = {"SLURM_JOB_ID": str(plan["job_id"]), "SLURM_STEP_ID": plan["step"]}
-    try:
-        subprocess.Popen(
-            [program],
-            env=environment,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.DEVNULL,
-            stderr=subprocess.DEVNULL,
-            start_new_session=True,
-        )
-    except OSError as error:
-        print(f"flurm stepd: UnkillableStepProgram {program}: {error.strerror}", file=sys.stderr, flush=True)
 
 
 def _describe(stage: str, program: str, error: OSError) -> str:

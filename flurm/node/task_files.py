@@ -14,6 +14,7 @@ from typing import Any
 __all__ = ["SetupError", "complain", "enter_directory", "make_folder_of", "make_tmpdir", "open_files", "writing"]
 
 IO_SETUP_FAILED = 4021
+ESLURMD_SETUP_ENVIRONMENT_ERROR = 4014
 _FALLBACK_DIR = "/tmp"  # noqa: S108 the user's, as in Slurm
 
 

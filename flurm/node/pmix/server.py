@@ -20,7 +20,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from flurm.node import scratch, task
+from flurm.node import beside_tasks, scratch, task
 from flurm.node.cgroups import StepGroup
 from flurm.node.loop import Loop
 from flurm.node.pmix.fences import Hub, Line
@@ -39,7 +39,7 @@ class PmixServer:
         self._loop, self._give_up, self._tasks = loop, give_up, len(plan["tasks"])
         self._channel, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         with theirs:
-            self.pid = task.as_user(plan, cgroup, partial(_serve, plan, theirs), theirs.fileno())
+            self.pid = beside_tasks.as_user(plan, cgroup, partial(_serve, plan, theirs), theirs.fileno())
         loop.watch(self._channel.fileno(), select.POLLIN, self._hear)
 
     @property

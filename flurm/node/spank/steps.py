@@ -21,7 +21,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from flurm.node import identity, processes, task
+from flurm.node import beside_tasks, identity, processes, task
 from flurm.node.cgroups import StepGroup
 from flurm.node.child import Child
 from flurm.node.ending import Ending
@@ -235,7 +235,7 @@ class StepWithPlugins(StepManager):
 
         until_s = time.monotonic() + _LAST_WORDS_S
         with contextlib.suppress(OSError):
-            self.epilog_pid = task.as_user(self.plan, self.cgroup, write)
+            self.epilog_pid = beside_tasks.as_user(self.plan, self.cgroup, write)
         while self.epilog_pid and time.monotonic() < until_s:
             self._serve(200)
 
