@@ -5,7 +5,7 @@ from __future__ import annotations
 from actors.node_daemon import messages as m
 from actors.node_daemon.usage import gathered
 from flurm.node.spec import StepEnded, StepKey
-from protocol.constants import NO_VAL, JobStateFlag, MessageType, NodeStateFlag
+from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, MessageType, NodeStateFlag
 from protocol.messages.common import StepId
 from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
@@ -13,7 +13,6 @@ from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
 from protocol.nothing_left import NOTHING_LEFT
 
-_BATCH_STEP = 0xFFFFFFFB
 _SIGKILL = 9
 
 
@@ -26,7 +25,7 @@ def batch_complete(ended: m.Ended, node_name: str) -> m.Report:
         job_id=event.key.job_id,
         job_rc=event.wait_status,
         slurm_rc=event.slurm_rc,
-        step_id=StepId(job_id=event.key.job_id, step_id=_BATCH_STEP, step_het_comp=NO_VAL),
+        step_id=StepId(job_id=event.key.job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL),
         user_id=NOTHING_LEFT if ended.nothing_left else ended.uid,
         node_name=node_name,
     )

@@ -32,7 +32,7 @@ from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
 from flurm.node.spank import wishes
 from flurm.node.spec import EXTERN_STEP, SignalTarget
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
-from protocol.constants import JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
+from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -47,7 +47,6 @@ from protocol.messages.nodes import RebootRequest
 from protocol.messages.steps import StepPids, StepStat
 from protocol.nothing_left import ENDS_AT_ONCE
 
-BATCH_STEP = 0xFFFFFFFB
 RESUME = 1
 LONGEST_NOTICE = 1 << 14
 """Characters of a message to a job; the rest is left out."""

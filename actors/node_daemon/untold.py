@@ -16,7 +16,8 @@ from typing import Any
 
 from actors.node_daemon import messages as m
 from flurm.node import spool
-from flurm.node.spec import ESLURMD_FORK_FAILED, StepEnded, StepFailedToStart, StepKey, TasksTold
+from flurm.node.error_numbers import ESLURMD_FORK_FAILED
+from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold
 from flurm.otp import Sender
 
 __all__ = ["Untold"]

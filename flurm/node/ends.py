@@ -10,9 +10,10 @@ import msgspec
 import structlog
 
 from flurm.node import processes, spool
+from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.extern_step import kill_logins
 from flurm.node.meter import Reading
-from flurm.node.spec import ESLURMD_FORK_FAILED, StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
+from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold, Usage
 from flurm.node.step_socket import remove_if_dead
 from flurm.portable.machine import boot_id
 

@@ -15,7 +15,8 @@ from typing import Any
 
 from flurm.node import private_dirs
 from flurm.node.cgroups import StepGroup
-from flurm.node.task_files import ESLURMD_SETUP_ENVIRONMENT_ERROR, SetupError
+from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
+from flurm.node.task_files import SetupError
 from flurm.portable import files, kernel
 
 __all__ = [

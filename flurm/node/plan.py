@@ -13,8 +13,9 @@ import msgspec
 
 from flurm.config.oci import runtime_in
 from flurm.node import environment, filenames, scratch
+from flurm.node.error_numbers import ESLURMD_UID_NOT_FOUND
 from flurm.node.login import LOGIN_PATIENCE_S
-from flurm.node.spec import ESLURMD_UID_NOT_FOUND, LaunchSpec, OpenMode
+from flurm.node.spec import LaunchSpec, OpenMode
 from flurm.node.srun_spec import SrunSpec
 
 DEFAULT_UMASK = 0o022

@@ -28,13 +28,6 @@ NO_VAL = 0xFFFFFFFE
 MEM_PER_CPU = 1 << 63
 """Set in a memory request that counts per CPU and not per node."""
 
-ESLURMD_IO_ERROR = 4021
-"""Wait status that Slurm reports where a job's input or output could not be opened (seen as exit code 0:53)."""
-
-ESLURMD_FORK_FAILED = 4019
-ESLURMD_PROLOG_FAILED = 4022
-ESLURMD_UID_NOT_FOUND = 4005
-
 
 class OpenMode(enum.IntEnum):
     """How an existing output file is opened."""

@@ -27,6 +27,7 @@ from typing import Any
 
 from flurm.node import task
 from flurm.node.child import Child
+from flurm.node.error_numbers import ESLURMD_IO_ERROR
 from flurm.node.pmi import PmiServer
 from flurm.node.stepd import OUT_OF_MEMORY, StepManager
 from flurm.node.streams import Streams
@@ -36,7 +37,6 @@ from protocol.io_packets import PacketType
 
 __all__ = ["SrunStep"]
 
-IO_ERROR = 4021
 TOGETHER_S = 0.1
 """So long tasks that have ended wait for others, for srun to be told of them in one message."""
 REST_S = 5.0
@@ -110,9 +110,9 @@ class SrunStep(StepManager):
         """Why no task is to begin, 0 where all are ready."""
         failure = next((child.failure for child in self.tasks if child.failure is not None), None)
         if failure is None:
-            return IO_ERROR if self._is_off() else 0
+            return ESLURMD_IO_ERROR if self._is_off() else 0
         print(f"flurm stepd: {self.plan['name']}: {failure['error']}", file=sys.stderr, flush=True)
-        return failure.get("slurm_rc") or IO_ERROR
+        return failure.get("slurm_rc") or ESLURMD_IO_ERROR
 
     def _streams_of(self, child: Child, local: int) -> task.Streams:
         """The ends of pipes that a task has for what is in no file."""

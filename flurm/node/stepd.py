@@ -31,6 +31,7 @@ from flurm.node.child import Child
 from flurm.node.control import Control
 from flurm.node.course import Course
 from flurm.node.ending import Ending
+from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter, Reading
 from flurm.node.step_socket import StepSocket
@@ -147,8 +148,7 @@ class StepManager:
             started = self.tries_starter and starter.spawn(self.plan, child.plan, self.cgroup)
             child.follow(*(started or task.spawn(self.plan, child.plan, self.cgroup, streams)))
         except OSError as error:
-            rc = task.ESLURMD_FORK_FAILED
-            child.failure = {"stage": "fork", "error": str(error), "wait_status": 256, "slurm_rc": rc}
+            child.failure = {"stage": "fork", "error": str(error), "wait_status": 256, "slurm_rc": ESLURMD_FORK_FAILED}
         else:
             assert child.channel is not None
             self.loop.watch(child.channel.fileno(), select.POLLIN, partial(self._hear, child))

@@ -29,17 +29,17 @@ from typing import Any, NoReturn, Protocol
 from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
 from flurm.node.cgroups import StepGroup
+from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
 from flurm.node.identity import become_user, enter_job, fork, let_go
 from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
 from flurm.node.multi_prog import command_of
-from flurm.node.task_files import ESLURMD_SETUP_ENVIRONMENT_ERROR, SetupError, complain, make_tmpdir, open_files
+from flurm.node.task_files import SetupError, complain, make_tmpdir, open_files
 from flurm.node.terminal import take_as_own
 from flurm.portable.kernel import bind_cpus
 from flurm.portable.sockets import message_pair, receive_message, send_message
 
-ESLURMD_FORK_FAILED = 4019
 MESSAGE_BYTES = 65536
 Streams = tuple[int, int, int]
 """Open files for a task to read and write: input, output, error output; -1: it opens its own."""

@@ -11,10 +11,10 @@ import contextlib
 import os
 from typing import Any
 
+from flurm.node.error_numbers import ESLURMD_IO_ERROR
+
 __all__ = ["SetupError", "complain", "enter_directory", "make_folder_of", "make_tmpdir", "open_files", "writing"]
 
-IO_SETUP_FAILED = 4021
-ESLURMD_SETUP_ENVIRONMENT_ERROR = 4014
 _FALLBACK_DIR = "/tmp"  # noqa: S108 the user's, as in Slurm
 
 
@@ -106,4 +106,4 @@ def _open(role: str, path: str, flags: int) -> int:
         return os.open(path, flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
     except (OSError, ValueError) as error:
         message = f"Could not open {role} file {path}: {getattr(error, 'strerror', None) or error}"
-        raise SetupError("io", message, wait_status=IO_SETUP_FAILED) from error
+        raise SetupError("io", message, wait_status=ESLURMD_IO_ERROR) from error

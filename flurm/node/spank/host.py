@@ -30,6 +30,7 @@ from typing import Any
 
 from flurm.node import identity, private_dirs, task
 from flurm.node.cgroups import StepGroup
+from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED, SLURM_PLUGIN_NAME_INVALID
 from flurm.node.meter import Meter
 from flurm.node.spank.library import Context
 from flurm.node.spank.stack import Stack, Voice
@@ -40,8 +41,6 @@ from protocol.spank import OPTION_PREFIX, without_options
 
 __all__ = ["Host"]
 
-PLUGIN_FAILED, EXECVE_FAILED = 1011, 4020
-"""What Slurm reports where init has failed, and where a later hook has before the tasks were let go."""
 _UMASK = 0o022
 
 
@@ -91,12 +90,12 @@ class Host:
         if plan.get("private"):
             private_dirs.enter(plan.pop("private"))
         if not (stack.load(plan["spank"]["plugins"], plan["programs"]["slurm_conf"]) and stack.call("init")):
-            return self._fail("init", 0 if stack.blames_the_job() else PLUGIN_FAILED)
+            return self._fail("init", 0 if stack.blames_the_job() else SLURM_PLUGIN_NAME_INVALID)
         inherited = {name: value for name, value in environment.items() if name.startswith(OPTION_PREFIX)}
         stack.give_all(inherited | plan["spank"]["options"])
         plan["environment"] = self._scene.environment = without_options(environment)
         if not stack.call("init_post_opt"):
-            return self._fail("init_post_opt", PLUGIN_FAILED)
+            return self._fail("init_post_opt", SLURM_PLUGIN_NAME_INVALID)
         os.dup2(self._speech, 2)
         os.close(self._speech)
         stack.listen("user", Voice(2, name=f"{self._speaker}: "))
@@ -109,7 +108,7 @@ class Host:
                 goes_on = self._stack.call("user_init")
             if not goes_on:
                 self._stack.complain("spank_user failed.")
-                return self._fail("user_init", EXECVE_FAILED)
+                return self._fail("user_init", ESLURMD_EXECVE_FAILED)
         self._tell({"ready": True})
         return True
 
@@ -148,7 +147,7 @@ class Host:
             try:
                 pid, channel = task.spawn(self._plan, own, self._cgroup, streams, inside)
             except OSError:
-                return self._fail("fork", task.ESLURMD_FORK_FAILED)
+                return self._fail("fork", ESLURMD_FORK_FAILED)
             with channel:
                 self._tell({"pid": pid}, channel.fileno())
             pids.append(pid)
@@ -158,7 +157,7 @@ class Host:
             self._scene.task = facts
             if not self._stack.call("task_post_fork"):
                 self._stack.complain(f"spank task {facts['local_id']} post-fork failed")
-                return self._fail("task_post_fork", EXECVE_FAILED)
+                return self._fail("task_post_fork", ESLURMD_EXECVE_FAILED)
         self._tell({"ready": True})
         return True
 

@@ -25,8 +25,9 @@ from flurm.node import beside_tasks, identity, processes, task
 from flurm.node.cgroups import StepGroup
 from flurm.node.child import Child
 from flurm.node.ending import Ending
+from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED
 from flurm.node.meter import Reading
-from flurm.node.spank.host import EXECVE_FAILED, Host
+from flurm.node.spank.host import Host
 from flurm.node.srun_step import SrunStep
 from flurm.node.stepd import StepManager
 from flurm.node.task_files import open_files
@@ -107,7 +108,7 @@ class StepWithPlugins(StepManager):
             self._speech, speaker = os.pipe()
             self._host.pid = identity.fork()
         except OSError:
-            self._heard |= {"fails": "fork", "slurm_rc": task.ESLURMD_FORK_FAILED}
+            self._heard |= {"fails": "fork", "slurm_rc": ESLURMD_FORK_FAILED}
             return False
         if self._host.pid == 0:
             try:
@@ -254,7 +255,7 @@ class SrunStepWithPlugins(StepWithPlugins, SrunStep):
     def _failure(self) -> dict[str, Any]:
         """srun is told no other way that its tasks are not launched."""
         failure = super()._failure()
-        return failure | {"slurm_rc": failure["slurm_rc"] or EXECVE_FAILED}
+        return failure | {"slurm_rc": failure["slurm_rc"] or ESLURMD_EXECVE_FAILED}
 
     def _launch_error(self) -> int:
         self._hear_speech()

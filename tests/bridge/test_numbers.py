@@ -1,0 +1,59 @@
+"""The core and the managers of steps do without `protocol`, and repeat some of its numbers: both say the same."""
+
+import pytest
+
+from flurm.config import show_fields
+from flurm.core.jobs import lifecycle, step_ends
+from flurm.core.places import wanted
+from flurm.core.policy import terms
+from flurm.core.records import enums, record, steps, triggers
+from flurm.node import error_numbers, spec, stepd
+from protocol import constants, field_constants
+from protocol.dbd_constants import QosFlag
+from protocol.errno import Errno
+
+
+@pytest.mark.parametrize(
+    ("ours", "on_the_wire"),
+    [
+        (enums.JobFlag, constants.JobStateFlag),
+        (enums.NodeState, constants.NodeState),
+        (enums.NodeFlag, constants.NodeStateFlag),
+        (enums.PartitionState, constants.PartitionState),
+        (triggers.TriggerKind, field_constants.TriggerType),
+        (triggers.TriggerResource, field_constants.TriggerResource),
+    ],
+)
+def test_states_flags_and_events_have_the_numbers_of_the_wire(ours, on_the_wire):
+    numbers = {name: each.value for name, each in ours.__members__.items() if name != "NONE"}
+    assert numbers == {name: on_the_wire[name].value for name in numbers}
+
+
+def test_states_of_jobs_have_the_numbers_of_the_wire():
+    other_names = {"COMPLETED": "COMPLETE", "OUT_OF_MEMORY": "OOM"}
+    for state in enums.JobState:
+        assert constants.JobState(state).name in (state.name, other_names.get(state.name))
+
+
+@pytest.mark.parametrize(
+    ("module", "source", "names"),
+    [
+        (error_numbers, Errno, [name for name in vars(error_numbers) if name.isupper()]),
+        (spec, constants, ["BATCH_STEP", "EXTERN_STEP", "NO_VAL", "MEM_PER_CPU"]),
+        (show_fields, constants, ["NO_VAL16", "NO_VAL", "INFINITE", "MEM_PER_CPU"]),
+        (step_ends, constants, ["EXTERN_STEP"]),
+        (wanted, constants.JobFlag, ["SPREAD_JOB", "USE_MIN_NODES"]),
+        (terms, QosFlag, ["DENY_LIMIT", "OVER_PART_QOS", "NO_DECAY", "USAGE_FACTOR_SAFE", "RELATIVE"]),
+        (stepd, lifecycle, ["OUT_OF_MEMORY"]),
+    ],
+)
+def test_one_name_is_one_number(module, source, names):
+    assert {name: getattr(module, name) for name in names} == {name: getattr(source, name) for name in names}
+
+
+def test_numbers_that_the_core_has_names_of_its_own_for():
+    assert record.UNLIMITED == constants.INFINITE
+    assert steps.INTERACTIVE == constants.INTERACTIVE_STEP
+    assert wanted.ENFORCE_BINDING == constants.JobFlag.GRES_ENFORCE_BIND
+    assert wanted.DISABLE_BINDING == constants.JobFlag.GRES_DISABLE_BIND
+    assert lifecycle._OF_PLUGINS == (Errno.SLURM_PLUGIN_NAME_INVALID, Errno.ESLURMD_EXECVE_FAILED)
