@@ -67,7 +67,24 @@ def make_plan(
     spec = complete_user(spec)
     submitted = environment.read_submitted(spec.environment)
     variables = environment.batch_environment(spec, node_name, working_cluster, programs.slurm_conf)
-    stdout = filenames.expand(filenames.stdout_pattern(spec), spec, host)
+    return {
+        **common_plan(spec, submitted, node_name, cgroup_root, programs),
+        "arguments": list(spec.argv[1:]),
+        "environment": spec.sight.inherited(variables) | spec.sight.variables[0],
+        "job_memory_mib": spec.memory_mib,
+        "login": submitted.wants_login,
+        "work_dir": spec.work_dir or "/tmp",  # noqa: S108 the user's, as in Slurm
+        "stdin": filenames.expand(spec.std_in or "/dev/null", spec, host),
+        "stdout": filenames.expand(filenames.stdout_pattern(spec), spec, host),
+        "stderr": filenames.expand(spec.std_err, spec, host) if spec.std_err else None,
+    }
+
+
+def common_plan(
+    spec: LaunchSpec | SrunSpec, submitted: environment.Submitted, node_name: str, cgroup_root: str,
+    programs: StepPrograms,
+) -> dict[str, Any]:  # fmt: skip
+    """What the plans of all kinds of steps say alike: whose the step is, what it may use, what the site wants."""
     return {
         "name": spec.key.name,
         "job_id": spec.job_id,
@@ -79,28 +96,20 @@ def make_plan(
         "uid": spec.uid,
         "gid": spec.gid,
         "gids": list(spec.gids),
-        "arguments": list(spec.argv[1:]),
-        "environment": spec.sight.inherited(variables) | spec.sight.variables[0],
         "denied": list(spec.sight.denied),
-        "job_memory_mib": spec.memory_mib,
-        "login": submitted.wants_login,
         "limits": submitted.limits,
         "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
-        "work_dir": spec.work_dir or "/tmp",  # noqa: S108 the user's, as in Slurm
-        "stdin": filenames.expand(spec.std_in or "/dev/null", spec, host),
-        "stdout": stdout,
-        "stderr": filenames.expand(spec.std_err, spec, host) if spec.std_err else None,
         "append": spec.open_mode is OpenMode.APPEND or (programs.appends and spec.open_mode is OpenMode.DEFAULT),
         "cpu_ids": list(spec.cpu_ids),
         "memory_mib": spec.memory_mib,
         "cgroup_root": cgroup_root,
         "programs": msgspec.structs.asdict(programs),
-        **container_of(spec.container, programs),
+        **_container(spec.container, programs),
         **({"spank": spec.spank} if spec.spank else {}),
     }
 
 
-def container_of(bundle: str, programs: StepPrograms) -> dict[str, Any]:
+def _container(bundle: str, programs: StepPrograms) -> dict[str, Any]:
     """What a plan has whose tasks run in a container (see `containers`)."""
     if not bundle:
         return {}

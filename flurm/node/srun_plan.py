@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 
 from flurm.node import environment, filenames, scratch
-from flurm.node.plan import DEFAULT_UMASK, StepPrograms, complete_user, container_of
-from flurm.node.spec import LaunchSpec, OpenMode
+from flurm.node.plan import StepPrograms, common_plan, complete_user
+from flurm.node.spec import LaunchSpec
 from flurm.node.srun_spec import PmiAddress, SrunSpec
 from protocol.stdio import decode_init, encode_init
 
@@ -28,58 +28,24 @@ def make_srun_plan(
     """The plan of a step of srun on this node; raises `LaunchRefusedError` where this daemon may not run it."""
     spec = complete_user(spec)
     submitted = environment.read_submitted(spec.environment)
-    srun, names = (
-        spec.srun,
-        filenames.names_in(spec.job_id, spec.step_id, spec.user_name, submitted.variables, spec.node_id),
-    )
+    names = filenames.names_in(spec.job_id, spec.step_id, spec.user_name, submitted.variables, spec.node_id)
     return {
-        "name": spec.key.name,
-        "job_id": spec.job_id,
+        "scratch": (spec.pmix or spec.display) and scratch.new_name(),  # first: a container brings its own
+        **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "het_job_id": spec.het_job_id,
-        "step": spec.key.step,
-        "node": node_name,
         "node_id": spec.node_id,
-        "user": spec.user_name,
-        "home": spec.home,
-        "shell": spec.shell,
-        "uid": spec.uid,
-        "gid": spec.gid,
-        "gids": list(spec.gids),
         "environment": spec.sight.inherited(_environment(spec, submitted, node_name, programs.slurm_conf)),
-        "denied": list(spec.sight.denied),
         "job_memory_mib": spec.job_memory_mib,
         "login": False,
-        "limits": submitted.limits,
-        "umask": DEFAULT_UMASK if submitted.umask is None else submitted.umask,
         "work_dir": spec.work_dir,
-        "append": spec.open_mode is OpenMode.APPEND or (programs.appends and spec.open_mode is OpenMode.DEFAULT),
-        "cpu_ids": list(spec.cpu_ids),
-        "memory_mib": spec.memory_mib,
-        "cgroup_root": cgroup_root,
-        "programs": msgspec.structs.asdict(programs),
         "argv": list(spec.argv),
         "is_multi_prog": spec.is_multi_prog,
         "task_prolog": spec.task_prolog,
         "task_epilog": spec.task_epilog,
         "tasks": [_task(spec, names, local, host, node_name) for local in range(len(spec.task_ids))],
         "mem_bind": spec.mem_bind and msgspec.structs.asdict(spec.mem_bind),
-        "scratch": (spec.pmix or spec.display) and scratch.new_name(),
         "display": spec.display and msgspec.structs.asdict(spec.display),
-        **container_of(spec.container, programs),
-        **({"spank": spec.spank} if spec.spank else {}),
-        "srun": {
-            "host": srun.host,
-            "io_port": srun.io_port,
-            "resp_port": srun.resp_port,
-            "version": srun.version,
-            "opening": base64.b64encode(srun.opening).decode(),
-            "is_unbuffered": spec.is_unbuffered,
-            "pmi": spec.pmi and _pmi(spec, spec.pmi, node_name),
-            "pmix": spec.pmix and msgspec.structs.asdict(spec.pmix),
-            "terminal": spec.terminal and msgspec.structs.asdict(spec.terminal),
-            "kills_on_bad_exit": spec.kills_on_bad_exit,
-            "grace_s": spec.kill_wait_s,
-        },
+        "srun": _srun(spec, node_name),
     }
 
 
@@ -87,6 +53,24 @@ def opening_for(plan: dict[str, Any], version: int, key: bytes | str | None) -> 
     """What an sattach is told first: the same as srun, in its own version and with its own key."""
     told = decode_init(base64.b64decode(plan["srun"]["opening"]))
     return encode_init(msgspec.structs.replace(told, version=version, io_key=key))
+
+
+def _srun(spec: SrunSpec, node_name: str) -> dict[str, Any]:
+    """Where srun listens, and what it wants of the step's manager."""
+    srun = spec.srun
+    return {
+        "host": srun.host,
+        "io_port": srun.io_port,
+        "resp_port": srun.resp_port,
+        "version": srun.version,
+        "opening": base64.b64encode(srun.opening).decode(),
+        "is_unbuffered": spec.is_unbuffered,
+        "pmi": spec.pmi and _pmi(spec, spec.pmi, node_name),
+        "pmix": spec.pmix and msgspec.structs.asdict(spec.pmix),
+        "terminal": spec.terminal and msgspec.structs.asdict(spec.terminal),
+        "kills_on_bad_exit": spec.kills_on_bad_exit,
+        "grace_s": spec.kill_wait_s,
+    }
 
 
 def _environment(spec: SrunSpec, submitted: environment.Submitted, node_name: str, slurm_conf: str) -> dict[str, str]:
