@@ -19,7 +19,8 @@ import msgspec
 import structlog
 
 from actors.accounting.environment import AccountingEnvironment
-from actors.net.listener import Arrival, send_all
+from actors.net.listener import Arrival
+from actors.net.sockets import send_all
 from flurm.accounting.desk import Desk
 from flurm.accounting.keeper import Keeper
 from flurm.bridge.configure import slurm_user_id

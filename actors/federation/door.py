@@ -10,7 +10,8 @@ from typing import NamedTuple
 import structlog
 
 from actors.environment import ControllerEnvironment
-from actors.net.listener import Arrival, send_all
+from actors.net.listener import Arrival
+from actors.net.sockets import send_all
 from flurm.bridge.federation.contacts import Contact
 from flurm.core.outcome import is_super_user
 from flurm.net.persistent import TurnedDown

@@ -1,11 +1,10 @@
-"""Listening sockets that many connection handlers serve, and the connections that have not yet sent a whole frame.
+"""Listening sockets that many connection handlers serve.
 
 Each handler waits for the sockets itself: the kernel wakes one of them for a new connection, and that one accepts it,
 reads the request, and serves it. No bytes and no requests pass between threads. A client that has not sent its frame
-within `PATIENCE_S`, or at once when no other handler is idle, is parked: a thread of the listener watches all parked
-connections together and wakes a handler when a frame is complete. A slow or silent connection so costs a descriptor and
-nothing else; there may be `max_connections` of them, and the oldest go first when more come. All requests together
-hold at most `max_request_memory` bytes: beyond, the connection that holds most is closed.
+within `PATIENCE_S`, or at once when no other handler is idle, is parked (park.py), and a handler is woken when its
+frame is complete. All requests together hold at most `max_request_memory` bytes: beyond, the connection that holds most
+is closed.
 
 That is how flurmd and flurmdbd serve; the controller's handlers have no threads to wait with (reception.py).
 
@@ -16,46 +15,31 @@ sockets stay open and clients wait in their backlog.
 from __future__ import annotations
 
 import contextlib
-import select
 import socket
 import threading
 import time
 from collections import deque
-from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 import msgspec
 import structlog
 
 from actors.net.forwarding import Forwarded, ForwardedConnection
+from actors.net.park import DROPPED, MEMORY, OVERSIZED, TRUNCATED, Park, Partial
 from actors.net.request_memory import Account, RequestMemory, largest
+from actors.net.sockets import accepted, bound, received
 from flurm.portable.sockets import ignore_callers
-from flurm.portable.waiting import FOR_ONE, ONCE, Bell, Poller, poller
-from flurm.threads import helper, step_aside
+from flurm.portable.waiting import FOR_ONE, Bell, Poller, poller
 from protocol.errors import DecodeError
-from protocol.frame import FrameReader
 
 BACKLOG = 4096
 FIRST_READ = 65_536
 LARGE_READ = 1 << 20
 IDLE_S = 60.0
 PATIENCE_S = 0.02
-NEWCOMER_S = 0.2
-"""So long a client may take for the first byte of its request to count as one who waits for an answer."""
 LEAVE_POLL_S = 0.005
-SWEEP_S = 1.0
 
 log = structlog.get_logger(__name__)
-
-
-OVERSIZED, TRUNCATED, TIMED_OUT, DISPLACED, MEMORY = DROPPED = (
-    "oversized",
-    "truncated",
-    "timed_out",
-    "displaced",
-    "memory",
-)
-"""Announced too much, ended inside a request, took too long, went to make room for others, or held too many bytes."""
 
 
 class Arrival(NamedTuple):
@@ -77,19 +61,6 @@ class Counters(msgspec.Struct):
     frames: int = 0
     dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROPPED, 0))
     """Connections that were closed without a request, by why."""
-
-
-class Partial(Account):
-    """A connection whose frame is not complete, and the bytes it holds until its request is served."""
-
-    __slots__ = ("began_s", "peer", "reader", "socket")
-
-    def __init__(self, connection: socket.socket, peer: tuple[str, int], limit: int) -> None:
-        super().__init__()
-        self.socket = connection
-        self.peer = peer
-        self.reader = FrameReader(limit)
-        self.began_s = time.monotonic()
 
 
 class Listener:
@@ -116,7 +87,7 @@ class Listener:
         self._idle = 0
         self._closed = self._leaving = False
         self._open = threading.Event()
-        self._sockets = {each.fileno(): each for each in _bound(host, range(port, port + ports))}
+        self._sockets = {each.fileno(): each for each in bound(host, range(port, port + ports))}
         self._listens = False
         if waits:
             self._listen()
@@ -191,7 +162,7 @@ class Listener:
         """Park the connections that wait in the backlog."""
         for _ in range(BACKLOG):
             try:
-                connection, peer = _accepted(listening)
+                connection, peer = accepted(listening)
             except OSError:
                 return
             self.counters.accepted += 1
@@ -268,7 +239,7 @@ class Listener:
     def _accept(self, listening: socket.socket) -> Arrival | None:
         """Accept one connection and wait a moment for its request, unless nobody else could take the next one."""
         try:
-            connection, peer = _accepted(listening)
+            connection, peer = accepted(listening)
         except (BlockingIOError, InterruptedError):
             return None
         except OSError as error:
@@ -293,7 +264,7 @@ class Listener:
         while True:
             want = min(max(partial.reader.missing, FIRST_READ), LARGE_READ)
             try:
-                data = _received(partial.socket, want, patience_s)
+                data = received(partial.socket, want, patience_s)
                 if data and not self._make_room(partial, len(data)):
                     return None
                 if data:
@@ -341,154 +312,3 @@ class Listener:
             self.dropped(partial, TRUNCATED, reason)
         else:
             self._park.drop(partial)
-
-
-def _received(connection: socket.socket, most: int, patience_s: float) -> bytes:
-    """What is there, or comes soon. A socket with a timeout would take two system calls for each read and write."""
-    try:
-        return connection.recv(most, socket.MSG_DONTWAIT)
-    except BlockingIOError:
-        if not patience_s:
-            raise
-    waiter = select.poll()
-    waiter.register(connection, select.POLLIN)
-    waiter.poll(patience_s * 1000)
-    return connection.recv(most, socket.MSG_DONTWAIT)
-
-
-def _bound(host: str, ports: Iterable[int]) -> list[socket.socket]:
-    """Sockets that have the ports, and do not listen yet. Raises OSError.
-
-    `::` stands for every address, of IPv4 too.
-    """
-    bound: list[socket.socket] = []
-    try:
-        for port in ports:
-            each = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
-            bound.append(each)
-            each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-            if each.family == socket.AF_INET6:
-                each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
-            each.setblocking(False)
-            each.bind((host, port))
-    except OSError:
-        for each in bound:
-            each.close()
-        raise
-    return bound
-
-
-def _accepted(listening: socket.socket) -> tuple[socket.socket, tuple[str, int]]:
-    """A new connection and whom it is from; an IPv4 address looks the same on every socket. Raises OSError."""
-    connection, (host, port, *_) = listening.accept()
-    return connection, (host.removeprefix("::ffff:"), port)
-
-
-class Park:
-    """The connections that have not sent a whole frame, watched by one thread."""
-
-    def __init__(self, listener: Listener, most: int, idle_s: float) -> None:
-        self.partials: dict[int, Partial] = {}
-        self._listener = listener
-        self._most = most
-        self._idle_s = idle_s
-        self._epoll = poller()
-        self._closed = False
-        self._guard = threading.Lock()
-        self._thread = helper("waits for whole requests", self._run)
-        self._thread.start()
-
-    def add(self, partial: Partial) -> None:
-        """Watch a connection."""
-        with self._guard:
-            fd = partial.socket.fileno()
-            if fd < 0:  # dropped by another thread meanwhile
-                return
-            again = fd in self.partials
-            self.partials[fd] = partial
-            self._watch(fd, partial, again)
-        if len(self.partials) > self._most:
-            self.drop_oldest()
-
-    def _watch(self, file: int, partial: Partial, again: bool) -> None:
-        (self._epoll.modify if again else self._epoll.register)(file, ONCE)
-
-    def _unwatch(self, file: int) -> None:
-        self._epoll.unregister(file)
-
-    def forget(self, partial: Partial) -> None:
-        """Watch it no longer."""
-        with self._guard:
-            if self.partials.pop(partial.socket.fileno(), None) is not None:
-                self._unwatch(partial.socket.fileno())
-
-    def drop(self, partial: Partial) -> None:
-        """Watch it no longer and close it."""
-        self.forget(partial)
-        self._listener.memory.release(partial)
-        with self._guard:
-            partial.socket.close()
-
-    def drop_oldest(self) -> None:
-        """Make room: of several threads that do, each drops another connection."""
-        with self._guard:
-            fd = next(iter(self.partials), None)
-            oldest = self.partials.pop(fd) if fd is not None else None
-            if oldest is not None:
-                self._unwatch(oldest.socket.fileno())
-        if oldest is not None:
-            self._listener.dropped(oldest, DISPLACED, f"{self._most} connections wait already")
-
-    def has_newcomers(self) -> bool:
-        """Whether somebody has connected a moment ago and not yet sent anything."""
-        since_s = time.monotonic() - NEWCOMER_S
-        return any(partial.began_s > since_s for partial in self.partials.copy().values())
-
-    def close(self) -> None:
-        """Drop everything and end the thread."""
-        self._closed = True
-        self._thread.join(2 * SWEEP_S)
-        for partial in list(self.partials.values()):
-            self.drop(partial)
-        self._epoll.close()
-
-    def _read(self, partial: Partial) -> None:
-        if not partial.closed and (frame := self._listener.read(partial)) is not None:
-            self._listener.completed(partial, frame)
-
-    def _run(self) -> None:
-        swept_s = time.monotonic()
-        while not self._closed:
-            for fd, _ in self._epoll.poll(SWEEP_S):
-                if (partial := self.partials.get(fd)) is not None:
-                    self._read(partial)
-            now_s = time.monotonic()
-            if now_s - swept_s >= SWEEP_S:
-                swept_s = now_s
-                self._sweep(now_s)
-
-    def _sweep(self, now_s: float) -> None:
-        """Drop connections that have been incomplete for too long."""
-        for partial in list(self.partials.values()):
-            if now_s - partial.began_s >= self._idle_s:
-                self._listener.dropped(partial, TIMED_OUT, f"no whole request in {self._idle_s:g} s")
-
-
-def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float) -> None:
-    """Send a reply to a client that may read slowly. Raises OSError when it takes longer than `timeout_s`.
-
-    A small reply fits into the socket's buffer and costs one system call.
-    """
-    total = sum(map(len, parts))
-    try:
-        sent = connection.sendmsg(parts, (), socket.MSG_DONTWAIT)
-    except BlockingIOError:
-        sent = 0
-    if sent == total:
-        return
-    step_aside()
-    connection.settimeout(timeout_s)
-    for part in parts:
-        if sent < len(part):
-            connection.sendall(memoryview(part)[sent:])
-        sent = max(0, sent - len(part))

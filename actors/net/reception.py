@@ -11,7 +11,8 @@ import threading
 from functools import partial as bound
 from typing import Any
 
-from actors.net.listener import Arrival, Listener, Park, Partial
+from actors.net.listener import Arrival, Listener
+from actors.net.park import Park, Partial
 from flurm.otp.ports import ProcessPort
 from flurm.otp.runtime.turns import Turns
 

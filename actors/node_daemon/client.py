@@ -12,7 +12,8 @@ from collections.abc import Callable, Sequence
 
 import structlog
 
-from actors.net.listener import Arrival, Listener, send_all
+from actors.net.listener import Arrival, Listener
+from actors.net.sockets import send_all
 from actors.node_daemon.exchange import Response
 from actors.node_daemon.lingering import Lingering
 from protocol.auth import Authority, Identity
