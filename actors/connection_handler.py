@@ -20,10 +20,12 @@ import structlog
 from actors.accounting.session import admit
 from actors.environment import ControllerEnvironment
 from actors.federation.door import is_of_a_sibling, welcome
+from actors.net.asking_managers import Ask, Asking
+from actors.net.exchange import Exchange, Refusal, Reply
 from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival
 from actors.net.reception import SERVE, Reception
-from actors.net.serving import CALL_TIMEOUT_S, Ask, Asking, Exchange, NotInCharge, Refusal, Reply, Service
+from actors.net.serving import CALL_TIMEOUT_S, NotInCharge, Service
 from actors.net.sockets import send_all
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (

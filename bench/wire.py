@@ -28,7 +28,8 @@ from typing import Any
 import msgspec
 from immutables import Map
 
-from actors.net.serving import Exchange, Service
+from actors.net.exchange import Exchange
+from actors.net.serving import Service
 from actors.published import Published
 from actors.surroundings import Surroundings
 from bench import clib, sched_pass

@@ -1,24 +1,16 @@
 """How a frame becomes an answer: authenticate, decode, route, encode.
 
 One `Service` is shared by all connection handlers; it holds no state of a request. Reads are answered here, from the
-published cluster. Writes become a call to the manager that owns them, and the handler waits for the commit.
-
-Handlers run by turns on one thread (`flurm.otp.Dispatcher`). So whatever calls a manager is a generator: it yields an
-`Ask`, and goes on when the handler sends it the answer or throws the error in. Whatever else may wait or take long
-steps aside first, and has the thread to itself then.
+published cluster. Writes become a call to the manager that owns them, and the handler waits for the commit
+(asking_managers.py).
 
 Writes come in through the door (door.py); when too many stand there, or a manager has too many messages waiting, the
 client is told to come again.
-
-What a peer does wrong ends in `Refusal`, with the reply that Slurm's daemons give where they give one: a credential
-that does not hold gets an authentication error, everything else a closed connection.
 """
 
 from __future__ import annotations
 
 import errno
-from collections.abc import Generator
-from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import msgspec
 import structlog
@@ -27,14 +19,16 @@ from actors import backlog
 from actors import messages as m
 from actors.handing_over import Failing
 from actors.net import routing
+from actors.net.asking_managers import RESTART_POLL_S, Asking, ask, await_process, pause
 from actors.net.buffer_script import BufferScript, has_a_say
 from actors.net.door import Door
+from actors.net.exchange import Exchange, Framer, Refusal, Reply
 from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.handler_pool import HandlerPool
 from actors.net.job_submit import Chain
-from actors.surroundings import Clock, Surroundings
+from actors.surroundings import Surroundings
 from flurm.accounting.chronicle.deeds import ACTIONS
-from flurm.bridge import replies
+from flurm.bridge import calls, replies
 from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import rerouted
@@ -44,31 +38,22 @@ from flurm.bridge.jobs.hooks import Verdict
 from flurm.bridge.orders import Notify, Order, ReadAccounts
 from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
-from flurm.bridge.requests import By, Refused, find, refusal
+from flurm.bridge.requests import By, Refused, Request, find, refusal
 from flurm.bridge.shown.nodes import Load
 from flurm.core.commands import Ordered
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
-from flurm.otp import NoProcess, Overloaded, SystemPort
+from flurm.otp import Overloaded, SystemPort
 from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFull
 from flurm.threads import step_aside
 from protocol.auth import CredentialError, Identity, credential_id
-from protocol.codec import encode_body, message_name
-from protocol.constants import HeaderFlag, MessageType
+from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.frame import Frame, decode_frame, frame_parts
-from protocol.messages import (
-    NodeRegistration,
-    ReturnCode,
-    ReturnCodeText,
-    WillRunResponse,
-)
-from protocol.schema import Record
-from protocol.versions import NEWEST, Version, is_supported
+from protocol.frame import Frame, decode_frame
+from protocol.messages import NodeRegistration, ReturnCodeText, WillRunResponse
+from protocol.versions import Version, is_supported
 
 CALL_TIMEOUT_S = 30.0
-RESTART_TIMEOUT_S = 5.0
-RESTART_POLL_S = 0.01
 APPLIED_POLL_S = 0.001
 LOOKED_AT_S = 0.5
 """So long whoever wants an allocation waits for the scheduler's first look before he is told that he has to wait."""
@@ -77,36 +62,9 @@ KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
 BRIEF_BYTES = 65_536
 """A longer request takes a while to check and to decode."""
-_NO_CREDENTIAL = int(HeaderFlag.NO_AUTH_CRED)
 _NO_OBJECTION = Verdict()
 
 log = structlog.get_logger(__name__)
-
-
-Reply = tuple[bytes, bytes]
-"""A reply frame: everything before its body, and the body."""
-
-
-class Ask(NamedTuple):
-    """A call that the handler is to make."""
-
-    manager: str
-    request: m.Request | m.Confirm
-
-
-T = TypeVar("T")
-Asking: TypeAlias = Generator[Ask, Any, T]
-"""Work that asks managers on its way to a result."""
-
-
-class Refusal(Exception):
-    """A request that is not served; `reply` is what the peer is told, None for a silent close."""
-
-    def __init__(self, kind: str, detail: str, reply: Reply | None = None) -> None:
-        super().__init__(f"{kind}: {detail}")
-        self.kind = kind
-        self.detail = detail
-        self.reply = reply
 
 
 class NotInCharge(Exception):
@@ -125,37 +83,6 @@ class LeadershipLost(Exception):
         self.unavailable = unavailable
 
 
-class Exchange(msgspec.Struct):
-    """One request on its way."""
-
-    frame: Frame
-    identity: Identity
-    record: Record | None
-    peer: tuple[str, int]
-    data: bytes = b""
-    """The frame's bytes, to be forwarded."""
-    request_id: str = ""
-    """Names the request, which may come twice: sent again by another controller (forwarding.py), or by somebody who has
-    recorded it. What it changes is changed once (flurm.core.answers)."""
-    is_forwarded: bool = False
-    may_pass_on: bool = True
-    """Whether it may be given to another controller."""
-    verdict: Verdict | None = None
-    """What job submit plugins said of it; they are asked once."""
-    job_id: int = 0
-    """The job that it has made or was to change, for its span."""
-
-    @property
-    def name(self) -> str:
-        """The request's name in Slurm's words."""
-        return message_name(self.frame.msg_type)
-
-    @property
-    def message(self) -> str | None:
-        """What job submit plugins have to tell its sender."""
-        return self.verdict.message if self.verdict is not None else None
-
-
 class Service:
     """Everything that serving a frame needs and that outlives a handler."""
 
@@ -169,6 +96,7 @@ class Service:
         """Whether handlers live to pass on what managers have answered."""
         self.door = Door(max(handlers_max - KEPT_FREE, 1))
         self._authority = env.authority
+        self._framer = Framer(env.authority, env.clock)
         self._request_ids = env.request_ids
         self._forwarder = env.forwarder
         self.hooks = Chain()
@@ -182,7 +110,7 @@ class Service:
         frame = decode_frame(data, is_request=True)
         if not is_supported(frame.version):
             raise Refusal(
-                "version", f"protocol version {frame.version:#x} is not spoken here", self._bad_version(frame)
+                "version", f"protocol version {frame.version:#x} is not spoken here", self._framer.bad_version(frame)
             )
         if forwarded is not None:
             identity = Identity(forwarded.uid, forwarded.gid)
@@ -204,7 +132,7 @@ class Service:
         try:
             return self._authority.identify(frame, self._clock.time(), peer[0])
         except CredentialError as error:
-            reply = self._return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
+            reply = self._framer.return_code(frame, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
             raise Refusal(type(error).__name__, str(error), reply) from error
 
     def answer(self, exchange: Exchange, system: SystemPort) -> Asking[Reply | None]:
@@ -227,8 +155,8 @@ class Service:
             except LeadershipLost as lost:  # whoever leads next knows by the request's id what has become of it
                 begun = begun or lost.unavailable.reason is RejectReason.LEADERSHIP_LOST
                 if self._clock.monotonic() > deadline_s:
-                    return None if begun else self._return_code(exchange.frame, _errno_of(lost.unavailable))
-                _sleep(self._clock, RESTART_POLL_S)
+                    return None if begun else self._framer.return_code(exchange.frame, _errno_of(lost.unavailable))
+                pause(self._clock, RESTART_POLL_S)
 
     def _is_mine(self, exchange: Exchange) -> bool:
         """Whether this controller answers: the one in charge answers everything, the others what they know as well."""
@@ -252,9 +180,9 @@ class Service:
                 log.warning("nobody is in charge", message=exchange.name, uid=identity.uid)
                 if (begun or error.begun) and find(exchange.frame.msg_type).by is By.IN_CHARGE:
                     return Answer(True)
-                return Answer(True, self._return_code(exchange.frame, replies.STANDBY))
+                return Answer(True, self._framer.return_code(exchange.frame, replies.STANDBY))
             except TooLong:  # clients of 22.05 would ask the second controller again and again
-                return Answer(True, self._return_code(exchange.frame, errno_of_unavailable("TOO_LARGE")))
+                return Answer(True, self._framer.return_code(exchange.frame, errno_of_unavailable("TOO_LARGE")))
 
     def _confirm(self, exchange: Exchange, system: SystemPort) -> Asking[None]:
         """Before a read that must be current: make sure that this controller still leads, and has applied all that was
@@ -262,30 +190,54 @@ class Service:
         if self._forwarder is None or find(exchange.frame.msg_type).by is not By.SURE:
             return
         with self.pool.waiting(system):
-            sure = yield from _ask(CONFIRMS, m.Confirm(), system, self._clock)
+            sure = yield from ask(CONFIRMS, m.Confirm(), system, self._clock)
             if isinstance(sure, Reject) and sure.reason is RejectReason.BUSY:
                 raise Overloaded(CONFIRMS, len(self.door))
             if isinstance(sure, Reject):
                 raise LeadershipLost(m.Unavailable(RejectReason.NOT_LEADER, sure.detail))
             deadline_s = self._clock.monotonic() + CALL_TIMEOUT_S
             while self.published.cluster_index < sure.index and self._clock.monotonic() < deadline_s:
-                _sleep(self._clock, APPLIED_POLL_S)
+                pause(self._clock, APPLIED_POLL_S)
 
     def _answer_here(self, exchange: Exchange, system: SystemPort) -> Asking[Reply | None]:
         yield from self._confirm(exchange, system)
-        frame, request = exchange.frame, find(exchange.frame.msg_type)
+        frame, record, request = exchange.frame, exchange.record, find(exchange.frame.msg_type)
         if not request.is_brief:
             step_aside()
         context = self._context(exchange)
-        refused = refusal(frame.msg_type, context)
-        if refused is not None:
-            return self._reply(frame, *replies.to_wire(request.form, refused, context))
-        if context.cluster.federation and (elsewhere := rerouted(frame.msg_type, exchange.record, context)):
-            return self._reply(frame, *elsewhere)
+        call = self._objection(exchange, context, system) or self._mapped(exchange, request, context, system)
+        if isinstance(call, Rejected | Done):
+            return self._framer.reply(frame, *replies.to_wire(request.form, call, context))
+        if isinstance(call, tuple) and not isinstance(call, Call):
+            if isinstance(call[1], WillRunResponse):
+                call[1].job_submit_user_msg = exchange.message or call[1].job_submit_user_msg
+            return self._framer.reply(frame, *call)
+        if isinstance(record, NodeRegistration):
+            self.published.loads[record.node_name or ""] = Load(record.cpu_load, record.free_mem)
+        if isinstance(call, Order):
+            step_aside()
+            self._leave_trace(call, context, system)
+            return self._framer.reply(frame, *replies.to_wire(request.form, self.env.control.carry_out(call), context))
+        return (yield from self._have_carried_out(call, exchange, context, system))
+
+    def _objection(self, exchange: Exchange, context: Context, system: SystemPort) -> calls.Answer | Rejected | None:
+        """What comes of a request that its sender may not make, that is another cluster's, or that job submit plugins
+        refuse."""
+        msg_type = exchange.frame.msg_type
+        if (refused := refusal(msg_type, context)) is not None:
+            return refused
+        if context.cluster.federation and (elsewhere := rerouted(msg_type, exchange.record, context)):
+            return elsewhere
         verdict = self._asked_hooks(exchange, context, system)
         if verdict.code:
             text = ReturnCodeText(return_code=verdict.code & 0xFFFFFFFF, err_msg=verdict.message)
-            return self._reply(frame, MessageType.RESPONSE_SLURM_RC_MSG, text)
+            return MessageType.RESPONSE_SLURM_RC_MSG, text
+        return None
+
+    def _mapped(
+        self, exchange: Exchange, request: Request, context: Context, system: SystemPort
+    ) -> calls.Answer | calls.Mapped:
+        """What the bridge makes of a request, and after it the site's script for burst buffers."""
         if isinstance(request.function, Refused):
             self.count_refusal("not_served")
             log.warning("request not served", message=exchange.name, uid=exchange.identity.uid)
@@ -296,23 +248,7 @@ class Service:
             step_aside()
             with self.pool.waiting(system):
                 call = self._buffer_script.ask(exchange.record, call, context) or call
-        if isinstance(call, Rejected | Done):
-            return self._reply(frame, *replies.to_wire(request.form, call, context))
-        if isinstance(call, tuple) and not isinstance(call, Call):
-            if isinstance(call[1], WillRunResponse):
-                call[1].job_submit_user_msg = verdict.message or call[1].job_submit_user_msg
-            return self._reply(frame, *call)
-        if isinstance(exchange.record, NodeRegistration):
-            self.published.loads[exchange.record.node_name or ""] = Load(
-                exchange.record.cpu_load, exchange.record.free_mem
-            )
-        if isinstance(call, Order):
-            step_aside()
-            if not isinstance(call, Notify | ReadAccounts):
-                self._leave_trace(call, context, system)
-            outcome = self.env.control.carry_out(call)
-            return self._reply(frame, *replies.to_wire(request.form, outcome, context))
-        return (yield from self._have_carried_out(call, exchange, context, system))
+        return call
 
     def _have_carried_out(
         self, call: Call, exchange: Exchange, context: Context, system: SystemPort
@@ -325,27 +261,27 @@ class Service:
             command = msgspec.structs.replace(command, origin=exchange.peer[0])
         exchange.job_id = getattr(getattr(command, "target", command), "job_id", 0)
         if request.form is Form.NONE:
-            _await_process(call.manager, system, self._clock)
+            await_process(call.manager, system, self._clock)
             backlog.check(system, call.manager)
             system.cast(call.manager, m.Request(command))
             return None
         with self.pool.waiting(system), self.door.admitted(call.manager):
-            reply = yield from _ask(call.manager, m.Request(command), system, self._clock)
+            reply = yield from ask(call.manager, m.Request(command), system, self._clock)
         if isinstance(reply, m.Unavailable):
             if self._forwarder is not None and reply.reason in routing.LEADERSHIP:
                 raise LeadershipLost(reply)
             if reply.reason is RejectReason.BUSY:
                 raise Overloaded(call.manager, len(self.door))
-            return self._return_code(frame, _errno_of(reply))
+            return self._framer.return_code(frame, _errno_of(reply))
         if isinstance(reply, Submitted):
             exchange.job_id = reply.job_id
         if isinstance(reply, StepCreated):  # its place stands in the state as it is now
-            return self._reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
+            return self._framer.reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
         if isinstance(reply, Submitted) and request.form is Form.ALLOCATION:
             return (yield from self._allocation(call.manager, exchange, system))
         if isinstance(reply, Submitted) and exchange.message:
             reply = Submitted(reply.job_id, exchange.message)
-        return self._reply(frame, *replies.to_wire(request.form, reply, context))
+        return self._framer.reply(frame, *replies.to_wire(request.form, reply, context))
 
     def _allocation(self, manager: str, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
         """What srun and salloc hear of a job that they have just submitted."""
@@ -353,12 +289,14 @@ class Service:
         context = self._context(exchange)
         if (withdrawn := allocations.withdrawal(exchange.job_id, context)) is not None:
             with self.pool.waiting(system):
-                yield from _ask(manager, m.Request(withdrawn), system, self._clock)
-            return self._return_code(exchange.frame, Errno.ESLURM_NODES_BUSY)
-        return self._reply(exchange.frame, *allocations.answer(exchange.job_id, context, exchange.message))
+                yield from ask(manager, m.Request(withdrawn), system, self._clock)
+            return self._framer.return_code(exchange.frame, Errno.ESLURM_NODES_BUSY)
+        return self._framer.reply(exchange.frame, *allocations.answer(exchange.job_id, context, exchange.message))
 
     def _leave_trace(self, order: Order, context: Context, system: SystemPort) -> None:
         """Have an order stand in the audit trail; that takes the controller in charge."""
+        if isinstance(order, Notify | ReadAccounts):
+            return
         if self.env.accounts is not None and self.published.in_charge:
             name, details = type(order).__name__, msgspec.structs.asdict(order)
             told = Ordered(context.uid, name, details, now_s=context.now_s, origin=context.peer[0])
@@ -371,7 +309,7 @@ class Service:
             while not allocations.is_decided(self.published.cluster.jobs.get(job_id)):
                 if self._clock.monotonic() > deadline_s:
                     break
-                _sleep(self._clock, APPLIED_POLL_S)
+                pause(self._clock, APPLIED_POLL_S)
 
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
         """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
@@ -402,7 +340,7 @@ class Service:
                 code = Errno.ESLURM_WRITING_TO_FILE
             case _:
                 code = Errno.SLURM_COMMUNICATIONS_SEND_ERROR
-        return self._return_code(exchange.frame, code)
+        return self._framer.return_code(exchange.frame, code)
 
     def count(self, exchange: Exchange, duration_s: float) -> None:
         """Note a served request."""
@@ -439,60 +377,10 @@ class Service:
             authority=self._authority,
         )
 
-    def _reply(self, request: Frame, msg_type: int, body: Record | bytes | None) -> Reply:
-        """A reply frame in the request's version: signed until 22.05, without a credential from 23.02 on."""
-        data = body if isinstance(body, bytes) else encode_body(msg_type, body, request.version)
-        reply = Frame(msg_type, request.version, request.flags & ~_NO_CREDENTIAL, data)
-        if request.version >= Version.V23_02:
-            reply.flags |= _NO_CREDENTIAL
-        else:
-            signer = self._authority.signer_for(request)
-            reply.auth = signer.auth_section(
-                msg_type, data, self._clock.time(), request.sender_uid, version=request.version
-            )
-        return frame_parts(reply)
-
-    def _return_code(self, request: Frame, code: int) -> Reply:
-        return self._reply(request, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
-
-    def _bad_version(self, request: Frame) -> Reply | None:
-        """A peer that is too new may read an answer in our newest version; one that is too old cannot."""
-        if request.version < NEWEST:
-            return None
-        answer = Frame(request.msg_type, NEWEST, 0)
-        return self._return_code(answer, Errno.SLURM_PROTOCOL_VERSION_ERROR)
-
-
-def _ask(manager: str, request: m.Request | m.Confirm, system: SystemPort, clock: Clock) -> Asking[Any]:
-    """Call a manager, one that is just being restarted too: what nobody has taken was certainly not carried out.
-
-    Raises OtpError; of a manager that dies while it has the request nobody knows how far it came.
-    """
-    deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
-    while True:
-        _await_process(manager, system, clock)
-        try:
-            return (yield Ask(manager, request))
-        except NoProcess:
-            if clock.monotonic() > deadline_s:
-                raise
-
 
 def _come_again(version: int) -> int:
     """What has Slurm's commands try again: libslurm itself from 23.02 on, of older ones sbatch, salloc and srun."""
     return int(Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF) if version >= Version.V23_02 else errno.EAGAIN
-
-
-def _await_process(name: str, system: SystemPort, clock: Clock) -> None:
-    """Give the supervisors a moment to bring back a process that is not there."""
-    deadline_s = clock.monotonic() + RESTART_TIMEOUT_S
-    while system.whereis(name) is None and clock.monotonic() < deadline_s:
-        _sleep(clock, RESTART_POLL_S)
-
-
-def _sleep(clock: Clock, seconds: float) -> None:
-    step_aside()
-    clock.sleep(seconds)
 
 
 def _errno_of(unavailable: m.Unavailable) -> int:

@@ -16,7 +16,8 @@ import msgspec
 
 from actors.environment import ControllerEnvironment
 from actors.net import agent, blob_exchange, forwarding
-from actors.net.serving import Asking, Service
+from actors.net.asking_managers import Asking
+from actors.net.serving import Service
 from actors.published import Published
 from flurm.bridge.requests import By, find
 from flurm.config import Config
