@@ -34,6 +34,7 @@ from flurm.otp.runtime.process import Process
 from flurm.raft import events as v
 from flurm.raft.effects import TakeSnapshot
 from flurm.simulation.tree import programs
+from flurm.simulation.tree.faults import Scene
 from flurm.simulation.tree.invariants import Watch
 from flurm.simulation.tree.plan import Fault, Plan
 from flurm.simulation.tree.world import World, _quiet
@@ -177,10 +178,17 @@ def _named(victim: str) -> set[str]:
     return named | {tree.UNNAMED} if "flurm_acceptor_pool" in named else named
 
 
+def _said(world: Scene, fault: Fault) -> None:
+    system = world.controllers[fault.target].system
+    if system is not None:
+        system.beside(partial(_say, system))
+
+
 class RaisingWorld(World):
     """The world, and who raises in it."""
 
     watch: Restarts
+    actions = World.actions | {"said": _said}
 
     def __init__(self, directory: Path, plants: tuple[Plant, ...]) -> None:
         super().__init__(Plan(8, seconds=15, programs=True, faults=STORY), directory)
@@ -225,11 +233,6 @@ class RaisingWorld(World):
     def _begin(self, fault: Fault) -> None:
         super()._begin(fault)
         self.disk_faults = False  # a full disk is no reason for any process to die
-
-    def _do_said(self, fault: Fault) -> None:
-        system = self.controllers[fault.target].system
-        if system is not None:
-            system.beside(partial(_say, system))
 
 
 def _say(system: Any) -> None:

@@ -2,6 +2,7 @@
 
 ``world``        all of it in one run, from a seed and a plan of faults
 ``plan``         plans: what goes wrong and when, made from the seed; and shrinking them
+``faults``       what each kind of fault does
 ``controller``   one controller: a tree of its own, on a machine that may lose power
 ``disk``         the storage code over files whose unsynced writes may be lost
 ``network``      who hears whom, how late and how often; what a controller has in the place of its peers' wire

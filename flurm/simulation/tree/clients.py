@@ -75,7 +75,7 @@ class Client:
             self._list()
         else:
             pool = self.world.known_jobs if random.random() < 0.5 else self.jobs
-            self._change(kind, *random.choice(pool[-12:]))
+            self.change(kind, *random.choice(pool[-12:]))
 
     def _submit(self, name: str, held: bool, cpus: int) -> None:
         record = JobDescription(
@@ -94,7 +94,8 @@ class Client:
             self.world.known_jobs.append((op.job_id, name))
         self._end(op, answer)
 
-    def _change(self, kind: str, job_id: int, name: str) -> None:
+    def change(self, kind: str, job_id: int, name: str) -> None:
+        """Cancel, hold or release a job."""
         op = self._begin(kind, name)
         op.job_id = job_id
         if kind == "cancel":

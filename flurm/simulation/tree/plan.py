@@ -18,6 +18,7 @@ KINDS = {
     "rivals": 3,
 }  # fmt: skip
 """What happens, and how often compared with the others."""
+NODES = ("n1", "n2", "n3", "n4")
 PROCESSES = (
     "flurm_consensus", "flurm_state_manager", "flurm_job_manager", "flurm_node_manager", "flurm_queue_manager",
     "flurm_scheduler_engine",
@@ -60,18 +61,22 @@ class Plan(msgspec.Struct, frozen=True):
         return msgspec.json.decode(text, type=Plan)
 
 
+def controller_names(count: int) -> list[str]:
+    """Of a cluster that has so many."""
+    return [f"c{number}" for number in range(1, count + 1)]
+
+
 def make(seed: int, controllers: int = 3, seconds: float = 300.0, kinds: Sequence[str] = tuple(KINDS)) -> Plan:
     """The plan of a seed: faults over most of the time, the rest for what must come right again."""
     chance = random.Random(f"plan/{seed}")
-    names = [f"c{number}" for number in range(1, controllers + 1)]
-    nodes = [f"n{number}" for number in range(1, 5)]
+    names = controller_names(controllers)
     pause_s = chance.choice((5.0, 10.0, 20.0))
     favourites = chance.sample(list(kinds), min(len(kinds), chance.randint(3, 8)))
     weights = [KINDS[kind] for kind in favourites]
     faults, at_s = [], 3.0
     while (at_s := at_s + chance.expovariate(1 / pause_s)) < seconds - 20:
         kind = chance.choices(favourites, weights)[0]
-        target = chance.choice(nodes if kind.startswith("node") else names)
+        target = chance.choice(NODES if kind.startswith("node") else names)
         other = chance.choice([name for name in names if name != target])
         if kind == "process":
             other = chance.choice(PROCESSES)
