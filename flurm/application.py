@@ -55,6 +55,7 @@ READY_TIMEOUT_S = 60.0
 SERVICE_S = 3.0
 """So long it may take to hear who leads, and to get what was committed meanwhile."""
 SERVICE_POLL_S = 0.01
+GAVE_UP = "the root supervisor gave up"
 
 log = structlog.get_logger(__name__)
 
@@ -227,9 +228,14 @@ class Application:
         take_name("waits for the end")
         while not self._stop.wait(1.0):
             if self.system is not None and self.system.whereis("flurm_sup") is None:
-                self._stop_reason = "the root supervisor gave up"
+                self._stop_reason = GAVE_UP
                 return self._stop_reason
         return self._stop_reason
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether `wait` has returned though nobody wanted that."""
+        return self.failure is not None or self._stop_reason == GAVE_UP
 
     def request_stop(self, reason: str) -> None:
         """Have `wait` return; the caller of `wait` then stops the controller."""

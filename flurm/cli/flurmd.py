@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import signal
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -12,7 +11,8 @@ import click
 
 from actors.node_daemon.application import NodeDaemon
 from flurm.cli.daemons import logs
-from flurm.cli.daemons.daemon import detach, keep_files_from_others, on_signals, stay
+from flurm.cli.daemons.daemon import detach, keep_files_from_others, stay
+from flurm.cli.daemons.serving import serve_node
 from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_argument
 from flurm.collector import spare_the_collector
 from flurm.config import Config, ConfigError, find_file, load
@@ -59,25 +59,10 @@ def main(
     keep_files_from_others()
     spare_the_collector()
     dynamic = dynamic or token is not None
-    if conf and not dynamic:
-        raise click.UsageError("--conf says what a dynamic node is: it needs -Z or --token")
-    try:
-        dynamic_node(conf)
-    except ConfigError as error:
-        raise click.UsageError(str(error)) from error
-    path = config_path or find_file()
-    overrides = _overrides(given)
-    of_token: dict[str, object] = {}
+    _check_node_line(conf, dynamic)
     let_caller_go: Callable[..., None] = stay
-
-    def read_config() -> Config:
-        config = load(path, overrides=overrides)
-        is_said = config.controllers or config.slurmd.controllers
-        return config if is_said else load(path, overrides=overrides | of_token)
-
     try:
-        if token is not None:
-            of_token["slurmd.controllers"] = _join(token, path, overrides)
+        read_config = _reader(config_path or find_file(), _overrides(given), token)
         config = read_config()
         if not foreground:
             log_file = log_file or str(Path(config.log_dir) / LOG)
@@ -87,7 +72,7 @@ def main(
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        _run(daemon, streams, let_caller_go)
+        serve_node(daemon, streams, let_caller_go)
     except SpoolHeldError as held:
         click.echo(f"flurmd: {held}", err=True)
         let_caller_go(HELD)
@@ -98,6 +83,29 @@ def main(
     except (ConfigError, OtpError, BadToken, JoinFailed) as error:
         click.echo(f"flurmd: {error}", err=True)
         sys.exit(FAILED)
+
+
+def _check_node_line(conf: str, is_dynamic: bool) -> None:
+    """Raises UsageError for a --conf that is no good."""
+    if conf and not is_dynamic:
+        raise click.UsageError("--conf says what a dynamic node is: it needs -Z or --token")
+    try:
+        dynamic_node(conf)
+    except ConfigError as error:
+        raise click.UsageError(str(error)) from error
+
+
+def _reader(path: str | Path | None, overrides: dict[str, object], token: str | None) -> Callable[[], Config]:
+    """How the configuration is read, now and at every SIGHUP. With a token the node joins first, and has the token's
+    controllers where nobody names others. Raises as `_join`."""
+    of_token: dict[str, object] = {} if token is None else {"slurmd.controllers": _join(token, path, overrides)}
+
+    def read_config() -> Config:
+        config = load(path, overrides=overrides)
+        is_said = config.controllers or config.slurmd.controllers
+        return config if is_said else load(path, overrides=overrides | of_token)
+
+    return read_config
 
 
 def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> list[str]:
@@ -111,23 +119,6 @@ def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> 
     if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name):
         click.echo(f"flurmd: joined cluster {claims.cluster}; its key is in {key}", err=True)
     return list(claims.controllers)
-
-
-def _run(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> None:
-    on_signals(
-        {
-            signal.SIGTERM: daemon.request_stop,
-            signal.SIGINT: daemon.request_stop,
-            signal.SIGHUP: daemon.reconfigure,
-            signal.SIGUSR2: lambda: logs.reopen(log_file),
-        }
-    )
-    try:
-        daemon.start()
-        served()
-        daemon.wait()
-    finally:
-        daemon.stop()
 
 
 def _overrides(given: dict[str, Any]) -> dict[str, object]:

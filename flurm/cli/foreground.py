@@ -7,23 +7,18 @@ import os
 import signal
 import sys
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 import click
 import structlog
 
 from flurm.cli.common import CONTROLLER_LOG, read_config
-from flurm.cli.daemons import logs
+from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
 from flurm.collector import hide_tables
 from flurm.config import ConfigError, find_file
-from flurm.config.records import bracketed
 from flurm.console.log_levels import NAMES
 from flurm.storage.errors import StorageError
-
-if TYPE_CHECKING:
-    from flurm.application import Application
 
 log = structlog.get_logger(__name__)
 
@@ -55,22 +50,12 @@ def command(config_path: Path | None, log_level: str | None) -> None:
         application.start()
     except (StorageError, StartFailed, ConfigError, StartError) as error:
         raise click.ClickException(str(error)) from error
-    on_signals(
-        {
-            signal.SIGTERM: lambda: application.request_stop("SIGTERM"),
-            signal.SIGINT: lambda: application.request_stop("SIGINT"),
-            signal.SIGHUP: application.reconfigure,
-            signal.SIGUSR2: lambda: _reopen_logs(log_file, application),
-        }
-    )
-    host, port = application.listener.address
-    where = {"cluster": config.cluster_name, "address": f"{bracketed(host)}:{port}", "state_dir": config.state_dir}
-    if awaited := application.await_service():
-        log.info("no clients are served yet", waits_for=awaited, **where)
-        said = f"FLURM is up on {bracketed(host)}:{port}, and waits for cluster {config.cluster_name}: {awaited}"
+    serving.obey_signals(application, log_file)
+    name, address = config.cluster_name, serving.address_of(application)
+    if awaited := serving.announce(application, state_dir=config.state_dir):
+        said = f"FLURM is up on {address}, and waits for cluster {name}: {awaited}"
     else:
-        log.info("serving", **where)
-        said = f"FLURM serves cluster {config.cluster_name} on {bracketed(host)}:{port}"
+        said = f"FLURM serves cluster {name} on {address}"
     with contextlib.suppress(OSError):  # a full disk under the log is no reason to end
         click.echo(said, err=True)
     client_conf.link(config)
@@ -81,11 +66,5 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     application.stop()
     if application.failure is not None:
         raise click.ClickException(application.failure)
-    if reason.startswith("the root supervisor"):
+    if application.has_failed:
         sys.exit(1)
-
-
-def _reopen_logs(log_file: logs.LogFile | None, application: Application) -> None:
-    """The controller's log and that of the node daemon which it has brought along."""
-    logs.reopen(log_file)
-    application.reopen_node_log()

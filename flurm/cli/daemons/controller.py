@@ -17,7 +17,7 @@ import structlog
 
 import flurm
 from flurm.application import Application, StartFailed
-from flurm.cli.daemons import logs
+from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import (
     DaemonError,
     PidFile,
@@ -34,7 +34,6 @@ from flurm.collector import hide_tables
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import is_controller_here, load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.munge_key import SYSTEM_KEY, is_key_withheld
-from flurm.config.records import bracketed
 from flurm.otp import StartError
 from flurm.storage.clear import check_alone, clear
 from flurm.storage.errors import StorageError
@@ -137,22 +136,10 @@ def _serve(
         application.start()
     except (StartFailed, StartError) as error:
         raise DaemonError(str(error)) from error
-    on_signals(
-        {
-            signal.SIGTERM: lambda: application.request_stop("SIGTERM"),
-            signal.SIGINT: lambda: application.request_stop("SIGINT"),
-            signal.SIGHUP: application.reconfigure,
-            signal.SIGUSR2: lambda: logs.reopen(log_file),
-        }
-    )
-    host, port = application.listener.address
-    where = {"cluster": config.cluster_name, "address": f"{bracketed(host)}:{port}", "slurm_conf": config.slurm_conf}
-    if awaited := application.await_service():
-        log.info("no clients are served yet", waits_for=awaited, **where)
-    else:
-        log.info("serving", **where)
+    serving.obey_signals(application, log_file)
+    serving.announce(application, slurm_conf=config.slurm_conf)
     served()
     reason = application.wait()
     log.info("stopping", reason=reason)
     application.stop()
-    return 1 if application.failure is not None or reason.startswith("the root supervisor") else 0
+    return 1 if application.has_failed else 0

@@ -29,6 +29,7 @@ from flurm.cli.daemons.daemon import (
     told_to_systemd,
 )
 from flurm.cli.daemons.options import SLURMD, SlurmdOptions, fatal, wait_for_file
+from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.own_names import nodes_here
@@ -95,9 +96,8 @@ def _run(options: SlurmdOptions) -> int:
         take_files=served_files.take if served_files is not None else None,
     )
     try:
-        _serve(daemon, log_file, served)
+        serve_node(daemon, log_file, served)
     finally:
-        daemon.stop()
         pid_file.remove()
     return 0
 
@@ -128,21 +128,6 @@ def _read_again(read_config: Callable[[], Config]) -> Config:
         return read_config()
     except DaemonError as error:
         raise ConfigError(str(error), file=SLURMD) from error
-
-
-def _serve(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> None:
-    """Start the daemon, say so to the caller, and wait for its end."""
-    daemon.start()
-    on_signals(
-        {
-            signal.SIGTERM: daemon.request_stop,
-            signal.SIGINT: daemon.request_stop,
-            signal.SIGHUP: daemon.reconfigure,
-            signal.SIGUSR2: lambda: logs.reopen(log_file),
-        }
-    )
-    served()
-    daemon.wait()
 
 
 def _log_to(options: SlurmdOptions, config: Config) -> logs.LogFile | None:

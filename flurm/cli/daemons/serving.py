@@ -1,0 +1,72 @@
+"""A daemon that serves, whichever command has started it: the signals that it obeys, and what it says of itself."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+import structlog
+
+from flurm.cli.daemons import logs
+from flurm.cli.daemons.daemon import on_signals
+from flurm.config.records import bracketed
+
+if TYPE_CHECKING:  # neither daemon loads the other's code
+    from actors.node_daemon.application import NodeDaemon
+    from flurm.application import Application
+
+__all__ = ["address_of", "announce", "obey_signals", "serve_node"]
+
+log = structlog.get_logger(__name__)
+
+
+def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> None:
+    """Start a node daemon, call `served`, wait for its end and stop it. Raises what its start raises."""
+    on_signals(
+        {
+            signal.SIGTERM: daemon.request_stop,
+            signal.SIGINT: daemon.request_stop,
+            signal.SIGHUP: daemon.reconfigure,
+            signal.SIGUSR2: lambda: logs.reopen(log_file),
+        }
+    )
+    try:
+        daemon.start()
+        served()
+        daemon.wait()
+    finally:
+        daemon.stop()
+
+
+def obey_signals(application: Application, log_file: logs.LogFile | None) -> None:
+    """For a controller that has started."""
+
+    def reopen_logs() -> None:
+        logs.reopen(log_file)
+        application.reopen_node_log()
+
+    on_signals(
+        {
+            signal.SIGTERM: lambda: application.request_stop("SIGTERM"),
+            signal.SIGINT: lambda: application.request_stop("SIGINT"),
+            signal.SIGHUP: application.reconfigure,
+            signal.SIGUSR2: reopen_logs,
+        }
+    )
+
+
+def address_of(application: Application) -> str:
+    """Where a controller listens, as HOST:PORT."""
+    host, port = application.listener.address
+    return f"{bracketed(host)}:{port}"
+
+
+def announce(application: Application, **more: object) -> str:
+    """Log that a controller serves, or what it waits for; returns the latter, nothing where it serves."""
+    where = {"cluster": application.config.cluster_name, "address": address_of(application), **more}
+    if awaited := application.await_service():
+        log.info("no clients are served yet", waits_for=awaited, **where)
+    else:
+        log.info("serving", **where)
+    return awaited
