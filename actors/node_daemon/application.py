@@ -99,13 +99,14 @@ class NodeDaemon:
         self.listener.open()
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
 
-    def wait(self) -> None:
-        """Wait until somebody stops the daemon, or its tree gives up."""
+    def wait(self) -> bool:
+        """Wait until somebody stops the daemon; False where its tree gives up instead."""
         take_name("waits for the end")
         while not self._stop.wait(0.5):
             if self.system is not None and self.system.whereis("flurmd_sup") is None:
                 log.error("the root supervisor gave up")
-                return
+                return False
+        return True
 
     def request_stop(self) -> None:
         """Have `wait` return."""

@@ -72,7 +72,7 @@ def main(
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
-        serve_node(daemon, streams, let_caller_go)
+        sys.exit(serve_node(daemon, streams, let_caller_go))
     except SpoolHeldError as held:
         click.echo(f"flurmd: {held}", err=True)
         let_caller_go(HELD)

@@ -1,10 +1,13 @@
 """The daemon's own processes die, and nobody outside notices."""
 
+import shutil
+import signal
 import time
 
 import pytest
 
 from actors.node_daemon.application import NodeDaemon
+from flurm.cli.daemons import serving
 from flurm.config import load
 from flurm.net import rpc
 from protocol.constants import MessageType
@@ -16,7 +19,7 @@ from tests.node_daemon.controller import PATIENCE_S
 class InProcess(Cluster):
     """The daemon as an object of this process instead of a program."""
 
-    def start(self, *more):
+    def make(self):
         overrides = {
             "munge_key": str(self.key),
             "slurmd.node_name": "n1",
@@ -25,7 +28,10 @@ class InProcess(Cluster):
             "slurmd.controllers": [f"{host}:{port}" for host, port in self.controllers],
         }
         self.daemon = NodeDaemon(lambda: load(self.config, overrides=overrides), bind="127.0.0.1")
-        self.daemon.start()
+        return self.daemon
+
+    def start(self, *more):
+        self.make().start()
 
     def ping(self):
         """Ask until somebody answers."""
@@ -76,3 +82,23 @@ def test_a_running_job_is_reported_whichever_process_crashes_meanwhile(cluster, 
 def test_requests_are_served_again_after_the_pool_of_handlers_was_killed(cluster):
     assert cluster.daemon.system.kill("flurmd_handler_pool")
     assert isinstance(cluster.ping(), PingResponse)
+
+
+@pytest.fixture
+def unstarted(monkeypatch):
+    """A daemon for `serve_node`, and what it has done on signals; this process's own stay as they are."""
+    cluster, actions = InProcess(), {}
+    monkeypatch.setattr(serving, "on_signals", actions.update)
+    yield cluster.make(), actions
+    cluster.controller.close()
+    shutil.rmtree(cluster.place)
+
+
+def test_a_daemon_whose_tree_gives_up_fails_so_that_it_is_started_anew(unstarted):
+    daemon, _ = unstarted
+    assert serving.serve_node(daemon, None, served=lambda: daemon.system.kill("flurmd_sup")) == 1
+
+
+def test_a_daemon_that_is_told_to_end_has_not_failed(unstarted):
+    daemon, actions = unstarted
+    assert serving.serve_node(daemon, None, served=lambda: actions[signal.SIGTERM]()) == 0

@@ -96,10 +96,9 @@ def _run(options: SlurmdOptions) -> int:
         take_files=served_files.take if served_files is not None else None,
     )
     try:
-        serve_node(daemon, log_file, served)
+        return serve_node(daemon, log_file, served)
     finally:
         pid_file.remove()
-    return 0
 
 
 def _reader(options: SlurmdOptions, served_files: ServedFiles | None) -> Callable[[], Config]:

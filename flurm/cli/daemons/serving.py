@@ -21,8 +21,9 @@ __all__ = ["address_of", "announce", "obey_signals", "serve_node"]
 log = structlog.get_logger(__name__)
 
 
-def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> None:
-    """Start a node daemon, call `served`, wait for its end and stop it. Raises what its start raises."""
+def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
+    """Start a node daemon, call `served`, wait for its end and stop it. Returns its exit status, which has it started
+    anew where nobody wanted that end. Raises what its start raises."""
     on_signals(
         {
             signal.SIGTERM: daemon.request_stop,
@@ -34,7 +35,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
     try:
         daemon.start()
         served()
-        daemon.wait()
+        return 0 if daemon.wait() else 1
     finally:
         daemon.stop()
 
