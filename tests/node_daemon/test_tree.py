@@ -3,8 +3,10 @@
 import shutil
 import signal
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+from structlog.testing import capture_logs
 
 from actors.node_daemon.application import NodeDaemon
 from flurm.cli.daemons import serving
@@ -102,3 +104,21 @@ def test_a_daemon_whose_tree_gives_up_fails_so_that_it_is_started_anew(unstarted
 def test_a_daemon_that_is_told_to_end_has_not_failed(unstarted):
     daemon, actions = unstarted
     assert serving.serve_node(daemon, None, served=lambda: actions[signal.SIGTERM]()) == 0
+
+
+def test_a_sighup_during_the_start_is_obeyed_after_it(unstarted, monkeypatch):
+    (daemon, actions), sighups = unstarted, []
+    start = daemon.start
+
+    def disturbed_start():
+        sighups.append(thread.submit(actions[signal.SIGHUP]))
+        start()
+
+    def served():
+        sighups[0].exception(PATIENCE_S)
+        daemon.request_stop()
+
+    monkeypatch.setattr(daemon, "start", disturbed_start)
+    with ThreadPoolExecutor(1) as thread, capture_logs() as logged:
+        serving.serve_node(daemon, None, served)
+    assert "reconfigured" in [each["event"] for each in logged]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import threading
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
@@ -24,16 +25,23 @@ log = structlog.get_logger(__name__)
 def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
     """Start a node daemon, call `served`, wait for its end and stop it. Returns its exit status, which has it started
     anew where nobody wanted that end. Raises what its start raises."""
+    started = threading.Event()
+
+    def reconfigure() -> None:
+        started.wait()
+        daemon.reconfigure()
+
     on_signals(
         {
             signal.SIGTERM: daemon.request_stop,
             signal.SIGINT: daemon.request_stop,
-            signal.SIGHUP: daemon.reconfigure,
+            signal.SIGHUP: reconfigure,
             signal.SIGUSR2: lambda: logs.reopen(log_file),
         }
     )
     try:
         daemon.start()
+        started.set()
         served()
         return 0 if daemon.wait() else 1
     finally:
