@@ -18,6 +18,8 @@ KINDS = {
     "rivals": 3,
 }  # fmt: skip
 """What happens, and how often compared with the others."""
+_OF_ALL = ("split", "lossy", "late", "blackout", "rivals")
+"""Kinds that need no target."""
 NODES = ("n1", "n2", "n3", "n4")
 PROCESSES = (
     "flurm_consensus", "flurm_state_manager", "flurm_job_manager", "flurm_node_manager", "flurm_queue_manager",
@@ -57,8 +59,25 @@ class Plan(msgspec.Struct, frozen=True):
 
     @staticmethod
     def decode(text: str | bytes) -> Plan:
-        """The reverse. Raises msgspec.DecodeError."""
-        return msgspec.json.decode(text, type=Plan)
+        """The reverse. Raises msgspec.DecodeError, also for a fault that there is not, or that strikes nobody."""
+        plan = msgspec.json.decode(text, type=Plan)
+        if plan.controllers < 1:
+            raise msgspec.ValidationError(f"{plan.controllers} controllers: expected 1 or more")
+        for fault in plan.faults:
+            _check(fault, controller_names(plan.controllers))
+        return plan
+
+
+def _check(fault: Fault, controllers: Sequence[str]) -> None:
+    if fault.kind not in KINDS:
+        raise msgspec.ValidationError(f"no fault is called {fault.kind!r}; there are {', '.join(sorted(KINDS))}")
+    targets = _targets(fault.kind, controllers)
+    if fault.target not in targets and (fault.target or fault.kind not in _OF_ALL):
+        raise msgspec.ValidationError(f"{fault.kind} strikes one of {', '.join(targets)}, not {fault.target!r}")
+
+
+def _targets(kind: str, controllers: Sequence[str]) -> Sequence[str]:
+    return NODES if kind.startswith("node") else controllers
 
 
 def controller_names(count: int) -> list[str]:
@@ -76,7 +95,7 @@ def make(seed: int, controllers: int = 3, seconds: float = 300.0, kinds: Sequenc
     faults, at_s = [], 3.0
     while (at_s := at_s + chance.expovariate(1 / pause_s)) < seconds - 20:
         kind = chance.choices(favourites, weights)[0]
-        target = chance.choice(NODES if kind.startswith("node") else names)
+        target = chance.choice(_targets(kind, names))
         other = chance.choice([name for name in names if name != target])
         if kind == "process":
             other = chance.choice(PROCESSES)
