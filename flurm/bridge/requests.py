@@ -106,7 +106,6 @@ def refusal(msg_type: int, context: Context) -> Rejected | None:
 
 
 _EINVAL = errno.EINVAL
-_NOT_BUILT = Refused(Errno.ESLURM_NOT_SUPPORTED, "not built")
 _OF_SIBLINGS = Refused(Errno.ESLURM_ACCESS_DENIED, "siblings alone say this, on a connection that they keep")
 _NO_PERSISTENCE = Refused(_EINVAL, "only siblings and accounting keep connections")
 

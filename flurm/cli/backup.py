@@ -10,7 +10,7 @@ import click
 
 from flurm.accounting.books import Books
 from flurm.accounting.errors import Away
-from flurm.cli.common import NotRunning, alone, ask, evaluate, read_config
+from flurm.cli.common import NotRunning, alone, ask, evaluate, json_option, read_config
 from flurm.cli.daemons.daemon import DaemonError, User
 from flurm.cli.main import config_option
 from flurm.config import Config
@@ -20,7 +20,6 @@ from flurm.storage.errors import StorageError
 CREATE_TIMEOUT_S = 600.0
 
 file_argument = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group(name="backup")

@@ -7,12 +7,11 @@ from typing import Any
 
 import click
 
-from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.common import columns, json_option, read_config, show_result
 from flurm.cli.main import config_option
 
 CHANGE_S = 40.0
 ADD_S = 75.0
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group(name="cluster")

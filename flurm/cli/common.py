@@ -25,6 +25,7 @@ CONTROLLER_LOG = "flurm.log"
 """Where `flurm start` has the controller print, in log_dir."""
 STREAM_TIMEOUT_S = 30.0
 LONGEST_S = 86400
+json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 def read_config(path: Path | None) -> Config:

@@ -7,13 +7,11 @@ from pathlib import Path
 import click
 
 from flurm.cli import join_tokens
-from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.common import columns, json_option, read_config, show_result
 from flurm.cli.main import config_option
 from flurm.node import inventory
 from flurm.node.cards.conf import gres_text, lines_for
 from flurm.node.cards.detect import Machine, detected
-
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group(name="nodes")

@@ -6,10 +6,8 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import read_config, show_result
+from flurm.cli.common import json_option, read_config, show_result
 from flurm.cli.main import config_option
-
-json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
 @click.group(name="scheduler")

@@ -6,7 +6,7 @@ import os
 
 from flurm.bridge.task_lists import as_written, ranges, task_ids
 from flurm.client.texts import amount
-from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag, NodeState
+from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag
 from protocol.hostlist import count, expand
 from protocol.messages import JobInfo
 
@@ -145,8 +145,3 @@ def seconds_left(job: JobInfo, now_s: float) -> int | None:
 def on_node(nodes: str | None, wanted: set[str]) -> bool:
     """Whether a host list has one of the wanted nodes."""
     return bool(nodes) and not wanted.isdisjoint(expand(nodes))
-
-
-def is_future(node_state: int) -> bool:
-    """Whether a node only exists in the configuration."""
-    return node_state & 0xF == NodeState.FUTURE

@@ -56,7 +56,6 @@ MAX_BODY = 1 << 20
 _MAGIC, _VERSION = 0x00606D4B, 4
 _HEADER = Struct(">IBBBI")
 _U32 = Struct(">I")
-_MAXIMUM_TTL = 0xFFFFFFFF
 _BLANKS = " \t\r\n\0"
 
 
