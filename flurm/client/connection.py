@@ -2,12 +2,17 @@
 
 The configuration is that of the nearest cluster (`flurm.config.nearby`). Every controller serves every request, so the
 first one that answers will do.
+
+One that took a request and gave no answer may have carried it out. So the next gets the very same frame, and the
+cluster knows it by its MUNGE credential (`flurm.core.answers`). Other credentials name no request: with them a
+submission that may have been seen goes to nobody else.
 """
 
 from __future__ import annotations
 
 import copy
 import sys
+import time
 from collections.abc import Sequence
 from typing import TypeVar
 
@@ -15,11 +20,12 @@ from flurm.client.credentials import own_credentials
 from flurm.client.errors import STANDBY, CommandError, NotSetUp, Refused
 from flurm.config import Config, ConfigError
 from flurm.config.nearby import load_nearest
-from flurm.net.rpc import Unreachable, call
-from protocol.auth import FrameSigner
+from flurm.net.rpc import NotConnected, Unreachable, send
+from protocol.auth import FrameSigner, Signer
 from protocol.constants import MESSAGE_BOUNDS, MessageType
 from protocol.errno import Errno
 from protocol.errors import EncodeError, ProtocolError
+from protocol.exchange import make_request
 from protocol.messages import BatchScript, DbCluster, JobSbcastCred, ReturnCode, ReturnCodeText, StepCreateResponse
 from protocol.schema import Record
 from protocol.versions import Version
@@ -88,14 +94,20 @@ class Controller:
         One that `version` does not have is sent as the first release has it that knows it.
         """
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
+        request = unanswered = b""
         for each in [address] if address else self.addresses:
             try:
-                answer = call(each, msg_type, record, version=version, signer=self.signer, timeout_s=self.timeout_s)
+                request = unanswered or make_request(msg_type, record, version, self.signer, time.time())
+                answer = send(each, request, timeout_s=self.timeout_s)
             except EncodeError as error:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (Unreachable, ProtocolError) as error:
                 self.is_silent = True
                 self._has_failed(each, error)
+                if not isinstance(error, NotConnected):
+                    if msg_type in _SUBMISSIONS and not isinstance(self.signer, Signer):
+                        break
+                    unanswered = request
                 continue
             self.is_silent = False
             if isinstance(answer.body, ReturnCode | ReturnCodeText):
@@ -138,6 +150,12 @@ class Controller:
 
 _NOT_SHOWN = (BatchScript, JobSbcastCred, StepCreateResponse)
 """Answers that are passed on byte for byte."""
+_SUBMISSIONS = (
+    MessageType.REQUEST_SUBMIT_BATCH_JOB,
+    MessageType.REQUEST_SUBMIT_BATCH_HET_JOB,
+    MessageType.REQUEST_RESOURCE_ALLOCATION,
+    MessageType.REQUEST_HET_JOB_ALLOCATION,
+)
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 

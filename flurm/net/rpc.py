@@ -21,6 +21,10 @@ class Unreachable(Exception):
     """The peer did not take the request or did not answer it."""
 
 
+class NotConnected(Unreachable):
+    """The peer has certainly not seen the request."""
+
+
 class NoAnswer(Unreachable):
     """The peer took the request and closed the connection without a byte."""
 
@@ -67,7 +71,11 @@ def send(
     where = f"{address[0]}:{address[1]}"
     patience_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
-        with contextlib.closing(socket.create_connection(address, timeout=patience_s)) as connection:
+        connection = socket.create_connection(address, timeout=patience_s)
+    except OSError as error:
+        raise NotConnected(f"{where}: {error}") from error
+    try:
+        with contextlib.closing(connection):
             connection.settimeout(timeout_s)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             connection.sendall(request)

@@ -1,6 +1,8 @@
 """A request that another controller passes on is that of whoever has proved himself there, and of nobody else."""
 
+import socket
 import time
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
 import pytest
@@ -8,12 +10,15 @@ import pytest
 from actors.net.forwarding import Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.peers import FrameError
 from actors.published import Published
+from flurm.client.connection import Controller
+from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest
 from tests.application.three import KEY, Three
-from tests.faults.daemons import Client, Refused
+from tests.faults.daemons import Client, Refused, description
+from tests.thorough import thorough_only
 
 ALICE, PROJECT, SHADOW, BOB = 1001, 3001, 42, 1002
 
@@ -31,6 +36,26 @@ def test_who_submits_through_a_controller_that_does_not_lead_is_who_his_credenti
             with pytest.raises(Refused) as refused:
                 alice.submit("id", priority=0, user_id=uid, group_id=gid)
             assert refused.value.code == code
+
+
+@thorough_only
+def test_a_job_whose_answer_was_lost_is_not_submitted_again_at_the_next_controller(tmp_path):
+    with Three(tmp_path) as cluster, socket.create_server(("127.0.0.1", 0)) as first, ThreadPoolExecutor(1) as thread:
+
+        def lose_the_answer():
+            first.settimeout(60)
+            with first.accept()[0] as client:
+                frame = rpc.receive(client, time.monotonic() + 60, 1 << 20)
+                return rpc.send((cluster.hosts["c1"], cluster.port), len(frame).to_bytes(4) + frame, timeout_s=60)
+
+        lost = thread.submit(lose_the_answer)
+        addresses = [first.getsockname(), (cluster.hosts["c2"], cluster.port)]
+        job = description("id", priority=0, user_id=ALICE, group_id=PROJECT)
+        answer = Controller(addresses, Signer(MungeKey(KEY), ALICE, PROJECT), 60).ask(
+            MessageType.REQUEST_SUBMIT_BATCH_JOB, job
+        )
+        jobs = cluster.controllers["c1"].system.env.published.cluster.jobs
+        assert list(jobs) == [answer.job_id] == [lost.result().body.job_id]
 
 
 def test_who_waits_at_a_controller_that_has_lost_the_others_is_soon_sent_to_the_next(tmp_path):

@@ -8,13 +8,16 @@ import socket
 
 import pytest
 
+from flurm.client import connection
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
+from protocol.auth.authority import NoneSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import ReturnCode
+from protocol.messages import JobDescription, ReturnCode
 from tests.node_daemon.controller import FakeController
 
 SIGNER = Signer(MungeKey(bytes(64)), os.getuid(), os.getgid())
@@ -49,3 +52,30 @@ def test_one_that_does_not_answer_is_not_waited_for_again_in_other_versions():
             mute.accept()[0].close()
         with pytest.raises(BlockingIOError):
             mute.accept()
+
+
+@pytest.mark.parametrize(
+    ("signer", "failure", "requests", "different"),
+    [
+        (SIGNER, rpc.NoAnswer, 3, 1),
+        (SIGNER, rpc.Unreachable, 3, 1),
+        (SIGNER, rpc.NotConnected, 3, 3),
+        (NoneSigner(0, 0, "here"), rpc.NoAnswer, 1, 1),
+        (NoneSigner(0, 0, "here"), rpc.NotConnected, 3, 1),
+    ],
+)
+def test_a_submission_that_may_have_been_seen_goes_on_only_under_its_name(
+    monkeypatch, signer, failure, requests, different
+):
+    sent = []
+
+    def send(address, request, timeout_s):
+        sent.append(request)
+        raise failure
+
+    monkeypatch.setattr(connection, "send", send)
+    with pytest.raises(Refused):
+        Controller([("c1", 1), ("c2", 1), ("c3", 1)], signer).ask(
+            MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription()
+        )
+    assert (len(sent), len(set(sent))) == (requests, different)
