@@ -63,6 +63,7 @@ KEPT_FREE = 8
 BRIEF_BYTES = 65_536
 """A longer request takes a while to check and to decode."""
 _NO_OBJECTION = Verdict()
+_SETTLED = (Rejected, Done)
 
 log = structlog.get_logger(__name__)
 
@@ -206,7 +207,7 @@ class Service:
             step_aside()
         context = self._context(exchange)
         call = self._objection(exchange, context, system) or self._mapped(exchange, request, context, system)
-        if isinstance(call, Rejected | Done):
+        if isinstance(call, _SETTLED):
             return self._framer.reply(frame, *replies.to_wire(request.form, call, context))
         if isinstance(call, tuple) and not isinstance(call, Call):
             if isinstance(call[1], WillRunResponse):
