@@ -22,6 +22,7 @@ from protocol.schema import Record
 
 REFUSED_VERSION = (Errno.SLURM_PROTOCOL_VERSION_ERROR, Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
 NOT_IN_CHARGE = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
+FIRST_RETRY_S = 0.2
 
 Address = tuple[str, int]
 
@@ -126,6 +127,11 @@ class Controllers:
             if address in self._order[1:]:
                 self._order.remove(address)
                 self._order.insert(0, address)
+
+
+def retry_delay_s(failures: int, most_s: float) -> float:
+    """How long to wait after so many failures in a row: twice as long each time, however long they stay away."""
+    return min(FIRST_RETRY_S * (1 << min(failures - 1, 30)), most_s)
 
 
 def return_code(answer: rpc.Answer) -> int | None:

@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import Controllers, return_code
+from actors.node_daemon.controllers import Controllers, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.registration import left_out, registration, shape
 from actors.node_daemon.settings import Settings
@@ -32,7 +32,6 @@ from protocol.messages import PartitionInfoRequest, PartitionInfoResponse
 
 REGISTER, HEARTBEAT, PARTITIONS = "register", "heartbeat", "partitions"
 PROLOG_FAILED = "prolog failed"
-FIRST_RETRY_S = 0.2
 LAST_RETRY_S = 10.0
 SETTLED_S = 1.0
 """After this time every controller knows what a registration has changed."""
@@ -156,7 +155,7 @@ class Registrar(GenServer[NodeEnvironment]):
 
     def _retry_later(self, reason: str, state: State) -> None:
         state.failures += 1
-        delay_s = min(FIRST_RETRY_S * 2 ** (state.failures - 1), LAST_RETRY_S)
+        delay_s = retry_delay_s(state.failures, LAST_RETRY_S)
         log.warning("not registered", reason=reason, retry_s=round(delay_s, 1))
         state.retry = self.send_after(delay_s, REGISTER)
 

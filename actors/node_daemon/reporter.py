@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import Controllers, return_code
+from actors.node_daemon.controllers import Controllers, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
 from flurm.net import rpc
 from flurm.otp import GenServer, NoReply, Ok
@@ -28,7 +28,6 @@ from protocol.errno import Errno
 from protocol.errors import ProtocolError
 
 SENDERS = 4
-FIRST_RETRY_S = 0.2
 LAST_RETRY_S = 15.0
 WANTS_NO_ANSWER = frozenset({MessageType.MESSAGE_EPILOG_COMPLETE})
 SETTLED = frozenset(
@@ -134,7 +133,7 @@ class Reporter(GenServer[NodeEnvironment]):
 
     def _retry_later(self, job_id: int, reason: str, state: State) -> None:
         attempts = state.failed[job_id] = state.failed.get(job_id, 0) + 1
-        delay_s = min(FIRST_RETRY_S * 2 ** (attempts - 1), LAST_RETRY_S)
+        delay_s = retry_delay_s(attempts, LAST_RETRY_S)
         log.warning("report not delivered", job=job_id, reason=reason, retry_s=delay_s)
         self.send_after(delay_s, ("retry", job_id))
 

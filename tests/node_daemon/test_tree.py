@@ -9,6 +9,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from actors.node_daemon.application import NodeDaemon
+from actors.node_daemon.controllers import retry_delay_s
 from flurm.cli.daemons import serving
 from flurm.config import load
 from flurm.net import rpc
@@ -84,6 +85,10 @@ def test_a_running_job_is_reported_whichever_process_crashes_meanwhile(cluster, 
 def test_requests_are_served_again_after_the_pool_of_handlers_was_killed(cluster):
     assert cluster.daemon.system.kill("flurmd_handler_pool")
     assert isinstance(cluster.ping(), PingResponse)
+
+
+def test_controllers_may_stay_away_for_days():
+    assert [retry_delay_s(failures, 10.0) for failures in (1, 2, 3, 7, 1025, 100_000)] == [0.2, 0.4, 0.8, 10, 10, 10]
 
 
 @pytest.fixture
