@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING
 
 from flurm.client.errors import CommandError, NotSetUp
 from flurm.client.help import options_of
+from flurm.client.no_plugins import NONE, Plugins
 from flurm.client.options import Argument, Given, Option
-from flurm.client.plugins import NONE, Plugins
 from flurm.config import Config, ConfigError
 from flurm.config.plugstack import read_plugstack
 from protocol.spank import INHERITED_PREFIX, NO_ARGUMENT, OPTION_PREFIX, OPTION_TYPE
