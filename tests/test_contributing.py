@@ -1,9 +1,11 @@
-"""docs/contributing.md shows today's code, and names tests that there are."""
+"""docs/contributing.md shows today's code, names tests that there are, and rules that hold."""
 
+import graphlib
 import re
 from collections.abc import Iterator
 from pathlib import Path
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).parents[1]
@@ -36,3 +38,11 @@ def test_the_tests_named_are_there():
 def test_the_files_named_are_there():
     named = set(re.findall(r"`((?:flurm|protocol|actors|supervisors|tests)/[\w/.]+)`", PAGE))
     assert {name for name in named if not (ROOT / name).exists()} == set()
+
+
+def test_no_files_import_each_other_in_a_circle():
+    """Also not for a type alone, or within a function. The layers cannot tell: they know only packages."""
+    graph = grimp.build_graph("flurm", "protocol", "actors", "supervisors", cache_dir=None)
+    modules = graph.modules - {"flurm"}  # it names the API for type checkers
+    imported = {each: graph.find_modules_directly_imported_by(each) & modules - {each} for each in modules}
+    assert len(list(graphlib.TopologicalSorter(imported).static_order())) == len(modules)
