@@ -16,7 +16,7 @@ from flurm.core.nodes.numbering import is_dynamic, members, renumbered
 from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import expand
-from flurm.core.policy.priority import lined_up
+from flurm.core.policy.priority import lined_up, measured
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job
@@ -60,6 +60,8 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         cluster = cluster.with_(partitions=Map())
     for partition in command.partitions:
         cluster = _put_partition(cluster, partition)
+    if command.scheduling.priorities.weights is not None:  # a job may come and start before the next reckoning
+        cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
     cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s)
     cluster, failed = _fail_displaced(cluster, command.now_s)
     cluster = cluster.with_(

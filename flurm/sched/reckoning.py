@@ -11,12 +11,11 @@ from itertools import chain, islice
 from flurm.core.commands import ExpireJobs, Rank, Reckon
 from flurm.core.policy import tres, usage
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.priority import ageless_key
+from flurm.core.policy.priority import ageless_key, measured
 from flurm.core.policy.tally import Tally
-from flurm.core.policy.terms import terms_of, totals_of
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.registry import Limits
 from flurm.core.records.scheduling import Ranking
 from flurm.sched.calendars import period_of
 from flurm.sched.queue import is_ready
@@ -69,18 +68,8 @@ def _left(cluster: Cluster, now_s: int) -> float:
 def _ranking(cluster: Cluster, now_s: int, dampening: int) -> Ranking:
     if cluster.scheduling.priorities.weights is None:
         return Ranking(now_s)
-    tree, partitions = ShareTree(cluster, dampening), sorted(cluster.partitions.items())
-    highest = (
-        _highest([row.limits for row in tree.rows]),
-        max((each.priority_job_factor for _, each in partitions), default=0),
-        _highest([each.limits for each in cluster.registry.qos.values() if not each.deleted]),
-    )
-    totals = {name: totals_of(cluster, each) for name, each in (("", None), *partitions)}
-    return Ranking(now_s, "", dict(sorted(tree.factors().items())), highest, totals, _ageless(cluster, now_s), 0)
-
-
-def _highest(every: list[Limits]) -> int:
-    return max((found for each in every if isinstance(found := each.get("priority"), int)), default=0)
+    shares = dict(sorted(ShareTree(cluster, dampening).factors().items()))
+    return measured(cluster, Ranking(now_s, fair_shares=shares, ageless=_ageless(cluster, now_s), ranked_to=0))
 
 
 def _ageless(cluster: Cluster, now_s: int) -> dict[str, int]:

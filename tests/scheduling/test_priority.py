@@ -143,6 +143,15 @@ def test_jobs_keep_their_places_when_the_weights_are_given_up():
     assert list(site.plan.verdicts) == [large, small, new]
 
 
+def test_a_job_that_comes_before_the_first_reckoning_is_weighed_as_later_ones_are():
+    site = full()
+    weights = "PriorityWeightJobSize=800", "PriorityWeightPartition=2000", "PriorityWeightTRES=cpu=80"
+    config = config_of(*weights, "PartitionName=best Nodes=n1 PriorityJobFactor=4")
+    site.do(configure.command(config, now_s=site.now_s, keep_changes=True))
+    assert site.job(site.submit(2)).priority == 400 + 500 + 40
+    assert site.job(site.run(2)).priority == 400 + 500 + 40
+
+
 def test_a_user_can_neither_bring_a_factor_nor_fix_his_priority():
     site = full("PriorityWeightFairShare=300")
     record = description(site_factor=NICE_OFFSET + 999, priority=9999)

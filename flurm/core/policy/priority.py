@@ -4,6 +4,7 @@ Each factor lies between 0 and 1, and follows from the job and the last reckonin
 very numbers that the queue is ordered by.
 """
 
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from flurm.core.commands import Rank
@@ -11,14 +12,14 @@ from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.outcome import Outcome
 from flurm.core.policy import tres
-from flurm.core.policy.terms import terms_of
+from flurm.core.policy.terms import terms_of, totals_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import CPU, NODE
-from flurm.core.records.scheduling import Weights, payer_of
+from flurm.core.records.registry import CPU, NODE, Association, Qos
+from flurm.core.records.scheduling import Ranking, Weights, payer_of
 from flurm.core.records.tables import put_changed
 
 
@@ -42,6 +43,23 @@ def within_bounds(priority: int) -> int:
 def next_in_line(cluster: Cluster, nice: int) -> tuple[Cluster, int]:
     """The priority of priority/basic."""
     return cluster.with_(next_priority=max(2, cluster.next_priority - 1)), within_bounds(cluster.next_priority - nice)
+
+
+def measured(cluster: Cluster, ranking: Ranking) -> Ranking:
+    """The ranking with the wholes that factors are parts of, as the cluster has them now."""
+    here, partitions = cluster.settings.cluster_name.lower(), sorted(cluster.partitions.items())
+    highest = (
+        _highest(each for each in cluster.registry.associations.values() if each.cluster == here),
+        max((each.priority_job_factor for _, each in partitions), default=0),
+        _highest(cluster.registry.qos.values()),
+    )
+    totals = {name: totals_of(cluster, each) for name, each in (("", None), *partitions)}
+    return ranking.with_(highest=highest, totals=totals)
+
+
+def _highest(rows: Iterable[Association | Qos]) -> int:
+    given = (row.limits.get("priority") for row in rows if not row.deleted)
+    return max((each for each in given if isinstance(each, int)), default=0)
 
 
 def factors_of(cluster: Cluster, job: Job, partition: Partition) -> Factors:
