@@ -13,6 +13,7 @@ function slurm.error(...) write("error", format(...)) end
 function slurm.log_user(...) tell(format(...)) end
 function slurm.user_msg(text) tell(tostring(text)) end
 function slurm.time_str2mins(text)
+    if text == "-1" or text:lower() == "unlimited" or text:lower() == "infinite" then return -1 end
     local days, rest = text:match("^(%d+)%-(.+)$")
     local parts = {}
     for each in (rest or text):gmatch("%d+") do parts[#parts + 1] = tonumber(each) end
@@ -22,7 +23,7 @@ function slurm.time_str2mins(text)
     end
     if #parts == 3 then return parts[1] * 60 + parts[2] + (parts[3] > 0 and 1 or 0) end
     if #parts == 2 then return parts[1] + (parts[2] > 0 and 1 or 0) end
-    return parts[1] or slurm.NO_VAL
+    return parts[1] or -2
 end
 """
 """A chunk that is given the constants, who writes a text into the log at a level, and who tells one to the user."""

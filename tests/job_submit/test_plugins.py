@@ -38,10 +38,10 @@ class Site:
     def lua(self, body: str) -> None:
         self.write("job_submit.lua", f"function slurm_job_submit(job_desc, part_list, uid)\n{body}\nend{LUA_MODIFY}")
 
-    def look(self, job: Job | None = None, **fields: object):
+    def look(self, job: Job | None = None, version: int = 0x2600, **fields: object):
         self.record = JobDescription(**fields)
         context = Context(
-            cluster=self.cluster, version=0x2600, uid=1001, gid=1001, now_s=1_800_000_000, config=self.config
+            cluster=self.cluster, version=version, uid=1001, gid=1001, now_s=1_800_000_000, config=self.config
         )
         return self.chain.look(self.record, job, context)
 
@@ -120,7 +120,7 @@ def test_a_lua_script_that_was_changed_is_read_again_and_a_broken_one_is_not(tmp
     assert site.look().code == 8
 
 
-def test_what_a_lua_script_says_of_a_change_is_discarded_and_its_number_counts(tmp_path):
+def test_what_a_lua_script_says_of_a_change_is_told_from_23_02_on_and_its_number_counts(tmp_path):
     site = Site(tmp_path, "lua")
     site.write(
         "job_submit.lua",
@@ -135,6 +135,7 @@ def test_what_a_lua_script_says_of_a_change_is_discarded_and_its_number_counts(t
     job = Job(id=5, **asked(user_id=1001, group_id=1001, name="mine"), partition="debug")
     verdict = site.look(job, comment="c")
     assert (verdict.code, verdict.message) == (2002, None)
+    assert site.look(job, 0x2700, comment="c").message == "x"
 
 
 @pytest.mark.parametrize("name,text", [

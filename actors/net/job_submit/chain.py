@@ -32,6 +32,7 @@ from flurm.core.records.jobs import Job
 from flurm.os_errors import in_words
 from flurm.threads import APPLICATION, helper, name_of
 from protocol.messages import JobDescription
+from protocol.versions import Version
 
 __all__ = ["LIMIT_S", "Chain", "check"]
 
@@ -84,8 +85,9 @@ class Chain:
         self._worker: _Worker | None = None
         self._left_behind: list[_Worker] = []
 
-    def look(self, record: JobDescription, job: Job | None, context: Context) -> Verdict:
-        """Have all plugins look at a submission, or at a change of `job`; they may change the record."""
+    def look(self, record: JobDescription, job: Job | None, context: Context, part: int | None = None) -> Verdict:
+        """Have all plugins look at a submission, which may be a `part` of a heterogeneous job, or at a change of `job`;
+        they may change the record."""
         try:
             worker = self._current(context.config)
         except ConfigError as error:
@@ -93,15 +95,15 @@ class Chain:
             return Verdict(ERROR, _FAILED, failure=str(error))
         if worker is None:
             return Verdict(ERROR, _TOO_LONG, failure="scripts do not end")
-        case = Case(JobView(record, context), context, job)
+        case = Case(JobView(record, context, part), context, job)
         turn = worker.begin(case)
         if not turn.done.wait(self._limit_s * 2 + GRACE_S):
             log.error("job_submit: left behind a script that does not end", uid=context.uid)
             self._leave_behind(worker)
             return Verdict(ERROR, _TOO_LONG, failure="a script does not end")
         make_readable(record)  # scripts write bytes, too
-        message = "\n".join(case.messages) if case.job is None and case.messages else None
-        return Verdict(turn.code, message, case.failure)
+        is_heard = case.job is None or context.version >= Version.V23_02
+        return Verdict(turn.code, "\n".join(case.messages) if is_heard and case.messages else None, case.failure)
 
     def _current(self, config: Config) -> _Worker | None:
         with self._lock:

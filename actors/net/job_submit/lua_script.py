@@ -1,8 +1,8 @@
 """An existing job_submit.lua, as slurmctld runs it: the table `slurm`, slurm_job_submit and slurm_job_modify.
 
 As seen of slurmctld 22.05: an error at run time, and a result that is no number, let the request pass and are logged;
-a script without one of the two functions is refused; `slurm.log_user` in slurm_job_modify is discarded. Lua is 5.1, as
-Debian's Slurm has it; a script that 5.1 cannot read is given to 5.4. Needs lupa (the extra `lua`).
+a script without one of the two functions is refused. Lua is 5.1, as Debian's Slurm has it; a script that 5.1 cannot
+read is given to 5.4. Needs lupa (the extra `lua`).
 """
 
 from __future__ import annotations
@@ -15,7 +15,8 @@ import structlog
 
 from actors.net.job_submit.plugins import Case
 from actors.programs.lua_runtime import VERSIONS, runtime
-from flurm.bridge.jobs.hooks import CONSTANTS, job_fields, jobs_of, partitions_for
+from flurm.bridge.jobs import lua_records
+from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
 
 __all__ = ["LuaScript"]
@@ -26,18 +27,26 @@ _EXACT = 1 << 53
 log = structlog.get_logger(__name__)
 
 _PRELUDE = b"""
-local job, jobs, expired, steps = ...
+local job, job_ids, script, reservations, qos_priority, expired, steps = ...
 local plain_pairs = pairs
 function pairs(t)
     local meta = getmetatable(t)
     if type(meta) == "table" and meta.__pairs then return meta.__pairs(t) end
     return plain_pairs(t)
 end
+local with_script = {__index = function(record, name) if name == "script" then return script(record.job_id) end end}
+local function job_rec(record) return record and setmetatable(record, with_script) end
 slurm.jobs = setmetatable({}, {
-    __index = function(_, id) return job(id) end,
-    __pairs = function() return plain_pairs(jobs()) end,
+    __index = function(_, id) return job_rec(job(tonumber(id))) end,
+    __pairs = function()
+        local ids, place = job_ids(), 0
+        return function()
+            place = place + 1
+            if ids[place] then return tostring(ids[place]), job_rec(job(ids[place])) end
+        end
+    end,
 })
-slurm.reservations = {}
+slurm.get_qos_priority = function(name) return qos_priority(name) end
 local function desc(get, set, get_variable, set_variable)
     local environment = setmetatable({}, {
         __index = function(_, name) return get_variable(name) end,
@@ -51,9 +60,10 @@ end
 local function look() if expired() then error("the script took too long", 0) end end
 return function(name, accessors, record, partitions, uid)
     local job_desc = desc((unpack or table.unpack)(accessors))
+    slurm.reservations = reservations()
     debug.sethook(look, "", steps)
     local ok, result
-    if record then ok, result = pcall(_G[name], job_desc, record, partitions, uid)
+    if record then ok, result = pcall(_G[name], job_desc, job_rec(record), partitions, uid)
     else ok, result = pcall(_G[name], job_desc, partitions, uid) end
     debug.sethook()
     return ok, result
@@ -87,7 +97,8 @@ class LuaScript:
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(dict[str, Any](CONSTANTS)), self._write, self._tell)
-        self._run = load(_PRELUDE, b"=slurm")(self._job, self._jobs, self._has_expired, STEPS_BETWEEN_LOOKS)
+        lent = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired
+        self._run = load(_PRELUDE, b"=slurm")(*lent, STEPS_BETWEEN_LOOKS)
         loader = load(text, b"@" + str(self._path).encode())
         if isinstance(loader, tuple):
             raise ValueError(_text(loader[1]))
@@ -103,13 +114,16 @@ class LuaScript:
         """Call the one or the other function. Raises TimeoutError where the script has had its time."""
         self._case, self._expired = case, expired
         self._lua.globals()[b"slurm"][b"CLUSTER_NAME"] = case.context.config.cluster_name.encode()
-        partitions = self._table({n: self._table(f) for n, f in partitions_for(case.context, case.user_id).items()})
-        record = None if case.job is None else self._table(job_fields(case.context, case.job))
+        partitions = self._table(lua_records.part_list(case.context, case.user_id))
+        record = None if case.job is None else self._table(lua_records.job_rec(case.context, case.job))
         name = b"slurm_job_submit" if case.job is None else b"slurm_job_modify"
         view = case.view
 
         def get(name: Any) -> Any:
-            return self._to_lua(view.get(_text(name)))
+            value = view.get(_text(name))
+            if name == b"spank_job_env":
+                value = dict(each.partition("=")[::2] for each in value if each)
+            return None if value in ([], {}) else self._to_lua(value)
 
         def put(name: Any, value: Any) -> None:
             try:
@@ -144,37 +158,43 @@ class LuaScript:
 
     def _tell(self, text: bytes) -> None:
         """slurm.log_user: a line for the user."""
-        if self._case is None or self._case.job is not None:
-            log.error("job_submit/lua: log_user is for submissions only", said=_text(text))
+        if self._case is None:
+            log.error("job_submit/lua: log_user while there is no request", said=_text(text))
         else:
             self._case.messages.append(_text(text))
 
-    def _job(self, number: Any) -> Any:
+    def _job(self, number: int | None) -> Any:
         """slurm.jobs[id]."""
-        if self._case is None or not isinstance(number, int | float):
+        if self._case is None or (job := self._case.context.cluster.jobs.get(number or 0)) is None:
             return None
-        context = self._case.context
-        job = context.cluster.jobs.get(int(number))
-        return None if job is None else self._table(job_fields(context, job))
+        return self._table(lua_records.job_rec(self._case.context, job))
 
-    def _jobs(self) -> Any:
-        """All of slurm.jobs, for pairs()."""
-        jobs = jobs_of(self._case.context) if self._case is not None else ()
-        return self._lua.table_from({job_id: self._table(fields) for job_id, fields in jobs})
+    def _job_ids(self) -> Any:
+        return self._lua.table_from(sorted(self._case.context.cluster.jobs) if self._case else [])
+
+    def _script(self, number: int) -> bytes | None:
+        if self._case is None or (job := self._case.context.cluster.jobs.get(number)) is None:
+            return None
+        return lua_records.script_of(self._case.context, job)
+
+    def _reservations(self) -> Any:
+        return self._table(lua_records.reservations(self._case.context) if self._case else {})
+
+    def _qos_priority(self, name: Any) -> int | None:
+        return lua_records.qos_priority(self._case.context, _text(name)) if self._case else None
 
     def _table(self, fields: dict[str, Any]) -> Any:
-        return self._lua.table_from({name.encode(): self._to_lua(value) for name, value in fields.items()})
+        return self._lua.table_from({self._to_lua(name): self._to_lua(value) for name, value in fields.items()})
 
-    @staticmethod
-    def _to_lua(value: Any) -> Any:
-        """Numbers that a double does not hold exactly become the nearest that it does, as in Slurm's Lua."""
+    def _to_lua(self, value: Any) -> Any:
+        """As in Slurm's Lua: lists count from 0, and large numbers become the nearest that a double holds."""
         if isinstance(value, str):
             return value.encode("utf-8", "surrogateescape")
-        if isinstance(value, bool):
-            return int(value)
-        if isinstance(value, int) and abs(value) > _EXACT:
-            return float(value)
-        return None if isinstance(value, list) else value
+        if isinstance(value, dict):
+            return self._table(value)
+        if isinstance(value, list):
+            return self._lua.table_from(dict(enumerate(map(self._to_lua, value))))
+        return float(value) if isinstance(value, int) and abs(value) > _EXACT else value
 
 
 def _from_lua(value: Any) -> Any:

@@ -12,7 +12,12 @@ from flurm.core.records.jobs import Job
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import CrontabUpdateRequest, JobDescription, JobDescriptionList
 
-__all__ = ["to_look_at"]
+__all__ = ["has_parts", "to_look_at"]
+
+
+def has_parts(record: object) -> bool:
+    """Whether a request is for a heterogeneous job."""
+    return isinstance(record, JobDescriptionList)
 
 
 def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:

@@ -1,29 +1,33 @@
 """A job as site hooks see it: fields by the names that Slurm documents for job_submit, to be read and written.
 
-`JobView` is a job description on its way in; `fields_of` reads records (partitions, jobs) by the same kind of names.
+`JobView` is a job description on its way in; `job_fields` and `partitions_for` read records by the same kind of names.
 What hooks are, when they run and what bounds them: actors.net.job_submit.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import re
 from typing import Any
 
 import msgspec
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
+from flurm.bridge.jobs.admission import host_of_client
 from flurm.bridge.jobs.owner import named
 from flurm.bridge.rights import may_use_by_group
 from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.partitions import partition_info
+from flurm.core.places.asks import TEXTS
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.jobs import Job
+from flurm.core.records.scheduling import Payer
 from protocol import constants
-from protocol.constants import ALLOC_SID_ADMIN_HOLD, ALLOC_SID_USER_HOLD, MEM_PER_CPU, NO_VAL64, PartitionFlag
+from protocol.constants import ALLOC_SID_ADMIN_HOLD, ALLOC_SID_USER_HOLD, MEM_PER_CPU, NO_VAL, NO_VAL64, PartitionFlag
 from protocol.errno import Errno
 from protocol.messages import JobDescription
 
-__all__ = ["CONSTANTS", "JobView", "Refused", "Verdict", "job_fields", "partitions_for"]
+__all__ = ["CONSTANTS", "JobView", "Refused", "Verdict", "job_fields", "memory_fields", "partitions_for"]
 
 SUCCESS = 0
 ERROR = -1
@@ -46,13 +50,14 @@ CONSTANTS |= {
     f"{prefix}{flag.name}": int(flag)
     for kind, prefix, names in (
         (constants.JobFlag, "", ("KILL_INV_DEP", "NO_KILL_INV_DEP", "SPREAD_JOB", "USE_MIN_NODES",
-                                 "GRES_DISABLE_BIND", "GRES_ENFORCE_BIND")),
+                                 "GRES_DISABLE_BIND", "GRES_ENFORCE_BIND", "GRES_ALLOW_TASK_SHARING",
+                                 "GRES_MULT_TASKS_PER_SHARING", "GRES_ONE_TASK_PER_SHARING", "STEPMGR_ENABLED")),
     )
     for flag in kind
     if flag.name in names
 }  # fmt: skip
 CONSTANTS |= {f"MAIL_{flag.name}": int(flag) for flag in constants.MailFlag}
-CONSTANTS |= {code.name: int(code) for code in Errno if code.name.startswith("ESLURM_")}
+CONSTANTS |= {code.name: int(code) for code in Errno}
 
 
 class Refused(Exception):
@@ -74,16 +79,21 @@ class Verdict(msgspec.Struct):
 
 
 _DEFAULTS = JobDescription()
-_ALIASES = {"gres": "tres_per_node", "min_cpus_per_node": "pn_min_cpus"}
+_ALIASES = {
+    "gres": "tres_per_node", "min_cpus_per_node": "pn_min_cpus", "ntasks_per_gpu": "ntasks_per_tres",
+    "oversubscribe": "shared",
+}  # fmt: skip
+_OF_ACCOUNTS = ("default_account", "default_qos", "assoc_qos", "assoc_comment")
+_HAS_KIND = re.compile(r"gres[:/]|license/|cpu[:=]")
 _COUNTS = {"argc": "argv", "env_size": "environment", "spank_job_env_size": "spank_job_env"}
-_READ_ONLY = frozenset({"user_id", "user_name", "group_id", "alloc_sid", "argc", "env_size", "spank_job_env_size"})
+_READ_ONLY = frozenset({"user_id", "user_name", "group_id", "alloc_sid", *_COUNTS})
 
 
 class JobView:
     """A job description by Slurm's names. Reading a name that there is not gives None; writing it raises KeyError."""
 
-    def __init__(self, record: JobDescription, context: Context) -> None:
-        self._record, self._context = record, context
+    def __init__(self, record: JobDescription, context: Context, part: int | None = None) -> None:
+        self._record, self._context, self._part = record, context, part
 
     def get(self, name: str) -> Any:
         """The value of a field; NO_VAL and its kin, or None, where the user gave none."""
@@ -96,16 +106,36 @@ class JobView:
             case "user_name":
                 return users.user_name(self.get("user_id"))
             case "min_mem_per_cpu" | "min_mem_per_node":
-                value = record.pn_min_memory
-                if value == NO_VAL64 or bool(value & MEM_PER_CPU) != (name == "min_mem_per_cpu"):
-                    return None
-                return value & ~MEM_PER_CPU
+                return memory_fields("min", record.pn_min_memory)[name]
+            case "alloc_node":
+                return host_of_client(self._context) or record.alloc_node
+            case "het_job_offset" | "pack_job_offset":
+                return NO_VAL if self._part is None else self._part
+            case "cron_job":
+                return bool(record.crontab_entry.cronspec)
             case "environment":
                 return {k: v for k, _, v in (each.partition("=") for each in record.environment if each)}
+        if name in _OF_ACCOUNTS:
+            return self._of_accounts().get(name) or None
         if name in _COUNTS:
             return len(getattr(record, _COUNTS[name]))
         found = getattr(record, _ALIASES.get(name, name), None)
         return found if isinstance(found, int | str | list) else None
+
+    def _of_accounts(self) -> dict[str, str]:
+        """What the accounts say of the job's user, and of the association that it would be charged to as it is now."""
+        cluster, record, uid = self._context.cluster, self._record, self.get("user_id")
+        registry, partition = cluster.registry, (record.partition or "").partition(",")[0]
+        user = registry.user_with(uid) if cluster.accounting.is_named else None
+        if user is None:
+            return {}
+        found = {"default_account": user.default_accounts.get(cluster.settings.cluster_name.lower(), "")}
+        for his in terms_of(cluster, Payer(uid, user.name, record.account, None, partition), partition).lineage[:1]:
+            names = {each.id: each.name for each in registry.qos.values() if not each.deleted}
+            found["default_qos"] = names.get(registry.default_qos_of(his), "")
+            found["assoc_qos"] = ",".join(sorted(names[each] for each in registry.qos_of(his) if each in names))
+            found["assoc_comment"] = his.comment
+        return found
 
     def set(self, name: str, value: Any) -> None:
         """Change a field. Raises KeyError for a name that there is not, or is not to be changed; ValueError, TypeError
@@ -128,7 +158,8 @@ class JobView:
             number: int = usual if value is None else int(value)
             setattr(record, field, min(number, NO_VAL64) if number >= _TOP - 4096 else number)
         elif usual is None:
-            setattr(record, field, None if value is None else str(value))
+            text = None if value is None or (field, value) == ("partition", "") else str(value)
+            setattr(record, field, _with_kinds(text) if text and field in TEXTS else text)
         else:
             raise KeyError(name)
 
@@ -166,11 +197,17 @@ def job_fields(context: Context, job: Job) -> dict[str, Any]:
     return _plain(job_info(context.cluster, job, context.version, 0, users.user_name))
 
 
-def jobs_of(context: Context) -> Iterator[tuple[int, dict[str, Any]]]:
-    """All jobs, by id."""
-    return ((job_id, job_fields(context, job)) for job_id, job in context.cluster.jobs.items())
+def memory_fields(stem: str, value: int) -> dict[str, int | None]:
+    """Memory as it travels, by the names `stem_mem_per_cpu` and `stem_mem_per_node`, of which one at most counts."""
+    per = None if value == NO_VAL64 else "cpu" if value & MEM_PER_CPU else "node"
+    return {f"{stem}_mem_per_{each}": value & ~MEM_PER_CPU if each == per else None for each in ("cpu", "node")}
+
+
+def _with_kinds(text: str) -> str:
+    """`gres/gpu:2` for `gpu:2`, as scripts write it."""
+    return ",".join(word if _HAS_KIND.match(word) else f"gres/{word}" for word in text.split(",") if word)
 
 
 def _plain(record: Any) -> dict[str, Any]:
     values = ((name, getattr(record, name)) for name in record.__struct_fields__)
-    return {name: value for name, value in values if isinstance(value, int | float | str)}
+    return {n: int(v) if isinstance(v, bool) else v for n, v in values if isinstance(v, int | float | str)}
