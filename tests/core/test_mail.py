@@ -121,9 +121,17 @@ def test_a_job_that_was_killed_has_no_exit_code_in_its_mail():
     assert sent(w) == [f"Slurm Job_id={job_id} Name=hello Failed, Run time 00:00:00, FAILED"]
 
 
-def test_a_failure_is_told_under_fail_alone_and_a_cancellation_under_end_alone():
+def test_who_asks_for_the_end_alone_hears_of_a_failure_too():
     w = world()
-    w.end(start(w, mail_type=int(M.END)), 256)
+    w.end(job_id := start(w, mail_type=int(M.END)), 3 << 8)
+    assert sent(w) == [f"Slurm Job_id={job_id} Name=hello Ended, Run time 00:00:00, FAILED, ExitCode 3"]
+    submit(w, mail_type=int(M.END), array="1")
+    w.end(*w.schedule(), 256)
+    assert [each.partition("hello ")[2] for each in sent(w)] == ["Ended, FAILED, ExitCode [1-1]"]
+
+
+def test_a_cancellation_is_told_under_end_alone():
+    w = world()
     w.kill(start(w, mail_type=int(M.FAIL)))
     assert sent(w) == []
     job_id = start(w, mail_type=int(M.END | M.FAIL))

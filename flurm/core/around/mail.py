@@ -93,7 +93,7 @@ def ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     if _is_summary(job):
         return _array_ended(cluster, job, now_s)
     fine = job.state in (JobState.COMPLETED, JobState.CANCELLED)
-    kind = MailType.END if fine else MailType.FAIL
+    kind = _last(cluster, job, has_failed=not fine)
     code, signal_number = exit_parts(job.exit_status)
     text = f", Run time {_run_time(job, now_s)}, {job.state.name}"
     text += "" if signal_number else f", ExitCode {code}"
@@ -101,6 +101,12 @@ def ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         *exit_variables(job), ("SLURM_JOB_EXIT_CODE_MAX", str(code)), ("SLURM_JOB_RUN_TIME", _run_time(job, now_s)),
     )  # fmt: skip
     return _send(cluster, job, kind, text, variables, now_s)
+
+
+def _last(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:
+    """Who has asked for END alone hears of a failure as of any other end."""
+    is_told_apart = job.spec.mail_type & MailType.FAIL or cluster.machine_version < 2
+    return MailType.FAIL if has_failed and is_told_apart else MailType.END
 
 
 def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
@@ -113,7 +119,7 @@ def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     codes = [code for code, _ in parts]
     cancelled = any(task.state is JobState.CANCELLED for task in tasks)
     signal_number = max(9 if cancelled else 0, *(number for _, number in parts))
-    kind = MailType.FAIL if max(codes) else MailType.END
+    kind = _last(cluster, job, has_failed=max(codes) > 0)
     found: Variables = (("SLURM_JOB_TERM_SIGNAL_MAX", str(signal_number)),)
     text = f", Mixed, MaxSignal [{signal_number}]"
     if not signal_number:
