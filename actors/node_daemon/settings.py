@@ -131,7 +131,8 @@ def settings_of(
 def _resources(config: Config, name: str, hostname: str, gres: str | None) -> dict[str, Any]:
     """Its cards, and how jobs are kept to what is theirs. A slurm.conf that knows no GPUs leaves them to everybody."""
     folder, detects = programs_of(config).conf_dir, config.slurm_conf is None or GPU in (config.gres_types or "")
-    cards = cards_of(name, gres, folder, Machine(inventory.core_cpus()), detects=detects)
+    machine = Machine(inventory.core_cpus())
+    cards = cards_of(name, gres, folder, machine, detects=detects, as_slurmd=config.slurm_conf is not None)
     said = settings_beside(f"{folder}/slurm.conf", [])
     confines = cgroups.confined(cgroups.delegated_root())
     return {

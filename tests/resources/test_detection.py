@@ -142,6 +142,12 @@ def test_declared_gpus_that_are_not_found_are_counted_unless_detection_is_asked_
     assert tree.cards("gpu:2", conf="AutoDetect=full") == ()
 
 
+def test_gpus_that_a_slurm_conf_declares_must_be_found_as_by_slurmd(tree):
+    assert gres_text(tree.cards("gpu:2,nic:1", as_slurmd=True)) == "nic:1"
+    for conf in ("AutoDetect=off", "Name=gpu Count=2"):
+        assert [(each.count, each.files) for each in tree.cards("gpu:2", conf, as_slurmd=True)] == [(2, ())]
+
+
 def test_a_line_goes_before_what_is_found_and_says_which_card_is_shared(tree):
     tree.nvidia(0, 1)
     cards = tree.cards(conf="AutoDetect=nvidia\nName=gpu Type=x File=DEV/nvidia1\nName=shard Count=6 File=DEV/nvidia1")

@@ -1,7 +1,8 @@
 """A node's cards, by its lines of gres.conf, what is detected, and its Gres.
 
 Lines count first. GPUs are detected where AutoDetect says so, and where no line names the file of one. Shards and MPS
-are spread over the GPUs where no line says of which they are. Whatever else is declared is taken for granted.
+are spread over the GPUs where no line says of which they are. Whatever else is declared is taken for granted;
+GPUs only with AutoDetect=off, or where no slurm.conf declares them.
 """
 
 from __future__ import annotations
@@ -31,8 +32,11 @@ _SHARING = {MPS: {"one_sharing"}, SHARD: {"all_sharing"}}
 """As they are shared anyway."""
 
 
-def cards_of(node: str, gres: str | None, conf_dir: str, machine: Machine, *, detects: bool = True) -> tuple[Card, ...]:
-    """In the order in which they are numbered. `detects`: also for a node that declares nothing. Raises ConfigError."""
+def cards_of(
+    node: str, gres: str | None, conf_dir: str, machine: Machine, *, detects: bool = True, as_slurmd: bool = False
+) -> tuple[Card, ...]:
+    """In the order in which they are numbered. `detects`: also for a node that declares nothing. `as_slurmd`: GPUs
+    that are declared and not found are missing, though gres.conf says nothing. Raises ConfigError."""
     lines, wanted = _lines(Path(conf_dir, GRES_CONF.file), node), declared(gres)
     named = [card for line in lines if "Name" in line for card in _cards(line)]
     for (_, files), times in Counter((each.name, each.files) for each in named if each.files).items():
@@ -46,7 +50,8 @@ def cards_of(node: str, gres: str | None, conf_dir: str, machine: Machine, *, de
     for name in PARTS:
         amounts = [Card(name, count=each.count) for each in wanted if each.name == name]
         cards += _parts([each for each in named if each.name == name] or amounts, gpus)
-    known = {*(each.name for each in cards), *([] if way in (None, "off") else [GPU])}
+    must_be_found = as_slurmd if way is None else way != "off"
+    known = {*(each.name for each in cards), *([GPU] if must_be_found else [])}
     return (*cards, *(Card(each.name, each.type, count=each.count) for each in wanted if each.name not in known))
 
 
