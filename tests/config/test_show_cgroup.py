@@ -24,3 +24,9 @@ def test_what_is_wrong_with_the_file_is_told_and_no_more(tmp_path):
     warnings: list[str] = []
     assert settings_beside(str(tmp_path / "slurm.conf"), warnings) == {"ConstrainDevices": "yes"}
     assert "ConstrainKores" in warnings[0]
+
+
+def test_keys_that_slurmd_only_warns_of_and_those_of_26_05_are_no_mistakes(tmp_path):
+    lines = "AllowedDevicesFile=/a", "EnableExtraControllers=io,pids", "CgroupSlice=hpc.slice", "CgroupJobIdPaths=yes"
+    (tmp_path / "cgroup.conf").write_text("\n".join(lines))
+    assert (len(settings_beside(str(tmp_path / "slurm.conf"), warnings := [])), warnings) == (4, [])

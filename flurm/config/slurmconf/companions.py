@@ -47,12 +47,12 @@ CGROUP_CONF = Grammar(
         State.ACCEPTED,
         _SLURMD,
         text="""
-            AllowedKmemSpace CgroupMountpoint CgroupPlugin MaxKmemPercent MaxRAMPercent
-            MaxSwapPercent MemorySwappiness MinKmemSpace SystemdTimeout
+            AllowedDevicesFile AllowedKmemSpace CgroupMountpoint CgroupPlugin CgroupSlice EnableExtraControllers
+            MaxKmemPercent MaxRAMPercent MaxSwapPercent MemorySwappiness MinKmemSpace SystemdTimeout
             """,
         yes_no="""
-            CgroupAutomount ConstrainCores ConstrainKmemSpace
-            EnableControllers EnableExtraControllers IgnoreSystemd IgnoreSystemdOnFailure SignalChildrenProcesses
+            CgroupAutomount CgroupJobIdPaths ConstrainCores ConstrainKmemSpace
+            EnableControllers IgnoreSystemd IgnoreSystemdOnFailure SignalChildrenProcesses
             TaskAffinity
             """,
     ),
