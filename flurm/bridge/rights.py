@@ -32,6 +32,7 @@ __all__ = [
     "ALLOWED",
     "ANYBODY",
     "CLIENTS",
+    "COORDINATORS",
     "DAEMONS",
     "HIMSELF",
     "JOBS_SEEN",
@@ -66,6 +67,7 @@ class Who(StrEnum):
     OWNER_ALONE = "the job's owner"
     HIMSELF = "each for himself; root and SlurmUser for all"
     RESERVERS = "operators; with USER_DELETE, its users"
+    COORDINATORS = "operators; coordinators of the job's account"
     OPERATORS = "operators"
     ADMINISTRATORS = "administrators"
     DAEMONS = "node daemons (root, SlurmUser)"
@@ -88,6 +90,7 @@ HIMSELF = Right(Who.HIMSELF)
 RESERVERS = Right(Who.RESERVERS)
 CLIENTS = Right(Who.CLIENTS)
 ALLOWED = Right(Who.ALLOWED, Refusal.ACCESS_DENIED)
+COORDINATORS = Right(Who.COORDINATORS, Refusal.ACCESS_DENIED)
 DAEMONS = Right(Who.DAEMONS, Refusal.USER_ID_MISSING)
 OPERATORS = Right(Who.OPERATORS, Refusal.USER_ID_MISSING)
 ADMINS = Right(Who.ADMINISTRATORS, Refusal.USER_ID_MISSING)
@@ -110,6 +113,9 @@ def refusal(right: Right, context: Context) -> Rejected | None:
 
 def _may(right: Right, context: Context) -> bool:
     match right.who:
+        case Who.COORDINATORS:
+            he = context.cluster.registry.user_with(context.uid)
+            return bool(he and he.coordinates) or is_operator(context.cluster, context.uid)
         case Who.OPERATORS:
             return is_operator(context.cluster, context.uid)
         case Who.ADMINISTRATORS:

@@ -8,7 +8,7 @@ from flurm.core.commands import PauseTold, SuspendJob, TakeTurns
 from flurm.core.effects import Effect, PauseJob, ScheduleSoon
 from flurm.core.jobs.lifecycle import next_state
 from flurm.core.jobs.on_target import on_target
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_coordinator, is_operator, rejected
 from flurm.core.places.placement import has_room
 from flurm.core.policy import usage
 from flurm.core.records.cluster import Cluster
@@ -20,12 +20,12 @@ from flurm.core.records.tables import put
 
 def by_hand(cluster: Cluster, command: SuspendJob) -> Outcome:
     """scontrol suspend and resume."""
-    if not is_operator(cluster, command.user_id):
-        return rejected(cluster, Refusal.ACCESS_DENIED)
     return on_target(cluster, command.target, lambda c, job: _by_hand(c, job, command))
 
 
 def _by_hand(cluster: Cluster, job: Job, command: SuspendJob) -> Outcome:
+    if not (is_operator(cluster, command.user_id) or is_coordinator(cluster, command.user_id, job)):
+        return rejected(cluster, Refusal.ACCESS_DENIED)
     if job.state is JobState.PENDING or job.state.is_finished:
         return rejected(cluster, Refusal.ALREADY_DONE if job.state.is_finished else Refusal.JOB_PENDING)
     if command.resumes and job.state is not JobState.SUSPENDED:
