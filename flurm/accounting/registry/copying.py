@@ -21,6 +21,7 @@ from flurm.core.records.registry import (
     WcKey,
 )
 from protocol import messages as wire
+from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import AssocCondFlag
 
@@ -64,7 +65,8 @@ def rows_of(
     yield from (WcKey(cluster, each.user, each.name, each.id) for each in keys)
     for each in ask(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
         allowed = {part.cluster: part.allowed or part.percent_allowed for part in each.clus_res_list or ()}
-        yield SharedResource(f"{each.name}@{each.server}", each.id, count=each.count, flags=each.flags, allowed=allowed)
+        consumed = 0 if each.last_consumed == NO_VAL else each.last_consumed
+        yield SharedResource(f"{each.name}@{each.server}", each.id, "", "", each.count, consumed, each.flags, allowed)
 
 
 def _member(told: wire.DbCluster, federation: str, known: Registry) -> Site:

@@ -15,8 +15,17 @@ def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
     reserved = licenses.wanted(
         ",".join(each.licenses or "" for each in cluster.reservations.values() if each.has_begun)
     )
+    consumed = {name: cluster.registry.resources[name].last_consumed for name in licenses.remote(cluster)}
     shown = [
-        LicenseInfo(name, total, held.count(name), reserved.count(name), int(name in licenses.remote(cluster)))
+        LicenseInfo(
+            name,
+            total,
+            held.count(name),
+            reserved.count(name),
+            int(name in consumed),
+            lic_array_last_consumed=consumed.get(name, 0),
+            lic_array_last_deficit=cluster.license_deficits.get(name, 0),
+        )
         for name, total in sorted(licenses.parse(licenses.configured(cluster)).items())
     ]
     return LicenseInfoResponse(len(shown), now_s, shown)

@@ -38,7 +38,7 @@ def licenses(which: str | None, controller: Controller, *, one_line: bool) -> in
 
 def _license_lines(each: LicenseInfo) -> Iterator[str]:
     total, used, reserved = each.lic_array_total, each.lic_array_in_use, each.lic_array_reserved
-    free = max(0, total - used)
+    free = max(0, total - used - each.lic_array_last_deficit)
     yield f"LicenseName={each.lic_array_name}"
     remote = "yes" if each.lic_array_remote else "no"
     yield f"Total={total} Used={used} Free={free} Reserved={reserved} Remote={remote}"

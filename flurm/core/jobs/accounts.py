@@ -3,6 +3,7 @@
 from flurm.core.commands import ChangeRegistry, Reported
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome, rejected
+from flurm.core.places.licenses import with_deficits
 from flurm.core.policy.terms import Terms, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -93,7 +94,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
-    return Outcome(cluster.with_(**{which: registry}), effects=(ScheduleSoon(),) if cluster.pending else ())
+    cluster = with_deficits(cluster.with_(**{which: registry}), command.rows)
+    return Outcome(cluster, effects=(ScheduleSoon(),) if cluster.pending else ())
 
 
 def reported(cluster: Cluster, command: Reported) -> Outcome:

@@ -8,12 +8,14 @@ who holds what follows from the jobs, so nothing here can get out of step.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.registry import Row, SharedResource
 from flurm.core.records.resources import NOTHING, Resources
 
-__all__ = ["are_valid", "configured", "free", "parse", "remote", "used", "wanted"]
+__all__ = ["are_valid", "configured", "free", "parse", "remote", "used", "wanted", "with_deficits"]
 
 _ONE = re.compile(r"([^\s:=*|,]+)(?:[:=](\d{1,9}))?")
 _ABSOLUTE = 1
@@ -72,4 +74,19 @@ def used(cluster: Cluster, reservation: str | None = None) -> Resources:
 
 def free(cluster: Cluster) -> Resources:
     """What nobody holds; less than nothing where there was more once."""
-    return Resources.counted(parse(configured(cluster))) - used(cluster)
+    there = {name: count - cluster.license_deficits.get(name, 0) for name, count in parse(configured(cluster)).items()}
+    return Resources.counted(there) - used(cluster)
+
+
+def with_deficits(cluster: Cluster, changed: Iterable[Row]) -> Cluster:
+    """The cluster once it has heard of these rows. What a server has given out (LastConsumed) beyond the shares of
+    others and what jobs hold now is missing here, until it is counted again."""
+    deficits = cluster.license_deficits
+    for row in (each for each in changed if isinstance(each, SharedResource)):
+        own = remote(cluster).get(row.name, 0)
+        missing = min(own, row.last_consumed - max(0, row.count - own) - used(cluster).count(row.name))
+        if missing > 0:
+            deficits = deficits.set(row.name, missing)
+        elif row.name in deficits:
+            deficits = deficits.delete(row.name)
+    return cluster.with_(license_deficits=deficits)

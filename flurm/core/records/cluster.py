@@ -220,6 +220,8 @@ class Cluster(Record, frozen=True):
     own_registry: Registry = FIRST
     copied_registry: Registry = Registry()
     """That of an accounting daemon, as far as it is about this cluster."""
+    license_deficits: Map[str, int] = Map()
+    """How many of its share of a server's licenses others had when they were last counted (`places.licenses`)."""
     usage: Map[int, dict[int, float]] = Map()
     qos_usage: Map[int, dict[int, float]] = Map()
     """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
