@@ -125,6 +125,8 @@ def _settings(config: Config) -> Settings:
         memory_per_gpu_mib=config.def_mem_per_gpu,
         selection=tuple(word for word in SELECTION if word in config.select_type_parameters.lower()),
         jobs_may_spare_cores=config.allow_spec_resources_usage,
+        keeps_partitions=config.keep_part_info,
+        keeps_partition_states=config.keep_part_state,
         power=power_saving_of(config),
         buffers=terms_of(config),
     )

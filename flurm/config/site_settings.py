@@ -121,6 +121,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     idle_on_node_suspend: bool = False
     max_powered_nodes: int | None = None
     requeue_on_resume_failure: bool = False
+    keep_part_info: bool = False
+    keep_part_state: bool = False
     keep_power_save_settings: bool = False
     suspend_exc_nodes: tuple[str, ...] = ()
     suspend_exc_parts: tuple[str, ...] = ()

@@ -28,7 +28,8 @@ from flurm.core.records.triggers import TriggerKind
 _PLACE = ("hostname", "address")
 _CONFIGURED = (
     "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
-    "real_memory_mib", "tmp_disk_mib", "weight", "features", "gres", "system_cores", "system_memory_mib",
+    "real_memory_mib", "tmp_disk_mib", "weight", "features", "active_features", "gres", "system_cores",
+    "system_memory_mib",
 )  # fmt: skip
 
 
@@ -56,10 +57,7 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
     for node in command.nodes:
         cluster = _put_configured(cluster, node, changed)
-    if changed:
-        cluster = cluster.with_(partitions=Map())
-    for partition in command.partitions:
-        cluster = _put_partition(cluster, partition)
+    cluster = _with_partitions(cluster, command.partitions, stay=not changed or command.settings.keeps_partitions)
     if command.scheduling.priorities.weights is not None:  # a job may come and start before the next reckoning
         cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
     cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s)
@@ -155,9 +153,12 @@ def _put_configured(cluster: Cluster, node: Node, changed: bool) -> Cluster:
     return cluster.with_(nodes=cluster.nodes.set(node.name, known))
 
 
-def _put_partition(cluster: Cluster, partition: Partition) -> Cluster:
-    known = cluster.partitions.get(partition.name)
-    if known is not None:
-        partition = known
-    stored = partition.with_(node_mask=members(cluster, partition))
-    return cluster.with_(partitions=cluster.partitions.set(partition.name, stored))
+def _with_partitions(cluster: Cluster, configured: tuple[Partition, ...], *, stay: bool) -> Cluster:
+    """Those that there are `stay` as they are, and new ones are added; else the configured ones are all."""
+    table = dict(cluster.partitions) if stay else {}
+    has_default = any(each.is_default for each in table.values())
+    for new in (each for each in configured if each.name not in table):
+        known = cluster.partitions.get(new.name, new) if cluster.settings.keeps_partition_states else new
+        table[new.name] = new.with_(state=known.state, is_default=new.is_default and not has_default)
+    stored = {name: each.with_(node_mask=members(cluster, each)) for name, each in table.items()}
+    return cluster.with_(partitions=Map(stored))

@@ -91,8 +91,9 @@ PARAMETERS = (
     *_all("PrivateData", "cloud", State.ACCEPTED, "nodes that are powered down are always shown"),
     *_all("PrologFlags", "Alloc Contain Serial X11"),
     *_all("PrologFlags", "DeferBatch ForceRequeueOnFail NoHold RunInJob", State.DIFFERS, _AS_ALLOC),
-    *_all("ReconfigFlags", "KeepNodeStateFuture KeepPartInfo KeepPartState", State.ACCEPTED,
-          "FLURM has the like built in"),
+    *_all("ReconfigFlags", "KeepNodeStateFuture", State.ACCEPTED, "FLURM has the like built in"),
+    Parameter("ReconfigFlags", "KeepPartInfo", FLAG, "keep_part_info"),
+    Parameter("ReconfigFlags", "KeepPartState", FLAG, "keep_part_state"),
     Parameter("ReconfigFlags", "KeepPowerSaveSettings", FLAG, "keep_power_save_settings"),
     *(Parameter("SchedulerParameters", name, FLAG, name)
       for name in ("assoc_limit_stop", "preempt_youngest_first")),

@@ -89,6 +89,9 @@ class Settings(Record, frozen=True):
     selection: tuple[str, ...] = ()
     """Words of SelectTypeParameters that say how cores are handed out; see flurm.core.places.demand."""
     jobs_may_spare_cores: bool = False
+    keeps_partitions: bool = False
+    keeps_partition_states: bool = False
+    """Whether these outlast a new configuration (ReconfigFlags)."""
     power: PowerSaving | None = None
     buffers: BufferTerms | None = None
 
