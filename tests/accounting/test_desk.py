@@ -1,5 +1,7 @@
 """Who may do and see what, and clients that change the registry at the same time."""
 
+import re
+
 import pytest
 from msgspec.structs import replace
 
@@ -159,3 +161,10 @@ def test_a_user_whom_the_host_learns_of_later_gets_his_number(ledger, monkeypatc
     ledger._tidy_at_s = 0
     ledger.go_on()
     assert ledger.registry().user_with(71003).admin_level == 2
+
+
+def test_what_is_said_of_an_account_that_is_added_twice_ends_its_line(ledger):
+    ledger.add("twice")
+    with pytest.raises(TurnedDown) as told:
+        ledger.client()(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(w.DbAddAssocCond(["twice"])))
+    assert re.fullmatch(r"Already existing account twice on cluster \w+\n", told.value.text)

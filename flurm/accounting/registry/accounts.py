@@ -80,7 +80,7 @@ def add_everywhere(request: wire.DbdAddAccounts, draft: Draft) -> str:
     new = [name for name in names if _add(name, parent, record, draft)]
     added = [row for row in wanted if associations.add(row, cond.assoc, draft)]
     if not added:
-        raise unchanged("\n".join(f"Already existing account {r.account} on cluster {r.cluster}" for r in wanted))
+        raise unchanged("".join(f"Already existing account {r.account} on cluster {r.cluster}\n" for r in wanted))
     said = []
     if new:
         said += [" Adding Account(s)", *(f"  {name}" for name in new), " Settings"]
