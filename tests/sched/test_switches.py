@@ -97,3 +97,30 @@ def test_without_switches_placement_is_what_it_was():
     cluster = tree(())
     cluster.submit(nodes=2, req_switch=1, wait_for_switch_s=100)
     assert places(cluster, passed(cluster)) == ["n[1-2]"]
+
+
+def with_nodes(cluster: TestCluster, names: str, **fields: object) -> TestCluster:
+    changed = {name: cluster.state.nodes[name].with_(**fields) for name in names.split()}
+    cluster.state = cluster.state.with_(nodes=cluster.state.nodes.update(changed))
+    return cluster
+
+
+def test_lighter_nodes_go_before_nearer_ones():
+    cluster = with_nodes(tree(), "n1 n2 n4 n6", weight=10)
+    cluster.submit(nodes=2)
+    assert places(cluster, passed(cluster)) == ["n[3,5]"]
+
+
+def test_heavy_nodes_are_taken_where_one_switch_is_asked_for():
+    cluster = with_nodes(tree(), "n1 n2 n4 n6", weight=10)
+    cluster.submit(nodes=2, req_switch=1, wait_for_switch_s=999)
+    assert places(cluster, passed(cluster)) == ["n[1-2]"]
+
+
+def test_the_least_loaded_node_is_looked_for_below_all_switches():
+    cluster = tree()
+    cluster.state = cluster.state.with_(settings=cluster.state.settings.with_(least_loaded=True))
+    cluster.run("n1", cores=1)
+    cluster.run("n2", cores=1)
+    cluster.submit()
+    assert places(cluster, passed(cluster)) == ["n3"]

@@ -11,7 +11,7 @@ Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N 
 """
 
 from bisect import bisect_left
-from itertools import accumulate
+from itertools import accumulate, chain
 
 from msgspec.structs import replace
 
@@ -53,7 +53,7 @@ def fits(demand: Demand, free: Free, candidates: int) -> bool:
 
 
 def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | None:
-    """`place` on the cores that are free here."""
+    """`place` on the cores that are free here. Lighter nodes go before nearer ones."""
     if not free.layout.switches:
         return _place_in(demand, free, candidates)
     usable = candidates & free.usable & free.with_cores(-(-demand.floor // free.layout.most_threads))
@@ -61,7 +61,23 @@ def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | No
     if free.layout.switches[0].block_size:
         largest = max((most_cpus(demand, node) for node, alike in free.layout.kinds if alike & candidates), default=0)
         nodes = max(nodes, -(-demand.cpus // max(1, largest)))
-    for mask in attempts(free.layout.switches, usable, demand.required, nodes, demand.most_switches):
+    found, light = _place_below(demand, free, usable, nodes), demand.required
+    for group in (each & usable for each in free.layout.by_weight if each & usable):
+        light |= group
+        if found is None or not found.node_mask & ~light:
+            break
+        if _able(demand, free, light) and (lighter := _place_below(demand, free, light, nodes)) is not None:
+            return lighter
+    return found
+
+
+def _place_below(demand: Demand, free: Free, usable: int, nodes: int) -> Allocation | None:
+    """On at least so many `nodes` below one switch."""
+    switches = free.layout.switches
+    masks = attempts(switches, usable, demand.required, nodes, demand.most_switches)
+    if demand.least_loaded and not demand.most_switches and not switches[0].block_size:
+        masks = chain([usable & max(switches).nodes], masks)  # the emptiest nodes may be below any leaf
+    for mask in masks:
         found = _place_in(demand, free, mask)
         if found is not None:
             return found
