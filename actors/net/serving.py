@@ -33,7 +33,7 @@ from flurm.bridge.calls import Call
 from flurm.bridge.context import Context
 from flurm.bridge.federation.reroutes import rerouted
 from flurm.bridge.jobs import allocations, steps
-from flurm.bridge.jobs.hooked import has_parts, to_look_at
+from flurm.bridge.jobs.hooked import has_parts, in_one, to_look_at
 from flurm.bridge.jobs.hooks import Verdict
 from flurm.bridge.orders import Notify, Order, ReadAccounts
 from flurm.bridge.readable import make_readable
@@ -315,16 +315,17 @@ class Service:
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
         """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
         if exchange.verdict is None:
-            verdict = _NO_OBJECTION
+            verdict, said = _NO_OBJECTION, []
             for part, (record, job) in enumerate(to_look_at(exchange.frame.msg_type, exchange.record, context)):
                 step_aside()
                 with self.pool.waiting(system):
                     verdict = self.hooks.look(record, job, context, part if has_parts(exchange.record) else None)
                 if verdict.failure is not None:
                     self.env.failures.tell("job submit plugins", verdict.failure)
+                said.append(verdict.message)
                 if verdict.code:
                     break
-            exchange.verdict = verdict
+            exchange.verdict = Verdict(verdict.code, in_one(exchange.record, said)) if any(said) else verdict
         return exchange.verdict
 
     def failure(self, exchange: Exchange, error: Exception) -> Reply | None:

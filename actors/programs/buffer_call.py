@@ -36,8 +36,8 @@ class Script:
     """The site's, loaded. Raises Unusable, OSError."""
 
     def __init__(self, call: dict[str, Any], answer: Answer) -> None:
-        text, failure = Path(call["script"]).read_bytes(), None
         runtimes = import_module("lua_runtime")
+        text, failure = runtimes.source(Path(call["script"])), None
         for version in runtimes.VERSIONS:
             self._lupa, self._lua = runtimes.runtime(version)
             load = self._lua.eval(b"loadstring or load")

@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import ctypes
 import os
+import re
 import subprocess
 import sysconfig
 from collections.abc import Callable
 from importlib import import_module
+from pathlib import Path
 from typing import Any
 
-__all__ = ["VERSIONS", "runtime"]
+__all__ = ["VERSIONS", "runtime", "source"]
 
 VERSIONS = ("5.1", "5.4")
 """In the order in which they are tried: Debian's Slurm has the first."""
@@ -85,6 +87,11 @@ def runtime(version: str) -> tuple[Any, Any]:
     if version == "5.1":
         load(_FORMAT, b"=lua")()
     return lupa, lua
+
+
+def source(path: Path) -> bytes:
+    """A script as Lua reads it from a file: without a byte order mark, and a first line `#!...`. Raises OSError."""
+    return re.sub(rb"\A(\xef\xbb\xbf)?(#[^\n]*)?", b"", path.read_bytes())
 
 
 def _lupa(version: str) -> Any:

@@ -4,10 +4,11 @@ import pytest
 
 from actors.net.job_submit.lua_script import LuaScript
 from actors.net.job_submit.plugins import Case
+from flurm.bridge.jobs.hooked import in_one
 from flurm.bridge.jobs.hooks import JobView
 from flurm.core.commands import ArrayRequest
 from flurm.core.places.asks import valid_asks_of
-from protocol.messages import JobDescription
+from protocol.messages import JobDescription, JobDescriptionList
 from tests.core.world import ALICE, BOB
 from tests.scheduling.site import Site, spec_of
 
@@ -89,3 +90,8 @@ def test_a_script_sees_maintenance_coming(run):
 def test_the_table_slurm_knows_priorities_and_times_without_end(run):
     body = 'say(slurm.get_qos_priority("fast"), slurm.get_qos_priority("no"), slurm.time_str2mins("UNLIMITED"))'
     assert run(f"{body} say(slurm.SLURM_ERROR)", JobDescription()) == "7 nil -1 -1"
+
+
+def test_what_is_said_to_each_part_of_a_job_has_its_number():
+    assert in_one(JobDescriptionList([]), ["a\nb", None, "c"]) == "0: a\n0: b\n2: c"
+    assert in_one(JobDescription(), ["a\nb"]) == "a\nb"

@@ -60,6 +60,13 @@ def test_a_lua_script_reads_and_changes_a_job(tmp_path):
     assert site.record.environment == ["X=1", "Y=new"]
 
 
+@pytest.mark.parametrize("head", ["#!/usr/bin/env lua", "\ufeff", "\ufeff#!/usr/bin/lua\r"])
+def test_a_lua_script_may_begin_as_a_program_does_and_keeps_its_line_numbers(tmp_path, head):
+    site = Site(tmp_path, "lua")
+    site.write("job_submit.lua", f"{head}\nfunction slurm_job_submit() error('here') end{LUA_MODIFY}")
+    assert site.look().failure.endswith("job_submit.lua:2: here")
+
+
 def test_what_a_lua_script_writes_can_go_into_the_log(tmp_path):
     site = Site(tmp_path, "lua")
     site.lua("""

@@ -14,7 +14,7 @@ from typing import Any
 import structlog
 
 from actors.net.job_submit.plugins import Case
-from actors.programs.lua_runtime import VERSIONS, runtime
+from actors.programs.lua_runtime import VERSIONS, runtime, source
 from flurm.bridge.jobs import lua_records
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
@@ -78,7 +78,7 @@ class LuaScript:
         self._path = path
         self._case: Case | None = None
         self._expired: Callable[[], bool] = lambda: False
-        text = path.read_bytes()
+        text = source(path)
         failure: Exception | None = None
         for version in VERSIONS:
             try:

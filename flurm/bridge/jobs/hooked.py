@@ -12,12 +12,18 @@ from flurm.core.records.jobs import Job
 from protocol.constants import NO_VAL, MessageType
 from protocol.messages import CrontabUpdateRequest, JobDescription, JobDescriptionList
 
-__all__ = ["has_parts", "to_look_at"]
+__all__ = ["has_parts", "in_one", "to_look_at"]
 
 
 def has_parts(record: object) -> bool:
     """Whether a request is for a heterogeneous job."""
     return isinstance(record, JobDescriptionList)
+
+
+def in_one(record: object, said: list[str | None]) -> str:
+    """What plugins have said to each description of a request; the lines for a part begin with its number."""
+    lines = ((part, line) for part, text in enumerate(said) if text for line in text.split("\n"))
+    return "\n".join(f"{part}: {line}" if has_parts(record) else line for part, line in lines)
 
 
 def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:
