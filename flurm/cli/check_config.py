@@ -15,7 +15,9 @@ from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import interpret
 from flurm.config.machine import this_machine
 from flurm.config.slurmconf import State, read_slurm_conf
+from flurm.config.slurmconf.companions import GRES_CONF
 from flurm.config.slurmconf.report import companions_of, findings
+from flurm.node.cards.conf import faults_in
 
 
 @click.command("check-config", help=__doc__)
@@ -37,6 +39,8 @@ def command(file: str, as_json: bool) -> None:
     for beside in companions_of(file):
         errors += [each for each in beside.faults if str(each) not in map(str, errors)]
         warnings += beside.warnings
+        if beside.path.endswith(GRES_CONF.file):
+            warnings += [f"{each}; flurmd does not start on it" for each in faults_in(beside)]
     found = findings(conf)
     if as_json:
         click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))

@@ -204,6 +204,13 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
     assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
 
 
+def test_check_config_tells_what_flurmd_would_refuse_in_gres_conf(tmp_path):
+    (tmp_path / "slurm.conf").write_text("")
+    (tmp_path / "gres.conf").write_text("Name=nic Count=2\nNodeName=n[1-2] Name=shard Count=8 Flags=one_sharing\n")
+    told = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")]).output
+    assert f"1 odd:\n  {tmp_path}/gres.conf:2: Flags = 'one_sharing': expected" in told and "flurmd does not" in told
+
+
 def test_check_config_is_content_with_a_good_file():
     done = CliRunner().invoke(command, [str(echo.path_of("minimal"))])
     assert (done.exit_code, done.output) == (0, f"{echo.path_of('minimal')}: FLURM starts on it.\n")

@@ -17,14 +17,14 @@ from msgspec.structs import replace
 from flurm.config.errors import ConfigError
 from flurm.config.slurmconf import read
 from flurm.config.slurmconf.companions import GRES_CONF
-from flurm.config.slurmconf.parser import Setting
+from flurm.config.slurmconf.parser import Parsed, Setting
 from flurm.core.jobs.targets import describe, parse_tasks
 from flurm.core.records.gres import GPU, MPS, PARTS, SHARD, Devices, count_in, declared
 from flurm.node.cards.card import VARIABLES, Card
 from flurm.node.cards.detect import WAYS, Machine, detected
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["cards_of", "gres_text", "lines_for", "listed"]
+__all__ = ["cards_of", "faults_in", "gres_text", "lines_for", "listed"]
 
 Line = dict[str, Setting]
 _FLAGS = {*VARIABLES, "no_gpu_env", "countonly", "explicit"}
@@ -55,6 +55,17 @@ def cards_of(
     return (*cards, *(Card(each.name, each.type, count=each.count) for each in wanted if each.name not in known))
 
 
+def faults_in(parsed: Parsed) -> Iterator[ConfigError]:
+    """The values in a gres.conf with which the daemons that they are for do not start."""
+    for line in (parsed.last(), *_records(parsed)):
+        try:
+            _way([line])
+            if "Name" in line:
+                _cards(line)
+        except ConfigError as fault:
+            yield fault
+
+
 def gres_text(cards: Sequence[Card]) -> str:
     """The Gres of a node that has these."""
     counts = Counter(f"{each.name}:{each.type}".rstrip(":") for each in cards)
@@ -83,8 +94,12 @@ def _lines(path: Path, node: str) -> list[Line]:
     if not path.exists():
         return []
     parsed = read(str(path), GRES_CONF).checked()
-    lines = [{kind: each.name, **each.settings} for kind, records in parsed.records.items() for each in records]
+    lines = _records(parsed)
     return [parsed.last(), *(each for each in lines if "NodeName" not in each or node in listed(each["NodeName"]))]
+
+
+def _records(parsed: Parsed) -> list[Line]:
+    return [{kind: each.name, **each.settings} for kind, records in parsed.records.items() for each in records]
 
 
 def listed(setting: Setting) -> list[str]:
