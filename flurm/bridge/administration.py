@@ -8,6 +8,7 @@ from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.features import has_active_features
+from flurm.bridge.nodes.sets import features_named, without_sets
 from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.config import ConfigError
 from flurm.config.debug_levels import nearest_level
@@ -24,6 +25,9 @@ from flurm.core.commands import (
     UpdatePartition,
 )
 from flurm.core.effects import Done, Rejected
+from flurm.core.nodes import equipment
+from flurm.core.nodes.partitions import SIGNS
+from flurm.core.places.names import known_nodes
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
 from flurm.core.records.nodes import Node, Partition
@@ -31,6 +35,7 @@ from flurm.core.records.power import IS_OFF
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import (
+    INFINITE,
     INFINITE16,
     MEM_PER_CPU,
     NO_VAL,
@@ -66,6 +71,7 @@ __all__ = [
 
 _NODE_ORDERS = {
     NodeState.DOWN: "down",
+    NodeState.FUTURE: "future",
     NodeState.IDLE: "idle",
     NodeStateFlag.DRAIN: "drain",
     NodeStateFlag.FAIL: "fail",
@@ -82,7 +88,7 @@ _NODE_ORDERS = {
 
 def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
     """REQUEST_UPDATE_NODE: scontrol update nodename."""
-    if not record.node_names:
+    if not (names := without_sets(record.node_names, context)):
         return Rejected(Refusal.INVALID_NODE_NAME)
     state: str | None = None
     if record.node_state != NO_VAL:
@@ -91,17 +97,26 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
             return Rejected(Refusal.INVALID_NODE_STATE)
         if state.startswith("power_") and context.cluster.settings.power is None:
             return Rejected(Refusal.INVALID_NODE_STATE, IS_OFF)
-    if not has_active_features(record, context.cluster):
+    if not has_active_features(record, names, context.cluster):
         return Rejected(Refusal.ACTIVE_FEATURE_NOT_SUBSET)
+    if record.gres and (lack := _lack(record.gres, names, context)):
+        return Rejected(Refusal.INVALID_GRES, f"{lack}; its daemon has to find more first")
     command = UpdateNode(
         now_s=context.now_s,
         user_id=context.uid,
-        names=record.node_names,
+        names=names,
         state=state,
         reason=record.reason,
-        changes=_node_changes(record),
+        changes=_node_changes(record) | _resumption(record.resume_after, state, context.now_s),
     )
     return for_jobs(command)
+
+
+def _lack(gres: str, names: str, context: Context) -> str | None:
+    """Why one of the nodes would be drained if it were said to have so much."""
+    nodes = (context.cluster.nodes[name] for name in known_nodes(context.cluster, names) or ())
+    faults = ((each.name, equipment.fault(each.with_(gres=gres), each.found)) for each in nodes if each.found)
+    return next((f"{name}: {fault}" for name, fault in faults if fault), None)
 
 
 def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
@@ -110,7 +125,7 @@ def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
         RebootNodes(
             now_s=context.now_s,
             user_id=context.uid,
-            names=record.node_list or "",
+            names=without_sets(record.node_list, context),
             asap=bool(record.flags & RebootFlag.ASAP),
             next_state=_NEXT_STATES.get(record.next_state),
             reason=record.reason or None,
@@ -123,7 +138,7 @@ _NEXT_STATES: dict[int, str] = {int(NodeState.DOWN): "down", int(NodeStateFlag.R
 
 def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
     changes: dict[str, object] = {}
-    for name in ("comment", "extra", "gres"):
+    for name in ("comment", "extra", "gres", "instance_id", "instance_type"):
         text = getattr(record, name)
         if text is not None:
             changes[name] = text or None
@@ -139,6 +154,13 @@ def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
     if record.node_hostname:
         changes["hostname"] = record.node_hostname
     return changes
+
+
+def _resumption(after_s: int, state: str | None, now_s: int) -> dict[str, object]:
+    """ResumeAfter= goes with DOWN and DRAIN; -1 takes it back."""
+    if after_s == INFINITE:
+        return {"resume_s": 0}
+    return {"resume_s": now_s + after_s} if after_s != NO_VAL and state in ("down", "drain") else {}
 
 
 def _words(text: str) -> tuple[str, ...]:
@@ -173,12 +195,13 @@ def _created(config: NodeConfig, now_s: int) -> Node:
 
 def delete_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
     """REQUEST_DELETE_NODE: scontrol delete nodename=."""
-    return for_jobs(DeleteNodes(now_s=context.now_s, user_id=context.uid, names=record.node_names or ""))
+    names = without_sets(record.node_names, context)
+    return for_jobs(DeleteNodes(now_s=context.now_s, user_id=context.uid, names=names))
 
 
 def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
     """REQUEST_CREATE_PARTITION: scontrol create partitionname."""
-    partition = Partition(name=record.name or "").with_(**_partition_changes(record))
+    partition = Partition(name=record.name or "").with_(**_partition_changes(record, context))
     if record.state_up != NO_VAL16:
         partition = partition.with_(state=PartitionState(record.state_up))
     command = CreatePartition(now_s=context.now_s, user_id=context.uid, partition=partition)
@@ -192,7 +215,7 @@ def update_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
         user_id=context.uid,
         name=record.name or "",
         state=None if record.state_up == NO_VAL16 else PartitionState(record.state_up),
-        changes=_partition_changes(record),
+        changes=_partition_changes(record, context),
     )
     return Call(PARTITION_MANAGER, command)
 
@@ -239,15 +262,17 @@ _PARTITION_FLAGS = {
 }
 
 
-def _partition_changes(record: wire.PartitionUpdate) -> dict[str, object]:
+def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
     """The Partition fields that the request gives a value for."""
     changes: dict[str, object] = {}
     for name, field in _PARTITION_TEXTS.items():
         text = getattr(record, name)
         if text is not None:
             changes[field] = None if text in ("", "ALL", "(null)") else text
+    if (record.alternate or "").upper() == "NONE":
+        changes["alternate"] = None
     if record.nodes is not None:
-        changes["nodes"] = record.nodes
+        changes |= _partition_nodes(record.nodes, context)
     for name, (field, unset) in _PARTITION_NUMBERS.items():
         number = getattr(record, name)
         if number != unset:
@@ -269,6 +294,14 @@ def _partition_changes(record: wire.PartitionUpdate) -> dict[str, object]:
     changes |= _partition_memory("default", record.def_mem_per_cpu)
     changes |= _partition_memory("max", record.max_mem_per_cpu)
     return changes
+
+
+def _partition_nodes(text: str, context: Context) -> dict[str, object]:
+    """A whole list also says by which features nodes join from now on; `+` and `-` leave that as it is."""
+    nodes = without_sets(text, context)
+    if text.startswith(SIGNS):
+        return {"nodes": nodes} if nodes else {}
+    return {"nodes": nodes, "dynamic_features": features_named(text, context)}
 
 
 def _preemption(value: int) -> list[str]:

@@ -7,6 +7,7 @@ import re
 from flurm.bridge import rights, users
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
+from flurm.bridge.nodes.sets import without_sets
 from flurm.bridge.shown.resources import node_bits, node_list
 from flurm.core.commands import Reserve, Unreserve
 from flurm.core.effects import Rejected
@@ -88,7 +89,7 @@ def _wish(record: wire.ReservationUpdate, context: Context) -> Wish:
         skips=bool(bits & ReservationFlag.SKIP),
         flags=flag_words(bits, _KEPT),
         without_flags=tuple(name for name in _KEPT if bits & members.get(f"NO_{name}".replace("JOBS", "JOB"), 0)),
-        nodes=record.node_list,
+        nodes=None if record.node_list is None else without_sets(record.node_list, context),
         node_count=sum(record.node_cnts) or _given(record.node_cnt),
         core_counts=tuple(filter(None, (*record.core_cnts, _given(record.core_cnt)))) or None,
         lists=lists,

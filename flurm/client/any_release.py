@@ -19,7 +19,15 @@ from flurm.net import rpc
 from protocol.constants import NO_VAL, NOBODY, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import BuildInfoResponse, DbCluster, JobDescription, JobDescriptionList, Reroute, ReturnCode
+from protocol.messages import (
+    BuildInfoResponse,
+    DbCluster,
+    JobDescription,
+    JobDescriptionList,
+    NodeUpdate,
+    Reroute,
+    ReturnCode,
+)
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -33,6 +41,7 @@ _NOT_UNDERSTOOD = (
     Errno.SLURM_PROTOCOL_VERSION_ERROR,
 )
 _MOST_DETOURS = 4
+_UNSAID = NO_VAL, None, None
 _COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task")
 
 
@@ -77,7 +86,7 @@ class AnyRelease(Controller):
         self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
     ) -> Record:
         """Where a credential is refused, the error's message says which."""
-        spoken, self._away = max(version, self.version or VERSION), set()
+        spoken, self._away = max(version, self.version or VERSION, _first_for(record)), set()
         try:
             answer = super().ask(msg_type, _as_of(spoken, record), address=address, version=spoken)
         except Refused as error:
@@ -133,6 +142,13 @@ def _has_hung_up(error: Exception) -> bool:
     """Or said something else than a frame: what a controller does with a version that it does not know."""
     has_not_read = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
     return has_not_read or isinstance(error, rpc.NoAnswer | ProtocolError)
+
+
+def _first_for(record: Record | None) -> int:
+    """The first version that is spoken in which nothing of a request is lost."""
+    if isinstance(record, NodeUpdate) and (record.resume_after, record.instance_id, record.instance_type) != _UNSAID:
+        return Version.V23_11
+    return VERSION
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:

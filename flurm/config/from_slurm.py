@@ -15,7 +15,7 @@ import flurm.config.settings as settings
 from flurm.config.errors import ConfigError, nearest
 from flurm.config.machine import Machine
 from flurm.config.reading import defaults, settings_of, value_of
-from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
+from flurm.config.records import Config, ControllerAddress, NodeConfig, NodeSetConfig, PartitionConfig
 from flurm.config.show_cgroup import settings_beside
 from flurm.config.site_settings import SiteSettings
 from flurm.config.slurmconf import SLURM_CONF, Parsed, Record, Setting, parse_slurm_conf, read_slurm_conf
@@ -66,6 +66,10 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)
     usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
     site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, site_nodes, usual, faults))
+    found["node_sets"] = {
+        each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"))
+        for each in conf.records["NodeSet"]
+    }
     with faults:
         plugin = last["TopologyPlugin"].value if "TopologyPlugin" in last else None
         found["switches"] = switches_beside(conf.path, plugin, [each.name for each in site_nodes], warnings)

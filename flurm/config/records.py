@@ -49,6 +49,13 @@ class NodeConfig(msgspec.Struct, frozen=True, kw_only=True):
     restricted_cores_per_gpu: int | None = None
 
 
+class NodeSetConfig(msgspec.Struct, frozen=True):
+    """What the name of a NodeSet line stands for: these nodes, and all that have the feature."""
+
+    nodes: str = ""
+    feature: str | None = None
+
+
 class PartitionConfig(msgspec.Struct, frozen=True, kw_only=True):
     """One partition, with Slurm's defaults. Times in minutes unless told otherwise; None is no limit, or all.
 
@@ -251,6 +258,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     slurmd: SlurmdConfig = SlurmdConfig()
     nodes: tuple[NodeConfig, ...] = ()
+    node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
     slurm: dict[str, str] = {}
     """The texts of slurm.conf and [flurm.slurm], to be shown and handed on; what is to be acted on is an attribute."""

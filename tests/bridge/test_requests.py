@@ -303,7 +303,7 @@ def test_a_partition_is_changed_where_it_is_said():
         ({"def_mem_per_cpu": 1 << 63 | 9}, {"default_memory_per_cpu_mib": 9, "default_memory_per_node_mib": None}),
         ({"max_mem_per_cpu": 9}, {"max_memory_per_node_mib": 9, "max_memory_per_cpu_mib": None}),
         ({"allow_groups": "ALL"}, {"allow_groups": None}),
-        ({"nodes": "n[1-2]"}, {"nodes": "n[1-2]"}),
+        ({"nodes": "n[1-2]"}, {"nodes": "n[1-2]", "dynamic_features": ()}),
         ({"max_time": 0xFFFFFFFF}, {"max_time_min": UNLIMITED}),
     ],
 )

@@ -55,3 +55,9 @@ def test_they_submit_change_list_and_cancel(slurm):
 def test_srun_runs_tasks_and_ends_with_them(slurm):
     done = slurm.tries("flurm srun -N2 sh -c 'echo $SLURM_PROCID; exit 3'", "alice", host=True)
     assert (sorted(done.stdout.split()), done.exit) == (["0", "1"], 3)
+
+
+def test_what_22_05_cannot_say_of_a_node_is_said_in_a_later_version(slurm):
+    ours(slurm, "scontrol update nodename=n2 state=drain reason=test resumeafter=999 instanceid=i-7", "root")
+    shown = slurm.does("scontrol show node n2; scontrol update nodename=n2 state=resume")
+    assert "ResumeAfterTime=2" in shown and "InstanceId=i-7" in shown

@@ -55,6 +55,9 @@ def node_of(info: NodeInfo, node: Node) -> Node:
         reason_uid=info.reason_uid if info.reason else 0xFFFFFFFE,
         comment=info.comment or None,
         extra=info.extra or None,
+        instance_id=info.instance_id or None,
+        instance_type=info.instance_type or None,
+        resume_s=info.resume_after,
         last_busy_s=info.last_busy,
         facts=_facts(info),
     )

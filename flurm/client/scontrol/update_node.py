@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from flurm.client.errors import CommandError
 from flurm.client.scontrol.pairs import Pair, Setter, integer, set_all, text
-from protocol.constants import NO_VAL, NodeState, NodeStateFlag
+from protocol.constants import INFINITE, NO_VAL, NodeState, NodeStateFlag
 from protocol.messages import NodeUpdate
 
 __all__ = ["node_change"]
@@ -43,15 +43,26 @@ def _put_state(record: NodeUpdate, pair: Pair, key: str) -> None:
     record.node_state = _STATES.get(lowered) or matching[0]
 
 
+def _put_resume_after(record: NodeUpdate, pair: Pair, key: str) -> None:
+    """Seconds; -1 takes it back."""
+    if pair.value == "-1":
+        record.resume_after = INFINITE
+    else:
+        integer("resume_after", NO_VAL - 1)(record, pair, key)
+
+
 _KEYS: dict[str, Setter] = {
     "Act[iveFeatures]": text("features_act"),
     "Ava[ilableFeatures] F[eatures]": text("features"),
     "Co[mment]": text("comment"),
     "E[xtra]": text("extra"),
     "G[res]": text("gres"),
+    "InstanceI[d]": text("instance_id"),
+    "InstanceT[ype]": text("instance_type"),
     "NodeA[ddr]": text("node_addr"),
     "NodeH[ostName]": text("node_hostname"),
     "R[eason]": text("reason"),
+    "Res[umeAfter]": _put_resume_after,
     "S[tate]": _put_state,
     "W[eight]": integer("weight", NO_VAL - 1),
 }
@@ -65,4 +76,6 @@ def node_change(named: Pair, pairs: Sequence[Pair]) -> NodeUpdate:
         raise CommandError("No changes specified")
     if record.node_state in _NEED_REASON and not record.reason:
         raise CommandError("You must specify a reason when DOWNING or DRAINING a node. Request denied")
+    if record.resume_after != NO_VAL and record.node_state not in (NodeState.DOWN, NodeStateFlag.DRAIN):
+        raise CommandError("ResumeAfter goes with State=DOWN or State=DRAIN. Request denied")
     return record

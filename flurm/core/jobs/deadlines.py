@@ -13,6 +13,8 @@ from flurm.core.jobs.defaults import least_minutes
 from flurm.core.jobs.lifecycle import is_woken
 from flurm.core.nodes import reboots
 from flurm.core.nodes.power import rounds as power
+from flurm.core.nodes.registration import RESUME_IN_TIME
+from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -39,6 +41,8 @@ class Due(NamedTuple):
     """When all jobs that had ended were last looked at."""
     power: bool = False
     buffers: bool = False
+    resumed: tuple[str, ...] = ()
+    """Nodes whose ResumeAfter is over."""
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
@@ -56,6 +60,8 @@ class Due(NamedTuple):
             yield c.RunTriggers(now_s=now_s)
         if self.reboots:
             yield c.LookAtReboots(now_s=now_s)
+        if self.resumed:
+            yield c.UpdateNode(now_s=now_s, user_id=0, names=compress(self.resumed), state=RESUME_IN_TIME)
         if self.power:
             yield c.LookAtPower(now_s=now_s)
         if self.buffers:
@@ -104,6 +110,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
         triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
         power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
+        tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
     )  # fmt: skip
 
 

@@ -10,6 +10,7 @@ from flurm.core.policy.tres import weights_in
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
+from flurm.core.records.record import as_fields
 
 SIGNS = ("+", "-")
 """Before the parts of a list that adds nodes to a partition, and takes others out."""
@@ -46,7 +47,10 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
     if command.state is not None:
         partition = partition.with_(state=command.state)
-    changed = partition.with_(**command.changes)
+    changed = partition.with_(**as_fields(command.changes))
+    is_too_long = "default_time_min" in command.changes and (changed.default_time_min or 0) > changed.max_time_min
+    if is_too_long and cluster.machine_version >= 2:  # no job could start that names no time
+        changed = changed.with_(default_time_min=partition.default_time_min)
     if changed.nodes.startswith(SIGNS) and cluster.machine_version >= 2:
         if (nodes := _added_and_removed(cluster, partition.nodes, changed.nodes)) is None:
             return rejected(cluster, Refusal.INVALID_NODE_NAME)
@@ -92,10 +96,10 @@ def _check_terms(cluster: Cluster, known: Partition, new: Partition) -> Rejected
 
 
 def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
-    mask = resolve_nodes(cluster, partition.nodes)
-    if mask is None:
-        return rejected(cluster, Refusal.INVALID_NODE_NAME)
     known = cluster.partitions.get(partition.name, Partition(""))
+    is_as_before = partition.nodes == known.nodes and cluster.machine_version >= 2  # some may have been deleted since
+    if not is_as_before and resolve_nodes(cluster, partition.nodes) is None:
+        return rejected(cluster, Refusal.INVALID_NODE_NAME)
     if cluster.machine_version >= 2 and (refusal := _check_terms(cluster, known, partition)):
         return Outcome(cluster, refusal)
     table = cluster.partitions
@@ -103,5 +107,5 @@ def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
         for other in list(table.values()):
             if other.is_default and other.name != partition.name:
                 table = table.set(other.name, other.with_(is_default=False))
-    table = table.set(partition.name, partition.with_(node_mask=mask | members(cluster, partition)))
+    table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition)))
     return Outcome(cluster.with_(partitions=table, partitions_changed_s=now_s), effects=(ScheduleSoon(),))

@@ -28,10 +28,13 @@ from flurm.core.records.enums import NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import vacate
+from flurm.core.records.record import as_fields
 from flurm.core.records.tables import put, put_node
 from flurm.core.records.triggers import TriggerKind
 
 NOT_RESPONDING = "Not responding"
+RESUME_IN_TIME = "resume_in_time"
+"""The order for nodes whose ResumeAfter is over."""
 _ASK_AGAIN_S = 60
 """A node is asked again within this time, whatever its clock says."""
 _RESUMABLE = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWER_DOWN | NodeFlag.POWERING_DOWN
@@ -258,8 +261,12 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         )
     for place, name in enumerate(names):
         node = cluster.nodes[name]
+        if command.state == RESUME_IN_TIME and not 0 < node.resume_s <= command.now_s:
+            continue  # an administrator has come in between
+        if command.state is not None:
+            node = node.with_(resume_s=0)
         if command.changes:
-            node = node.with_(**_converted(command.changes) | {field: each[place] for field, each in own.items()})
+            node = node.with_(**as_fields(command.changes) | {field: each[place] for field, each in own.items()})
         if command.reason is not None:
             node = node.with_(reason=command.reason or None, reason_s=command.now_s, reason_uid=command.user_id)
         cluster = put_node(cluster, node)
@@ -289,10 +296,6 @@ def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]
     return own if all(len(each) == count for each in own.values()) else None
 
 
-def _converted(changes: dict[str, object]) -> dict[str, object]:
-    return {name: tuple(value) if isinstance(value, list) else value for name, value in changes.items()}
-
-
 def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Cluster, tuple[Effect, ...]] | Refusal:
     match command.state:
         case "drain":
@@ -306,13 +309,18 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
             if cancelled is None:
                 return Refusal.INVALID_NODE_STATE
             node = cancelled
-        case "resume" | "idle":
-            if node.state is NodeState.IDLE and not node.flags & _RESUMABLE:
+        case "resume" | "idle" | "resume_in_time":
+            is_to_reboot = node.reboot is not None and cluster.machine_version >= 2
+            if node.state is NodeState.IDLE and not node.flags & _RESUMABLE and not is_to_reboot:
                 is_asked_for = command.state == "idle" and cluster.machine_version >= 2
                 return (cluster, ()) if is_asked_for else Refusal.INVALID_NODE_STATE
             node = _resumed(power.resumed(reboots.dropped(node)))
             if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
                 node = node.with_(state=NodeState.UNKNOWN)
+        case "future":
+            if node.jobs or node.completing_jobs:
+                return Refusal.NODES_BUSY
+            return put_node(cluster, _resumed(reboots.dropped(node)).with_(state=NodeState.FUTURE, reason=None)), ()
         case "no_respond":
             node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         case "down":
@@ -323,7 +331,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
         case _:
             return Refusal.INVALID_NODE_STATE
     stays_down = node.state is NodeState.DOWN and cluster.machine_version >= 2
-    if command.state in ("undrain", "resume", "idle") and command.reason is None and not stays_down:
+    if command.state in ("undrain", "resume", "idle", RESUME_IN_TIME) and command.reason is None and not stays_down:
         node = node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE)
     return put_node(cluster, node), (PingNodes((node.name,)),)
 

@@ -68,6 +68,9 @@ class Node(Record, frozen=True):
     gres: str | None = None
     comment: str | None = None
     extra: str | None = None
+    instance_id: str | None = None
+    instance_type: str | None = None
+    """Of the cloud's machine that it is."""
     declared: str | None = None
     """The line with which a dynamic node joined, or was created; None: the configuration names it."""
     partitions: tuple[str, ...] = ()
@@ -77,6 +80,8 @@ class Node(Record, frozen=True):
     reason: str | None = None
     reason_s: int = 0
     reason_uid: int = NOBODY
+    resume_s: int = 0
+    """When it is resumed without anybody's doing (ResumeAfter); 0: never."""
     facts: NodeFacts | None = None
     last_busy_s: int = 0
     used_cores: Mask = EMPTY

@@ -20,6 +20,11 @@ def is_index(kind: Any) -> bool:
     return getattr(kind, "__metadata__", None) == ("index",)
 
 
+def as_fields(changes: dict[str, object]) -> dict[str, object]:
+    """Values by the names of fields, as records have them: in the log, tuples have become lists."""
+    return {name: tuple(value) if isinstance(value, list) else value for name, value in changes.items()}
+
+
 class Record(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True, gc=False):
     """Base of all records: compared by value, changed by `with_`.
 

@@ -1,0 +1,183 @@
+"""What roles and operators' scripts send by scontrol and sacctmgr, and what slurmctld 24.11 was seen to make of it."""
+
+import pytest
+
+from flurm.bridge import configure
+from flurm.bridge.shown import licenses
+from flurm.bridge.shown.nodes import node_info
+from flurm.core import commands as c
+from flurm.core.effects import Done
+from flurm.core.jobs.deadlines import due
+from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusal
+from flurm.core.records.gres import Device
+from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.registry import SharedResource
+from protocol import messages as wire
+from protocol.constants import INFINITE, NodeStateFlag, SuspendOp
+from protocol.constants import MessageType as M
+from protocol.constants import NodeState as Wired
+from tests.core.world import ALICE, BOB
+from tests.scheduling.site import Site, config_of
+
+SETS = ("NodeName=g[1-2] Feature=ib", "NodeSet=wired Feature=ib", "NodeSet=last Nodes=n2", "MaxNodeCount=9")
+
+
+def update(site, names="n1", **fields):
+    return site.ask(M.REQUEST_UPDATE_NODE, wire.NodeUpdate(node_names=names, **fields), 0)
+
+
+def drain(site, names="n1", **fields):
+    return update(site, names, node_state=NodeStateFlag.DRAIN, reason="test", **fields)
+
+
+def flagged(site, flag=NodeFlag.DRAIN):
+    return sorted(name for name, node in site.cluster.nodes.items() if node.flags & flag)
+
+
+def members(site, name):
+    return site.cluster.names_in(site.cluster.partitions[name].node_mask)
+
+
+def after(site, seconds):
+    """The commands that the clock brings so much later."""
+    site.now_s += seconds
+    return list(due(site.cluster, site.now_s).commands(site.now_s))
+
+
+@pytest.mark.parametrize("state", [NodeStateFlag.DRAIN, Wired.DOWN])
+def test_a_node_is_resumed_after_the_time_that_was_given(state):
+    site = Site()
+    update(site, node_state=state, reason="test", resume_after=60)
+    assert node_info(site.cluster.nodes["n1"], None).resume_after == site.now_s + 60
+    assert after(site, 59) == []
+    site.do(*after(site, 1))
+    node = site.cluster.nodes["n1"]
+    assert (node.is_schedulable, node.reason, after(site, 1)) == (True, None, [])
+
+
+@pytest.mark.parametrize("later", [{}, {"resume_after": INFINITE}, {"resume_after": 60}])
+def test_a_later_drain_goes_before_the_time_of_an_earlier_one_even_at_the_last_moment(later):
+    site = Site()
+    drain(site, resume_after=60)
+    (resumption,) = after(site, 60)
+    drain(site, **later)
+    site.do(resumption)
+    assert (flagged(site), after(site, 1)) == (["n1"], [])
+
+
+def test_a_node_tells_which_machine_of_a_cloud_it_is():
+    site = Site()
+    update(site, instance_id="i-1", instance_type="big")
+    shown = node_info(site.cluster.nodes["n1"], None)
+    assert (shown.instance_id, shown.instance_type) == ("i-1", "big")
+
+
+def test_a_node_is_not_said_to_have_more_than_its_daemon_has_found():
+    site = Site("GresTypes=disk", "NodeName=g1 Gres=disk:10")
+    facts = NodeFacts(cpus=1, real_memory_mib=1)
+    site.do(c.RegisterNode(now_s=site.now_s, name="g1", facts=facts, found=(Device("disk", count=10),)))
+    assert update(site, "g1", gres="disk:5") == Done()
+    assert "g1: gres/disk count reported lower than configured (10 < 20)" in update(site, "g1", gres="disk:20").text
+
+
+def test_a_partition_gets_no_default_time_beyond_its_longest_and_none_for_an_alternate():
+    site = Site("PartitionName=p Nodes=n1 DefaultTime=5 Alternate=debug")
+    site.ask(
+        M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", default_time=20, max_time=10, alternate="none"), 0
+    )
+    changed = site.cluster.partitions["p"]
+    assert (changed.default_time_min, changed.max_time_min, changed.alternate) == (5, 10, None)
+
+
+def test_a_free_node_is_put_away_for_the_future_and_comes_back():
+    site = Site()
+    site.run(required_nodes="n2")
+    assert update(site, "n[1-2]", node_state=Wired.FUTURE).code is Refusal.NODES_BUSY
+    assert [node.state for node in site.cluster.nodes_in(3)] == [NodeState.FUTURE, NodeState.IDLE]
+    update(site, node_state=NodeStateFlag.RESUME)
+    assert site.cluster.nodes["n1"].state is NodeState.UNKNOWN
+
+
+def test_to_resume_a_node_takes_back_the_reboot_that_it_waits_for():
+    site = Site()
+    site.run(required_nodes="n1")
+    site.do(c.RebootNodes(now_s=site.now_s, user_id=0, names="n1"))
+    assert (update(site, node_state=NodeStateFlag.RESUME), site.cluster.nodes["n1"].reboot) == (Done(), None)
+
+
+def test_the_name_of_a_node_set_stands_for_its_nodes():
+    site = Site(*SETS)
+    drain(site, "wired,n1")
+    assert flagged(site) == ["g1", "g2", "n1"]
+    site.ask(M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="last"), 0)
+    assert flagged(site, NodeFlag.REBOOT_REQUESTED) == ["n2"]
+    wish = wire.ReservationUpdate(name="r", node_list="wired", users="root", start_time=site.now_s, duration=5)
+    site.ask(M.REQUEST_CREATE_RESERVATION, wish, 0)
+    assert site.cluster.reservations["r"].nodes == ("g1", "g2")
+
+
+def test_a_partition_that_is_made_of_a_set_takes_nodes_that_join_until_it_gets_another_list():
+    site = Site(*SETS)
+    site.ask(M.REQUEST_CREATE_PARTITION, wire.PartitionUpdate(name="p", nodes="wired"), 0)
+    site.ask(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", nodes="+last"), 0)
+    site.ask(M.REQUEST_CREATE_NODE, wire.NodeUpdate(extra="NodeName=d1 Feature=ib State=CLOUD"), 0)
+    assert members(site, "p") == ["g1", "g2", "n2", "d1"]
+    site.ask(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", nodes="last"), 0)
+    assert members(site, "p") == ["n2"]
+
+
+def test_a_partition_can_be_changed_after_one_of_its_nodes_was_deleted():
+    site = Site("PartitionName=p Nodes=n[1-2]")
+    site.ask(M.REQUEST_DELETE_NODE, wire.NodeUpdate(node_names="n2"), 0)
+    assert site.ask(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", max_time=5), 0) == Done()
+    assert members(site, "p") == ["n1"]
+
+
+@pytest.mark.keys("ReconfigFlags.KeepPartInfo", "ReconfigFlags.KeepPartState")
+@pytest.mark.parametrize(
+    ("flag", "state", "is_kept"),
+    [("KeepPartInfo", "DOWN", True), ("KeepPartState", "DOWN", False), ("KeepPowerSaveSettings", "UP", False)],
+)
+def test_what_a_reconfiguration_keeps_of_partitions(flag, state, is_kept):
+    site = Site(f"ReconfigFlags={flag}")
+    site.ask(
+        M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="debug", state_up=PartitionState.DOWN, max_time=5), 0
+    )
+    site.ask(M.REQUEST_CREATE_PARTITION, wire.PartitionUpdate(name="course", nodes="n1"), 0)
+    job_id = site.run(partition="course")
+    config = config_of(f"ReconfigFlags={flag}", "PartitionName=new Nodes=n2")
+    site.do(configure.command(config, now_s=site.now_s, keep_changes=False))
+    debug = site.cluster.partitions["debug"]
+    assert (debug.state.name, debug.max_time_min == 5, members(site, "new")) == (state, is_kept, ["n2"])
+    assert site.states(job_id) == ("RUNNING" if is_kept else "NODE_FAIL")
+
+
+def test_features_that_a_reconfiguration_gives_back_are_active():
+    site = Site(*SETS)
+    update(site, "g1", features="x", features_act="x")
+    site.do(configure.command(site.config, now_s=site.now_s, keep_changes=False))
+    assert node_info(site.cluster.nodes["g1"], None).features_act == "ib"
+
+
+def test_licenses_that_are_in_use_elsewhere_are_not_given_out():
+    site, tool = Site(), SharedResource("tool@db", 1, count=10, flags=1, allowed={"here": 8})
+    site.rows(tool.with_(last_consumed=7))
+    (shown,) = licenses.response(site.cluster, 0).lic
+    assert (shown.lic_array_total, shown.lic_array_last_consumed, shown.lic_array_last_deficit) == (8, 7, 5)
+    first, second = site.run(licenses="tool@db:3"), site.run(licenses="tool@db:1")
+    site.rows(tool.with_(last_consumed=10))
+    assert site.states(first, second) == "RUNNING PENDING"
+    site.rows(tool.with_(last_consumed=9))
+    assert site.states(second) == "RUNNING"
+
+
+def test_a_coordinator_suspends_the_jobs_of_his_accounts_and_no_other():
+    site = Site()
+    site.rows(site.cluster.registry.users["bob"].with_(coordinates=("physics",)))
+    hers, his = site.run(), site.run(user=BOB)
+
+    def suspend(job_id, uid):
+        return site.ask(M.REQUEST_SUSPEND, wire.SuspendJob(op=SuspendOp.SUSPEND, job_id_str=str(job_id)), uid)
+
+    assert suspend(his, BOB).code is suspend(hers, ALICE).code is Refusal.ACCESS_DENIED
+    assert (suspend(hers, BOB), site.states(hers, his)) == (Done(), "SUSPENDED RUNNING")
