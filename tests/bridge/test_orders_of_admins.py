@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.accounting.chronicle.nodes import resources
 from flurm.bridge import configure
 from flurm.bridge.shown import licenses
 from flurm.bridge.shown.nodes import node_info
@@ -169,6 +170,13 @@ def test_licenses_that_are_in_use_elsewhere_are_not_given_out():
     assert site.states(first, second) == "RUNNING PENDING"
     site.rows(tool.with_(last_consumed=9))
     assert site.states(second) == "RUNNING"
+
+
+def test_reports_measure_billing_and_licenses_against_what_there_is():
+    site = Site(
+        "Licenses=tool:3", "AccountingStorageTRES=license/tool", "PartitionName=p Nodes=n1 TRESBillingWeights=CPU=5"
+    )
+    assert resources(site.cluster, 0).tres_str == "1=4,2=2000,3=0,4=2,5=12,6=0,7=0,8=0,1001=3"
 
 
 def test_a_coordinator_suspends_the_jobs_of_his_accounts_and_no_other():

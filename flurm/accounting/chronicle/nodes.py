@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterator
 
 from flurm.accounting.reports import Report
 from flurm.core.commands import RegisterNode
-from flurm.core.policy.tres import of_nodes
+from flurm.core.places import licenses
+from flurm.core.policy.tres import by_name, of_node, of_nodes, tracked
 from flurm.core.records.changes import changed_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -25,7 +27,9 @@ _TAKEN_OUT = int(NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWERED_DOWN)
 
 def resources(cluster: Cluster, now_s: int) -> DbdClusterTres:
     """All that the cluster has."""
-    return DbdClusterTres(fold(cluster.node_order), now_s, _amounts(cluster, list(cluster.nodes.values())))
+    of_site = tracked(cluster, by_name((), licenses.configured(cluster)))
+    text = _amounts(cluster, list(cluster.nodes.values())) + "".join(f",{key}={n}" for key, n in of_site.items())
+    return DbdClusterTres(fold(cluster.node_order), now_s, text)
 
 
 def of(change: Change) -> Iterator[Report]:
@@ -43,7 +47,7 @@ def of(change: Change) -> Iterator[Report]:
         told = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s)
         if node is not None and (absence := _absence(node)) is not None:
             told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
-            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={node.cpus}{_gres(after, [node])}"
+            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={_billing(after, [node])}{_gres(after, [node])}"
         yield Dbd.DBD_NODE_STATE, told
 
 
@@ -54,7 +58,18 @@ def _has(cluster: Cluster, names: list[str]) -> str:
 
 def _amounts(cluster: Cluster, nodes: list[Node]) -> str:
     cpus, memory_mib = sum(each.cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
-    return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={cpus},6=0,7=0,8=0{_gres(cluster, nodes)}"
+    return f"1={cpus},2={memory_mib},3=0,4={len(nodes)},5={_billing(cluster, nodes)},6=0,7=0,8=0{_gres(cluster, nodes)}"
+
+
+def _billing(cluster: Cluster, nodes: list[Node]) -> int:
+    """Their CPUs, or what TRESBillingWeights make of them."""
+    masks = [each.node_mask for each in cluster.partitions.values() if each.billing_weights]
+    if not masks:
+        return sum(each.cpus for each in nodes)
+    alike = defaultdict(list)
+    for node in nodes:
+        alike[node.job_cpus, node.real_memory_mib, node.devices, *[e >> node.index & 1 for e in masks]].append(node)
+    return sum(len(each) * of_node(cluster, each[0])[BILLING] for each in alike.values())
 
 
 def _gres(cluster: Cluster, nodes: list[Node]) -> str:

@@ -142,8 +142,6 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
     active = features if node.active_features is None else ",".join(node.active_features) or None
     used = tres.amounts(cluster, "", node.used.cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
     used_tres = tres_text(cluster, used, BILLING) if node.used.cpus or node.used_gres else None
-    priced = [e.name for e in cluster.partitions.values() if e.billing_weights and e.node_mask >> node.index & 1]
-    there = max((tres.of_nodes(cluster, [node], each) for each in priced or [""]), key=lambda each: each[BILLING])
     threads = node.cpus_per_core
     system_cpus = sum((1 << threads) - 1 << core * threads for core in bits_of(node.system_cores))
     return NodeInfo(
@@ -196,5 +194,5 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         instance_type=node.instance_type,
         ext_sensors=_NO_SENSORS,
         power=NO_VAL,
-        tres_fmt_str=tres_text(cluster, there, NODE),
+        tres_fmt_str=tres_text(cluster, tres.of_node(cluster, node), NODE),
     )

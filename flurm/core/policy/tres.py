@@ -108,3 +108,9 @@ def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "") -> 
     """What they have for jobs."""
     cpus, memory_mib = sum(each.job_cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
     return amounts(cluster, partition, cpus, memory_mib, len(nodes), by_name([e for n in nodes for e in n.devices]))
+
+
+def of_node(cluster: Cluster, node: Node) -> Amounts:
+    """The same of one, billed as in the dearest of its partitions that have weights."""
+    priced = [e.name for e in cluster.partitions.values() if e.billing_weights and e.node_mask >> node.index & 1]
+    return max((of_nodes(cluster, [node], each) for each in priced or [""]), key=lambda each: each[BILLING])
