@@ -15,6 +15,7 @@ from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import every_address
 from flurm.config.dynamic_node import DynamicNode, dynamic_node
 from flurm.config.show_cgroup import settings_beside
+from flurm.config.topology import address_variables
 from flurm.core.records.gres import GPU
 from flurm.node import cgroups, inventory
 from flurm.node.cards.conf import cards_of
@@ -72,6 +73,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     said: frozenset[str] = frozenset()
     """The keys of which `joins_with` alone has a say."""
     programs: Programs = Programs()
+    topology: dict[str, str] = {}
+    """Variables that say where in a tree of switches the node is."""
     shuts_down_on_reboot: bool = False
     has_extern_steps: bool = False
 
@@ -123,6 +126,7 @@ def settings_of(
         shuts_down_on_reboot=config.shutdown_on_reboot,
         has_extern_steps=has_extern_steps(config),
         programs=programs_of(config),
+        topology=address_variables(config.switches, name),
         node_addresses={each.name: (each.address or each.hostname or each.name, each.port) for each in config.nodes},
         **_resources(config, name, hostname, dynamic.node.gres or own.gres),
     )

@@ -279,6 +279,7 @@ class Steps(GenServer[NodeEnvironment]):
             least_ram_mib=self.system.env.settings.least_ram_mib,
             swap_percent=self.system.env.settings.swap_percent,
             private_dirs=self.system.env.settings.private_dirs,
+            topology=self.system.env.settings.topology,
         )
 
     def _await_prolog(self, key: StepKey, prolog: dict[str, str], job: Job, state: State) -> None:

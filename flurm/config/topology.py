@@ -18,7 +18,7 @@ from flurm.core.records.nodes import Switch
 from flurm.core.records.record import UNLIMITED
 from protocol.hostlist import HostlistError, expand, fold, in_order
 
-__all__ = ["FILE", "switches_beside"]
+__all__ = ["FILE", "address_variables", "switches_beside"]
 
 FILE = "topology.conf"
 _TREE, _BLOCK = "topology/tree", "topology/block"
@@ -45,6 +45,17 @@ def switches_beside(slurm_conf: str, plugin: str | None, nodes: list[str], warni
             parsed.records["BlockName"], next((each for each in parsed.settings if each.key == "BlockSizes"), None)
         )
     return _Tree(parsed.records["SwitchName"], nodes, warnings).switches()
+
+
+def address_variables(switches: tuple[Switch, ...], node: str) -> dict[str, str]:
+    """How tasks are told the way from the top of the tree to their node, or its block; empty where there is none."""
+    above = [each for each in switches if not (each.block_size and each.level) and node in expand(each.nodes)]
+    if not above:
+        return {}
+    levels = sorted({each.level for each in above}, reverse=True)
+    names = [fold([each.name for each in above if each.level == level]) for level in levels]
+    kinds = ["block" if above[0].block_size else "switch"] * len(names)
+    return {"SLURM_TOPOLOGY_ADDR": ".".join([*names, node]), "SLURM_TOPOLOGY_ADDR_PATTERN": ".".join([*kinds, "node"])}
 
 
 def _blocks(records: list[Record], given: Setting | None) -> tuple[Switch, ...]:

@@ -153,6 +153,7 @@ class Launcher:
             plan = make_extern_plan(spec, self.node_name, self._cgroup_root, programs)
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
+        plan["environment"] |= programs.topology
         plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
         with self._lock:
             plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)

@@ -42,6 +42,8 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     least_ram_mib: int = 0
     swap_percent: float | None = 0.0
     private_dirs: dict[str, str] = {}
+    topology: dict[str, str] = {}
+    """Variables for all tasks, where the node is in a tree of switches."""
 
 
 NO_PROGRAMS = StepPrograms()

@@ -3,6 +3,7 @@
 import pytest
 
 from flurm.config import ConfigError, Machine, load
+from flurm.config.topology import address_variables
 from flurm.core.records.nodes import Switch
 
 CONF = """\
@@ -76,3 +77,9 @@ def test_what_is_no_tree_is_refused_with_its_line(loaded, topology, line, why):
     assert refused.value.file.endswith("topology.conf")
     assert refused.value.line == line
     assert why in str(refused.value)
+
+
+def test_tasks_are_told_the_way_to_their_node_as_by_slurmd():
+    tree = Switch("l1", 0, "n[1,3]"), Switch("l2", 0, "n2"), Switch("top", 1, "n[1-3]")
+    assert [*address_variables(tree, "n3").values()] == ["top.l1.n3", "switch.switch.node"]
+    assert address_variables(tree, "n4") == address_variables((), "n1") == {}

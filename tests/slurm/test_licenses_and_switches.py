@@ -94,6 +94,7 @@ def test_jobs_go_below_one_switch_and_scontrol_shows_the_tree(site: Site) -> Non
     assert "Switches=1@00:05:00" in site.client(f"scontrol show job {wide}").stdout, "max_switch_wait is 300 s"
     site.client(f"scancel {wide} {pair}")
     site.await_line(pair, "CANCELLED None")
+    assert site.client("srun -w n3 printenv SLURM_TOPOLOGY_ADDR_PATTERN").stdout == "switch.switch.node\n"
 
 
 def test_a_running_job_hears_what_its_user_has_to_say(site: Site) -> None:
