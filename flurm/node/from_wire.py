@@ -112,6 +112,8 @@ def job_facts(
         node_count=credential.job_nhosts or 1,
         cpus_per_node=counts,
         cpu_count_reps=repetitions,
+        task_count=0 if credential.job_ntasks == NO_VAL else credential.job_ntasks,
+        sharing={0: "NO", 1: "YES", 2: "USER"}.get(credential.job_oversubscribe, "OK") if limits["start_s"] else "",
         restart_count=credential.job_restart_cnt,
         work_dir=work_dir or "",
         account=credential.job_account or "",

@@ -80,6 +80,8 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     node_count: int = 1
     cpus_per_node: tuple[int, ...] = ()
     cpu_count_reps: tuple[int, ...] = ()
+    task_count: int = 0
+    sharing: str = ""
     restart_count: int = 0
     work_dir: str = ""
     account: str = ""
@@ -182,6 +184,8 @@ def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf:
         "SLURM_JOB_END_TIME": str(facts.end_s or ""),
         "SLURM_JOB_EXTRA": facts.extra,
         "SLURM_JOB_LICENSES": facts.licenses,
+        "SLURM_JOB_NTASKS": str(facts.task_count or ""),
+        "SLURM_JOB_OVERSUBSCRIBE": facts.sharing,
         "SLURM_JOB_PARTITION": facts.partition,
         "SLURM_JOB_RESERVATION": facts.reservation,
         "SLURM_JOB_START_TIME": str(facts.start_s or ""),

@@ -76,6 +76,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_COMMENT": script.comment,
         "SLURM_JOB_CONSTRAINTS": spec.features,
         "SLURM_JOB_END_TIME": job.end_s or None,
+        "SLURM_JOB_EXTRA": script.extra,
         "SLURM_JOB_GID": spec.group_id,
         "SLURM_JOB_ID": job.id,
         "SLURM_JOBID": job.id,

@@ -105,6 +105,8 @@ def _body(
     body.job_core_spec = spec.core_spec or NO_VAL16
     if version >= Version.V26_05:
         body.job_oversubscribe = 0
+    elif spec.exclusive is not None:
+        body.job_oversubscribe = spec.exclusive
     return body
 
 
