@@ -61,6 +61,9 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);
+- a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
+- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.registration`);
+- who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
