@@ -4,7 +4,9 @@ import pytest
 
 from flurm.accounting.chronicle.nodes import resources
 from flurm.bridge import configure
+from flurm.bridge.nodes import launch
 from flurm.bridge.shown import licenses
+from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.nodes import node_info
 from flurm.core import commands as c
 from flurm.core.effects import Done
@@ -13,11 +15,16 @@ from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Refusa
 from flurm.core.records.gres import Device
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import SharedResource
+from flurm.node.from_wire import job_facts
+from flurm.node.programs import prolog_environment
 from protocol import messages as wire
+from protocol.codec import decode_body, encode_body
 from protocol.constants import INFINITE, NodeStateFlag, SuspendOp
 from protocol.constants import MessageType as M
 from protocol.constants import NodeState as Wired
+from protocol.versions import NEWEST, Version
 from tests.core.world import ALICE, BOB
+from tests.resources.gpu_site import GpuSite
 from tests.scheduling.site import Site, config_of
 
 SETS = ("NodeName=g[1-2] Feature=ib", "NodeSet=wired Feature=ib", "NodeSet=last Nodes=n2", "MaxNodeCount=9")
@@ -189,3 +196,22 @@ def test_a_coordinator_suspends_the_jobs_of_his_accounts_and_no_other():
 
     assert suspend(his, BOB).code is suspend(hers, ALICE).code is Refusal.ACCESS_DENIED
     assert (suspend(hers, BOB), site.states(hers, his)) == (Done(), "SUSPENDED RUNNING")
+
+
+def test_a_job_shows_the_cpus_that_its_gpus_came_with():
+    site = GpuSite("DefCpuPerGPU=2")
+    jobs = site.gres("gpu:1"), site.gres("gpu:1", cpus_per_task=1), site.run()
+    shown = [job_info(site.cluster, site.job(each), NEWEST, 0, str).cpus_per_tres for each in jobs]
+    assert shown == ["gpu:2", None, None]
+
+
+@pytest.mark.parametrize(("exclusive", "word"), [(None, "OK"), (0, "NO"), (2, "USER")])
+def test_a_prolog_is_told_whether_the_job_shares_its_nodes(exclusive, word):
+    site = Site()
+    job = site.job(site.run(2, exclusive=exclusive))
+    asked = launch.prolog_launch(job, site.cluster, version=Version.V24_11, signer=None, now_s=site.now_s)
+    sent = decode_body(
+        M.REQUEST_LAUNCH_PROLOG, encode_body(M.REQUEST_LAUNCH_PROLOG, asked, Version.V24_11), Version.V24_11
+    )
+    told = prolog_environment(job_facts(sent.slurm_cred.credential), "n1", "here", "")
+    assert (told["SLURM_JOB_OVERSUBSCRIBE"], told["SLURM_JOB_NTASKS"]) == (word, "2")

@@ -18,12 +18,14 @@ from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
 from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
 from flurm.core.jobs.dependencies import describe as describe_dependencies
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.names import BadNodeList, node_mask
 from flurm.core.policy import precedence, tres
 from flurm.core.records.buffers import PLUGIN
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag as StateFlag
 from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -432,6 +434,7 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     info.partition = partition
     info.num_cpus, info.num_nodes, info.billable_tres = held[CPU], held[NODE], held[BILLING]
     info.tres_alloc_str = tres_text(cluster, held)
+    info.cpus_per_tres = info.cpus_per_tres or _usual_cpus_per_gpu(cluster, job)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s
     if (
         cluster.scheduling.preempting.by != "none"
@@ -439,6 +442,14 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
         and precedence.mode_of(cluster, job) != precedence.OFF
     ):
         info.preemptable_time = job.start_s + precedence.exempt_s(cluster, job)
+
+
+def _usual_cpus_per_gpu(cluster: Cluster, job: Job) -> str | None:
+    """DefCpuPerGPU, where the job has got its CPUs by that."""
+    partition = cluster.partitions.get(job.partition)
+    usual = (partition and partition.cpus_per_gpu) or cluster.settings.cpus_per_gpu
+    counts = usual and not job.spec.cpus_per_task and any(ask.name == GPU for ask in valid_asks_of(job.spec))
+    return f"{GPU}:{usual}" if counts else None
 
 
 def _node_request(cluster: Cluster, text: str | None) -> Bits | None:
