@@ -6,8 +6,10 @@ import pytest
 
 from flurm.bridge import configure, users
 from flurm.bridge.importing.reservations import reservation_of
+from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
+from flurm.core.records.reservations import Wish
 from flurm.sched.forecast import will_run
 from flurm.sched.plan import plan
 from protocol import messages as wire
@@ -63,6 +65,16 @@ def test_it_repeats_by_the_clock_on_the_wall_when_summer_time_begins(zone, flag,
     jobs = [site.run(2, reservation="r") for _ in starts.split(",")]
     site.wait(30 * 24 * 3600)
     assert ", ".join(time.strftime("%a %H", time.localtime(site.job(job).start_s)) for job in jobs) == starts
+
+
+@pytest.mark.parametrize("today", range(7))
+def test_a_skipped_friday_is_followed_by_monday_on_whichever_day_it_is_skipped(zone, today):
+    zone("UTC")
+    site = Site()
+    friday_s = int(time.mktime((2030, 3, 29, 8, 0, 0, 0, 0, -1)))
+    site.reserve(in_s=friday_s - site.now_s, flags="WEEKDAY", nodes="n1")
+    site.do(c.Reserve(0, "r", Wish(skips=True), False, now_s=site.now_s + today * 86400))
+    assert site.cluster.reservations["r"].start_s == friday_s + 3 * 86400
 
 
 def test_one_that_floats_keeps_nodes_for_short_jobs_for_ever():
