@@ -43,6 +43,7 @@ from flurm.embedded_node import EmbeddedNode
 from flurm.environment import furnish
 from flurm.leaving import leave
 from flurm.node import daemon as node_daemon
+from flurm.otp import CallTimeout
 from flurm.otp.upgrade import Upgrader
 from flurm.peering import Peering
 from flurm.preparing import StartFailed
@@ -52,6 +53,7 @@ from flurm.threads import take_name
 from protocol.auth import Authority, Signer
 
 READY_TIMEOUT_S = 60.0
+HTTP_TIMEOUT_S = 60.0
 SERVICE_S = 3.0
 """So long it may take to hear who leads, and to get what was committed meanwhile."""
 SERVICE_POLL_S = 0.01
@@ -149,7 +151,7 @@ class Application:
         with _uncollected():
             self.system.start("supervisors.flurm_sup:SPEC", "flurm_sup")
             self._let_clients_in()
-            self.system.call("flurm_prometheus_exporter", "status", READY_TIMEOUT_S)  # then HTTP is served too
+            self._await_http()
         client_conf.write(config)
         if config.join_port:
             self.join_door = self.system.env.join_door = preparing.join_door_of(config, self.system, join_key)
@@ -165,6 +167,14 @@ class Application:
             self.peering.watch()
         self.system.env.published.is_starting = False
         self.system.cast("flurm_scheduler_engine", m.Changed())
+
+    def _await_http(self) -> None:
+        """Clients are served and jobs run by now: on a machine too slow to load the pages in time, these come later."""
+        assert self.system is not None
+        try:
+            self.system.call("flurm_prometheus_exporter", "status", HTTP_TIMEOUT_S)
+        except CallTimeout:
+            log.warning("http is not served yet", waited_s=HTTP_TIMEOUT_S)
 
     def _furnished(
         self, system: ControllerSystem, authority: Authority, reading: configure.Reading

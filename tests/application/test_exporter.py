@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import threading
+
 import pytest
 
 from actors.prometheus_exporter import PrometheusExporter, Renew
+from flurm import application
 from flurm.cli.common import NotRunning, ask
 from flurm.otp import ProcessDown
 from tests.application.controllers import running, until
@@ -24,6 +27,16 @@ def answers(controller):
 
 def pids(controller):
     return {name: controller.system.whereis(name) for name in (tree.ROOT, *tree.PARENT)}
+
+
+def test_a_controller_whose_pages_are_slow_to_load_goes_on_and_serves_them_later(tmp_path, monkeypatch):
+    loaded, serve = threading.Event(), PrometheusExporter._serve
+    monkeypatch.setattr(application, "HTTP_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(PrometheusExporter, "_serve", lambda *given: loaded.wait(100) and serve(*given))
+    with running(tmp_path) as controller:
+        loaded.set()
+        assert controller.listener.is_open
+        until(lambda: answers(controller), 60)
 
 
 @pytest.mark.parametrize("when", When)
