@@ -138,7 +138,8 @@ class Sandbox:
         inner = ["bash", "-c", command] if isinstance(command, str) else list(command)
         enter = ["nsenter", "--target", str(self._init_pid), "--mount", "--uts", "--net", "--pid"]
         become = ["chroot", f"--userspec={uid}:{uid}", "--groups=", root]
-        clean = ["env", "-i", "-C", cwd or f"/mnt/{user}", *(f"{k}={v}" for k, v in variables.items())]
+        clean = ["env", "-i", "--default-signal"]  # tests that a script has started with & ignore SIGINT
+        clean += ["-C", cwd or f"/mnt/{user}", *(f"{k}={v}" for k, v in variables.items())]
         return [*enter, "--", *become, *clean, *inner]
 
     def run(
