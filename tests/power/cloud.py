@@ -32,6 +32,7 @@ echo "${{0##*/}} $1" >> calls
 """
 _PROGRAMS = {
     "resume": """cp "$SLURM_RESUME_FILE" resume.json; echo "$SLURM_RESUME_FILE" > resume.path
+sleep 1  # slurmctld knows a boot to the second, and waits on where it may have been before its call
 while [ -e hang ]; do sleep 0.2; done
 for node in $({enter} scontrol show hostnames "$1"); do
     [ $node = ${{node#x}} ] || continue
