@@ -17,6 +17,8 @@ from pathlib import Path
 from tests.slurm import roots
 
 INSIDE = Path(__file__).parent / "inside"
+PATIENCE_S = 1200
+"""Its processors are emulated: on a busy machine the daemons alone take minutes to start."""
 _MODULES = "virtio virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio_pci netfs fscache 9pnet 9pnet_virtio"
 _MODULES += " 9p overlay"
 _INIT = f"""#!/busybox sh
@@ -60,7 +62,7 @@ def _kernel() -> Path:
 
 
 def run(script: str, argument: str = "") -> str:
-    """What it prints as root, after `inside/boot`."""
+    """What it prints as root, after `inside/boot`. The ends of the daemons' logs go to stderr."""
     boot, path = _kernel(), f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
     with tempfile.TemporaryDirectory() as out:
         Path(out, "run").write_text(f"export PATH={path}; set -- {argument}; . {INSIDE}/boot; . {INSIDE}/{script}\n")
@@ -71,7 +73,11 @@ def run(script: str, argument: str = "") -> str:
             "-append",
             "console=ttyS0 quiet panic=1 mitigations=off",
         ]
-        done = subprocess.run(["timeout", "550", *words], stdin=subprocess.DEVNULL, capture_output=True, check=False)
+        done = subprocess.run(
+            ["timeout", str(PATIENCE_S), *words], stdin=subprocess.DEVNULL, capture_output=True, check=False
+        )
+        for log in sorted(Path(out).glob("*.log")):
+            print(log.name, log.read_text(errors="replace")[-8000:], sep="\n", file=sys.stderr)
         assert Path(out, "out").exists(), done
         return Path(out, "out").read_text()
 

@@ -6,7 +6,11 @@ from tests.resources import machine
 from tests.resources.table import HERE
 from tests.thorough import thorough_only
 
-pytestmark = [thorough_only, pytest.mark.skipif(bool(machine.why_not()), reason=str(machine.why_not()))]
+pytestmark = [
+    thorough_only,
+    pytest.mark.skipif(bool(machine.why_not()), reason=str(machine.why_not())),
+    pytest.mark.timeout(machine.PATIENCE_S + 120),
+]
 CONFINED = """\
 the first job opens: card0 alias [0]
 the second: card1 card2 [0,1]
