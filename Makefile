@@ -19,7 +19,7 @@ SOURCES := flurm protocol actors supervisors
 CHECKED := $(SOURCES) tests bench specs $(wildcard *.py)
 
 .DEFAULT_GOAL := help
-.PHONY: help demo run native compiled test thorough lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
+.PHONY: help demo run native compiled test thorough goldens lint fmt types otp sim sim-raft bench slurm failover roots fuzz tla clean
 
 help: ## list the targets
 	@grep -E '^[a-z-]+:.*##' $(MAKEFILE_LIST) | sed 's/:.*##/ —/' | sort
@@ -67,6 +67,9 @@ $(GENERATOR): tests/rest/generator.txt | $(READY)
 
 thorough: compiled slurm $(if $(filter-out steps,$(PART)),,$(PROGRAMS)) $(if $(filter-out rest,$(PART)),,$(GENERATOR)) ## all tests in full, or those of an area: PART=wire (PART=? lists them)
 	@$(PY) -m tests.thorough '$(PART)' $(TOGETHER)
+
+goldens: compiled slurm ## whether real Slurm still gives what tests have recorded of it (PART=scheduling)
+	@$(PY) -m tests.thorough '$(PART)' -m goldens $(TOGETHER)
 
 lint: $(READY) ## style, types, layers, known faults of dependencies
 	$(VENV)/bin/ruff format --check $(CHECKED)

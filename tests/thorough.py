@@ -4,6 +4,9 @@
 are for the thorough run alone (`@thorough_only`). Who changes an area runs its part in full: `make thorough
 PART=wire`; what else pytest is to be told follows the name in `python -m tests.thorough wire -x`. Every test belongs
 to one part, by the file or folder that it lies in, and one that belongs to none fails the collection.
+
+Tests marked `goldens` ask real Slurm again for what was recorded of it, and try nothing of FLURM. They are for who
+changes a story, a recorder or Slurm's packages: `make goldens`, which also takes a PART.
 """
 
 from __future__ import annotations
@@ -156,7 +159,7 @@ def main(name: str = "", *words: str) -> None:
     if name and name not in PARTS:
         print(f"no part is called {name!r}; there are\n{listed()}", file=sys.stderr)
         sys.exit(2)
-    pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", *words]
+    pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", "-m", "not goldens", *words]
     os.execve(sys.executable, [*pytest_words, *(files_of(name) if name else [])], os.environ | {VARIABLE: "1"})
 
 

@@ -53,6 +53,7 @@ def test_clients_get_what_real_slurm_gives(name, release, cast):
 
 
 @thorough_only
+@pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize("release", ALL_RELEASES)
     @pytest.mark.parametrize("name", NAMES)

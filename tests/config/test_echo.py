@@ -77,6 +77,7 @@ def test_mutated_files_that_are_taken_are_taken_by_slurmctld(tmp_path):
 @thorough_only
 @pytest.mark.skipif(os.geteuid() != 0, reason="a sandbox needs root")
 @pytest.mark.timeout(600)
+@pytest.mark.goldens
 @pytest.mark.parametrize("release", echo.RELEASES)
 def test_the_recorded_echoes_are_what_slurmctld_still_says(release):
     from tests.config.record_echo import record

@@ -32,6 +32,7 @@ def test_clients_print_what_they_print_under_slurmctld(clients, name):
 
 
 @thorough_only
+@pytest.mark.goldens
 def test_the_recorded_texts_are_what_clients_still_print(clients):
     for name, recorded in texts.recorded(clients.release).items():
         again = clients.under_slurmctld(name)

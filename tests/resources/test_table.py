@@ -40,6 +40,7 @@ def test_nodes_cores_memory_and_cards_are_slurms(nodes):
 
 
 @thorough_only
+@pytest.mark.goldens
 @pytest.mark.parametrize("release", ["22.05", "24.11"])
 def test_real_slurm_still_gives_what_was_recorded(release):
     assert played(REAL, release) == table.recorded(release)

@@ -44,6 +44,7 @@ class TestOtherCasts:
 
 
 @thorough_only
+@pytest.mark.goldens
 class TestRealSlurm:
     @pytest.mark.parametrize(("name", "release"), RECORDED)
     def test_it_still_gives_what_was_recorded(self, name, release):

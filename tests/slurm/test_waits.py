@@ -27,7 +27,7 @@ def awaited(cluster: Cluster, command: str, text: str, patience_s: float) -> flo
     return time.monotonic() - began_s
 
 
-@pytest.mark.parametrize("kind", [RealCluster, FlurmCluster])
+@pytest.mark.parametrize("kind", [pytest.param(RealCluster, marks=pytest.mark.goldens), FlurmCluster])
 def test_time_limits_memory_of_jobs_and_nodes_that_come_back(kind: type[Cluster]) -> None:
     if reason := why_not("22.05"):
         pytest.skip(reason)
