@@ -201,6 +201,8 @@ class Consensus(GenServer[ControllerEnvironment]):
             match effect:
                 case e.Append() | e.StoreChunk():
                     state.writer.submit(effect)
+                case e.Send() | e.SendChunk() if state.peers is None:
+                    pass  # the log names others, and there is no way to them: they are as members that are down
                 case e.Send(to, message):
                     state.peers.send(to, message)
                 case e.Commit(entries, tokens):

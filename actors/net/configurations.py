@@ -55,8 +55,9 @@ class Configurations:
     def _compared(self, name: str, wanted: str) -> str:
         if name == self._member:
             found = self._own()
+        elif self._peers is None:
+            return "unknown"
         else:
-            assert self._peers is not None
             try:
                 found = self._peers.call(name, FINGERPRINT_CALL, b"", ASK_S).decode()
             except PeerError:

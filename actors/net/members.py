@@ -215,13 +215,24 @@ class Members:
             _check_address(wish.address)
             if wish.member in now.voters:
                 raise Refused(f"{wish.member} is a member already")
+            if self._peers is None:
+                raise Refused(
+                    f"{self._member} has started without a certificate, and so talks to no other controller: give it "
+                    "one (`flurm cert bootstrap`), name it alone in its `controllers`, and restart it"
+                )
             voters = (*now.voters, wish.member)
-            return ChangeMembership(voters, now.learners, {**now.addresses, wish.member: wish.address})
+            return ChangeMembership(voters, now.learners, {**self._addresses(now), wish.member: wish.address})
         if wish.member not in now.members:
             raise Refused(f"{wish.member} is no member; there are {', '.join(sorted(now.members))}")
         voters = tuple(name for name in now.voters if name != wish.member)
         learners = tuple(name for name in now.learners if name != wish.member)
         return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
+
+    def _addresses(self, now: Configuration) -> dict[str, str]:
+        """One that is alone is where its file says: it may have moved, and nobody could remove and add it for that."""
+        if now.voters != (self._member,):
+            return now.addresses
+        return now.addresses | {self._member: self._system.env.config.members()[self._member]}
 
 
 def _check_address(address: str) -> None:

@@ -1,0 +1,63 @@
+"""One controller that is to become several."""
+
+import pytest
+
+from actors.net.members import CONSENSUS, Members, Refused
+from flurm.application import Application
+from flurm.config import load
+from flurm.console.consensus import Consensus
+from flurm.otp import CallTimeout
+from flurm.raft.events import ChangeMembership
+from tests.application.controllers import running, until
+from tests.application.three import Three
+from tests.thorough import thorough_only
+
+
+def test_one_without_a_certificate_takes_nobody_in_and_says_what_it_lacks(tmp_path):
+    with running(tmp_path) as alone:
+        with pytest.raises(Refused, match="without a certificate"):
+            Members(alone.system).add("c2", "127.0.0.2:1")
+        assert alone.system.env.published.members.members == {alone.config.member_name}
+
+
+@thorough_only
+def test_one_whose_log_names_another_whom_it_cannot_talk_to_starts_all_the_same(tmp_path):
+    with running(tmp_path) as alone:
+        name, published = alone.config.member_name, alone.system.env.published
+        addition = ChangeMembership((name, "c2"), (), alone.config.members() | {"c2": "127.0.0.2:1"})
+        with pytest.raises(CallTimeout):
+            alone.system.call(CONSENSUS, addition, 0.1)
+        until(lambda: "c2" in published.members.members)
+    with running(tmp_path) as again:
+        assert len(Consensus(again.system).cluster_status()["members"]) == 2
+        assert Members(again.system).remove("c2") == "c2"
+
+
+@thorough_only
+def test_one_that_has_run_alone_grows_with_its_jobs_also_where_it_has_moved_meanwhile(tmp_path):
+    three = Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100)
+    started = []
+
+    def start(name, *known, **settings):
+        for each in (tmp_path / name / "state/tls").iterdir():
+            each.unlink()
+        path = three.prepare(name, known, **settings)
+        started.append(Application(load(path), path))
+        started[-1].start()
+        return Members(started[-1].system)
+
+    try:
+        first = start("c1", "c1")
+        job = three.client("c1").submit("true", priority=0)
+        start("c2", "c1", "c2", raft_bootstrap=False)
+        first.remove(first.add("c2", three.raft_address("c2")))
+        while started:
+            started.pop().stop()
+        three.hosts["c1"] = "127.0.0.11"
+        first = start("c1", "c1")
+        start("c3", "c1", "c3", raft_bootstrap=False)
+        first.add("c3", three.raft_address("c3"))
+        until(lambda: job in started[-1].system.env.published.cluster.jobs)
+    finally:
+        for each in started:
+            each.stop()
