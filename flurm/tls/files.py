@@ -2,7 +2,8 @@
 
 An authority is a directory with `ca.pem` (everybody's) and `ca.key` (the administrator's alone); a controller's
 directory has `ca.pem`, `cert.pem` and `key.pem`. A file is whole or not there: it is written beside its place and moved
-there; a key is never readable for anybody else, not even for a moment. What exists is not overwritten unless asked.
+there; a key is never readable for anybody else, not even for a moment. What exists is not overwritten unless asked; a
+controller's files that root replaces keep their owner, who has to go on reading them.
 """
 
 from __future__ import annotations
@@ -63,6 +64,10 @@ def _place(path: Path, content: bytes, mode: int) -> None:
     draft = path.with_name(f".{path.name}.{os.getpid()}")
     try:
         with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+            if os.geteuid() == 0 and path.name != CA_KEY:
+                with contextlib.suppress(FileNotFoundError):
+                    old = path.lstat()
+                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
             file.write(content)
             file.flush()
             os.fsync(file.fileno())

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import stat
 import time
 
@@ -130,6 +131,14 @@ def test_a_renewed_certificate_is_for_the_same_controller_with_a_new_key(bootstr
     assert (new.name, new.hosts) == ("ctl1", ("10.0.0.1",))
     assert new.fingerprint != Description.of(old).fingerprint
     assert (place / "key.pem").read_bytes() != old_key
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_what_root_renews_stays_the_controllers_to_read(bootstrapped):
+    for file in (bootstrapped / "ctl1").iterdir():
+        os.chown(file, 6817, 6818)
+    assert flurm_cert("renew", "--ca", bootstrapped, bootstrapped / "ctl1")[0] == 0
+    assert {(file.stat().st_uid, file.stat().st_gid) for file in (bootstrapped / "ctl1").iterdir()} == {(6817, 6818)}
 
 
 def test_without_an_authority_it_says_how_to_make_one(tmp_path):
