@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import json
+import os
+import shutil
+import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,8 +17,9 @@ from flurm.cli.common import NotRunning, alone, ask, evaluate, json_option, read
 from flurm.cli.daemons.daemon import DaemonError, User
 from flurm.cli.main import config_option
 from flurm.config import Config
-from flurm.storage import backup
+from flurm.storage import backup, trusted_paths
 from flurm.storage.errors import StorageError
+from flurm.storage.files import replacing
 
 CREATE_TIMEOUT_S = 600.0
 
@@ -34,17 +38,13 @@ def command() -> None:
 def create(config_path: Path | None, as_json: bool, file: Path) -> None:
     """Write the state of the cluster, with scripts and environments of its jobs, to FILE (a .tar.gz).
 
-    The controller goes on meanwhile; it is the one that writes FILE. Where none is running the state directory is read
-    instead. Accounts are in it, and their history unless that is in a database of its own; configuration and keys
-    are not.
+    The controller goes on meanwhile. Where none is running the state directory is read instead. Accounts are in it, and
+    their history unless that is in a database of its own; configuration and keys are not.
     """
     config, target = read_config(config_path), file.absolute()
     if _runs(config):
-        expression = f"backup.create({str(target)!r})"
-        answer = evaluate(config, expression, timeout_s=CREATE_TIMEOUT_S, json=True)
-        if answer["error"]:
-            raise click.ClickException(answer["error"])
-        _show(answer["value"], "written", as_json)
+        write = _written_by_controller if _is_in_reach(config, target.parent) else _fetched
+        _show(write(config, target), "written", as_json)
         return
     try:
         manifest = backup.create_from(Path(config.state_dir), target, config.cluster_name, _history(config))
@@ -84,9 +84,39 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
     if not as_json:
         click.echo(
-            "Start the controller with `flurm start`. Then, one after the other: empty the state of another"
-            " controller, start it, and `flurm cluster add` it."
+            "Start the controller. Then, for each other one: delete raft, snapshots and blobs in its state directory,"
+            " start it with `raft_bootstrap = false`, and `flurm cluster add` it."
         )
+
+
+def _is_in_reach(config: Config, directory: Path) -> bool:
+    """Whether the controller can write there: as a service it is another user, and has a /tmp of its own."""
+    found = directory.stat()
+    answer = evaluate(config, f"backup.writes_to({str(directory)!r}, {found.st_dev}, {found.st_ino})", json=True)
+    return bool(answer["error"] or answer["value"])  # one of the first release cannot tell
+
+
+def _written_by_controller(config: Config, target: Path) -> dict[str, object]:
+    answer = evaluate(config, f"backup.create({str(target)!r})", timeout_s=CREATE_TIMEOUT_S, json=True)
+    if answer["error"]:
+        raise click.ClickException(answer["error"])
+    facts: dict[str, object] = answer["value"]
+    return facts
+
+
+def _fetched(config: Config, target: Path) -> dict[str, object]:
+    """The controller writes it into its state directory, from where this process takes it."""
+    on_the_way = Path(config.state_dir) / f"backup-{uuid.uuid4().hex}.tar.gz"
+    try:
+        with replacing(target) as copy:
+            facts = _written_by_controller(config, on_the_way)
+            with os.fdopen(trusted_paths.open_file(on_the_way, os.O_RDONLY), "rb") as made:
+                shutil.copyfileobj(made, copy)
+    except StorageError as error:
+        raise click.ClickException(str(error)) from error
+    finally:
+        on_the_way.unlink(missing_ok=True)
+    return facts | {"file": str(target)}
 
 
 def _history(config: Config) -> Iterator[bytes]:

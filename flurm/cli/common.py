@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import http.client
 import json
 import os
+import pwd
 import socket
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from http import HTTPStatus
@@ -15,7 +17,8 @@ from typing import Any
 import click
 
 from flurm.config import Config, ConfigError, find_file, load
-from flurm.config.load import MACHINE_STATE
+from flurm.config.drop_in import STANDARD_FILE
+from flurm.config.load import MACHINE_STATE, STANDARD_FILES
 from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
@@ -41,6 +44,17 @@ def config_error_text(error: ConfigError, path: Path | None) -> str:
     if path is not None and "not TOML" in error.expected and is_slurm_conf(path):
         return f'{path} is a slurm.conf; this command takes a flurm.toml, with slurm_conf = "{path}" below [flurm]'
     return str(error)
+
+
+def refuse_root_on_slurm_users_state(config: Config) -> None:
+    """What root's controller would write there, SlurmUser's could not read at its next start. Raises ClickException."""
+    with contextlib.suppress(OSError, KeyError):
+        owner = pwd.getpwuid((Path(config.state_dir) / "raft").stat().st_uid)
+        if os.geteuid() == 0 != owner.pw_uid and config.slurm_user in (owner.pw_name, str(owner.pw_uid)):
+            raise click.ClickException(
+                f"the state in {config.state_dir} belongs to {owner.pw_name}, who could not read what root adds to it: "
+                f"start the controller as {owner.pw_name}, or as it was started before (`systemctl start flurm`)"
+            )
 
 
 class _Seconds(click.ParamType):
@@ -144,10 +158,25 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
             f" `squeue`, `sinfo`, `scancel` and `scontrol` serve everybody. None of your own runs ({config.state_dir})"
         )
+    if config.source is None and _is_served(slurm_conf := os.environ.get("SLURM_CONF") or STANDARD_FILE):
+        return NotRunning(
+            f'FLURM runs here as slurmctld: this command finds it with slurm_conf = "{slurm_conf}" below [flurm] in '
+            f"{STANDARD_FILES[0]}"
+        )
     return NotRunning(
         f"no controller is running on {config.state_dir}; start one with `flurm start`"
         " (or give the --config that the running one was started with)"
     )
+
+
+@functools.cache  # `flurm start` asks again and again
+def _is_served(slurm_conf: str) -> bool:
+    """Whether a controller of FLURM's was started on the StateSaveLocation of a slurm.conf."""
+    try:
+        site = load(None, overrides={"slurm_conf": slurm_conf})
+    except ConfigError:
+        return False
+    return bool(site.state_save_location) and is_started(site.state_dir)
 
 
 def _is_roots(config: Config) -> bool:

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 import structlog
 
-from flurm.cli.common import CONTROLLER_LOG, read_config
+from flurm.cli.common import CONTROLLER_LOG, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
@@ -41,6 +41,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     keep_files_from_others()
     started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
     config = read_config(config_path)
+    refuse_root_on_slurm_users_state(config)
     log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.configure(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})

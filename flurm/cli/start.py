@@ -14,7 +14,7 @@ from typing import Any
 import click
 
 from flurm import client_conf
-from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config
+from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
 from flurm.cli.main import config_option
 from flurm.cli.mistakes import fault_in_words
 from flurm.cli.status import page_of
@@ -48,6 +48,7 @@ def command(config_path: Path | None) -> None:
             raise
     else:
         raise click.ClickException(f"already running: pid {running['pid']} holds {config.state_dir}")
+    refuse_root_on_slurm_users_state(config)
     log_path = Path(config.log_dir) / CONTROLLER_LOG
     status = _up(config, _begun(config, config_path, log_path), log_path)
     if _serves(status):

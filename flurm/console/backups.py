@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from pathlib import Path
 
 from actors.environment import ControllerSystem
@@ -21,7 +22,7 @@ class Backups:
         self._system = system
 
     def __repr__(self) -> str:
-        return "<Backups: check, create, restore>"
+        return "<Backups: check, create, restore, writes_to>"
 
     def create(self, file: str) -> dict[str, object]:
         """Back up the state with scripts and the history to FILE, a path on this host; nothing has to stop for it."""
@@ -34,6 +35,13 @@ class Backups:
         history = self._system.env.accounts.books.pages() if self._system.env.accounts else ()
         manifest = backup.create(store, path, config.cluster_name, lambda: published.state, history)
         return {"file": file, **manifest.summary()}
+
+    def writes_to(self, directory: str, device: int, inode: int) -> bool:
+        """Whether the controller may write to DIRECTORY, and finds under that name the one with these numbers."""
+        if not os.access(directory, os.W_OK | os.X_OK):
+            return False
+        found = Path(directory).stat()
+        return (found.st_dev, found.st_ino) == (device, inode)
 
     def check(self, file: str) -> dict[str, object]:
         """Read all of the backup FILE and say what it is of."""

@@ -1,0 +1,55 @@
+"""An administrator's commands beside a controller that is another user, and sees other files than he does."""
+
+import os
+import pwd
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli import common
+from flurm.cli.main import group
+from flurm.console.backups import Backups
+from flurm.storage import backup
+from tests.application.controllers import running, write_config
+
+
+def flurm(*words):
+    return CliRunner().invoke(group, list(map(str, words)), env={"FLURM_CONF": None})
+
+
+def test_a_backup_gets_to_a_folder_where_the_controller_finds_another_one(tmp_path, monkeypatch):
+    ours, its = tmp_path / "ours", tmp_path / "its"
+    ours.mkdir()
+    its.mkdir()
+    for name in ("create", "writes_to"):
+        real = getattr(Backups, name)
+        monkeypatch.setattr(
+            Backups, name, lambda self, path, *more, real=real: real(self, path.replace(str(ours), str(its)), *more)
+        )
+    with running(tmp_path) as controller:
+        done = flurm("backup", "create", "--config", controller.config_path, ours / "b.tar.gz")
+    assert f"{ours}/b.tar.gz: written\n" in done.output
+    assert backup.check(ours / "b.tar.gz").cluster == "test"
+    assert (ours / "b.tar.gz").stat().st_mode & 0o777 == 0o600
+    assert [*its.iterdir(), *(tmp_path / "state").glob("*.gz")] == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+@pytest.mark.parametrize("command", ["start", "foreground"])
+def test_root_starts_no_controller_on_the_state_of_slurm_user(command, tmp_path):
+    (tmp_path / "state/raft").mkdir(parents=True)
+    os.chown(tmp_path / "state/raft", pwd.getpwnam("nobody").pw_uid, -1)
+    done = flurm(command, "--config", write_config(tmp_path, slurm_user="nobody"))
+    assert (done.exit_code, "start the controller as nobody" in done.output) == (1, True)
+    assert [each.name for each in (tmp_path / "state").rglob("*")] == ["raft"] and not (tmp_path / "log").exists()
+
+
+def test_beside_a_slurmctld_of_flurm_commands_say_how_they_find_it(tmp_path, monkeypatch):
+    (tmp_path / "saved/flurm").mkdir(parents=True)
+    (tmp_path / "saved/flurm/flurm.sock").touch()
+    conf = tmp_path / "slurm.conf"
+    conf.write_text(f"ClusterName=c\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/saved\nNodeName=n1\n")
+    monkeypatch.setenv("SLURM_CONF", str(conf))
+    monkeypatch.delenv("FLURM_CONF", raising=False)
+    with pytest.raises(common.NotRunning, match=f'slurm_conf = "{conf}"'):
+        common.ask(common.load(None, overrides={"state_dir": str(tmp_path / "none")}), "/api/status")
