@@ -9,6 +9,7 @@ from typing import Any
 
 import click
 
+from actors.net.joining.tokens import Claims
 from actors.node_daemon.application import NodeDaemon
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import detach, keep_files_from_others, stay
@@ -96,29 +97,36 @@ def _check_node_line(conf: str, is_dynamic: bool) -> None:
 
 
 def _reader(path: str | Path | None, overrides: dict[str, object], token: str | None) -> Callable[[], Config]:
-    """How the configuration is read, now and at every SIGHUP. With a token the node joins first, and has the token's
-    controllers where nobody names others. Raises as `_join`."""
-    of_token: dict[str, object] = {} if token is None else {"slurmd.controllers": _join(token, path, overrides)}
+    """How the configuration is read, now and at every SIGHUP. With a token the node joins first. Raises as `_join`."""
+    claims = None if token is None else _join(token, path, overrides)
 
     def read_config() -> Config:
         config = load(path, overrides=overrides)
-        is_said = config.controllers or config.slurmd.controllers
-        return config if is_said else load(path, overrides=overrides | of_token)
+        return config if claims is None else load(path, overrides=overrides | _of_token(claims, config))
 
     return read_config
 
 
-def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> list[str]:
-    """Have the cluster's key and use it where nothing else is said; returns the controllers that the token names.
+def _of_token(claims: Claims, config: Config) -> dict[str, object]:
+    """Where the controllers are and as whom they give orders, unless the configuration names others."""
+    keys: dict[str, object] = {}
+    if not (config.controllers or config.slurmd.controllers):
+        keys["slurmd.controllers"] = list(claims.controllers)
+    if claims.controller_uid and config.slurm_user == "root":
+        keys["slurm_user"] = str(claims.controller_uid)
+    return keys
 
-    Raises BadToken, JoinFailed, ConfigError, OSError."""
+
+def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> Claims:
+    """Have the cluster's key and use it where nothing else is said. Raises BadToken, JoinFailed, ConfigError,
+    OSError."""
     claims, text = claims_of(token)
     hide_argument(text)
     config = load(path, overrides=overrides)
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
     if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name):
         click.echo(f"flurmd: joined cluster {claims.cluster}; its key is in {key}", err=True)
-    return list(claims.controllers)
+    return claims
 
 
 def _overrides(given: dict[str, Any]) -> dict[str, object]:

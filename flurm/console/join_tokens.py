@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import secrets
 import time
 from typing import Any
@@ -47,6 +48,7 @@ class JoinTokens:
             authorities=tokens.authorities_of(door.files.ca),
             doors=tuple(f"{each.host}:{config.join_port}" for each in config.all_controllers),
             controllers=tuple(f"{each.host}:{each.port}" for each in config.all_controllers),
+            controller_uid=os.geteuid(),
         )
         self._carry_out(made)
         return tokens.seal(door.key, claims, now_s)

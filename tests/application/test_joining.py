@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
 import signal
 import socket
@@ -22,6 +23,7 @@ from actors.net.joining.door import AT_ONCE
 from actors.net.joining.tokens import read
 from actors.net.members import Members
 from flurm import tls
+from flurm.cli.flurmd import _reader
 from flurm.config import munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import Refused
@@ -93,6 +95,16 @@ def test_the_controllers_of_the_configuration_count_before_those_of_the_token(co
             file.write('[flurm.slurmd]\ncontrollers = ["{}:{}"]\n'.format(*controller.listener.address))
         node.send_signal(signal.SIGHUP)
         until(lambda: is_up(controller, "guest3"), 30)
+
+
+@pytest.mark.parametrize(("in_file", "obeyed"), [("root", "6817"), ("slurm", "slurm")])
+def test_a_node_takes_orders_from_the_user_that_the_controllers_run_as(controller, tmp_path, in_file, obeyed):
+    claims = read(JoinTokens(controller.system).create())
+    assert claims.controller_uid == os.geteuid()
+    of_a_service = msgspec.structs.replace(claims, controller_uid=6817)
+    token = tokens.seal(controller.system.env.join_door.key, of_a_service, time.time())
+    (tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{tmp_path}"\nslurm_user = "{in_file}"\n')
+    assert _reader(tmp_path / "flurm.toml", {}, token)().slurm_user == obeyed
 
 
 def test_what_does_not_hold_is_refused_with_its_reason(controller):

@@ -38,6 +38,8 @@ class Claims(msgspec.Struct, frozen=True):
     """host:port where controllers hand the key out."""
     controllers: tuple[str, ...]
     """host:port where they speak Slurm."""
+    controller_uid: int = 0
+    """As whom they give orders."""
 
 
 class _Wire(msgspec.Struct):
@@ -50,6 +52,7 @@ class _Wire(msgspec.Struct):
     ca: list[str]
     doors: list[str]
     ctl: list[str]
+    uid: int = 0
 
 
 def key_of(munge_key: bytes) -> TokenKey:
@@ -70,6 +73,7 @@ def seal(key: TokenKey, claims: Claims, now_s: float) -> str:
             "ca": [base64.b64encode(each).decode() for each in claims.authorities],
             "doors": list(claims.doors),
             "ctl": list(claims.controllers),
+            "uid": claims.controller_uid,
         },
     )
 
@@ -103,7 +107,7 @@ def _claims(found: Any) -> Claims:
         raise BadToken(f"this is no join token: {error}") from error
     if wire.aud != PURPOSE:
         raise BadToken(f"this token is for another purpose: {wire.aud}")
-    return Claims(wire.iss, wire.jti, wire.exp, authorities, tuple(wire.doors), tuple(wire.ctl))
+    return Claims(wire.iss, wire.jti, wire.exp, authorities, tuple(wire.doors), tuple(wire.ctl), wire.uid)
 
 
 def authorities_of(path: str) -> tuple[bytes, ...]:
