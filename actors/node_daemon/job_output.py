@@ -9,7 +9,7 @@ from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.errands import have_done
 from actors.node_daemon.exchange import Later, Response, code
 from flurm.node import course
-from flurm.node.outputs import noted
+from flurm.node.outputs import noted, stale_before_ns
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.job_output import OutputPiece
@@ -26,15 +26,17 @@ def owner(piece: OutputPiece, system: NodeSystem) -> int | None:
 
 def read(piece: OutputPiece, system: NodeSystem) -> Response | Later:
     """The piece, once the file system has given it."""
+    spool_dir = Path(system.env.settings.spool_dir)
     if piece.stream == "usage":
-        lines = course.read(Path(system.env.settings.spool_dir), piece.job_id)
+        lines = course.read(spool_dir, piece.job_id)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(None, len(lines), lines))
-    note = noted(Path(system.env.settings.spool_dir), piece.job_id)
+    note = noted(spool_dir, piece.job_id)
     if note is None:
         return code(Errno.ESLURM_INVALID_JOB_ID)
 
     def wait() -> Response:
-        number, data = have_done(note | {"do": "read", "path": note[piece.stream], "offset": piece.offset}, system)
+        order = {"do": "read", "path": note[piece.stream], "offset": piece.offset}
+        number, data = have_done(note | order | {"stale_before_ns": stale_before_ns(spool_dir, note)}, system)
         if number:
             return code(number)
         return Response(MessageType.REQUEST_FORWARD_DATA, ForwardData(note[piece.stream], len(data), data))
