@@ -67,6 +67,8 @@ def test_leadership_goes_where_it_is_told_to_go(cluster):
     done = cluster.sandbox.run("scontrol takeover 2")
     assert done.exit == 0, done
     assert cluster.await_leader() == "c3"
+    cluster.flurm(f"scontrol takeover --config {cluster.config_of('c1')}")
+    assert cluster.await_leader() == "c2"
     assert cluster.command("scontrol ping").count("is UP") == 3
     assert submit(cluster)
 

@@ -11,11 +11,12 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.slurm.flurm_cluster import Flurm, spawn, start_flurm
+from tests.slurm.flurm_cluster import PROGRAMS, Flurm, spawn, start_flurm
 from tests.slurm.real_slurmd import await_job, await_node, await_text, kill_slurmd, start_real_slurmd, submit
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -205,6 +206,17 @@ def test_triggers_are_set_shown_cleared_and_set_off(sandbox: Sandbox) -> None:
     sandbox.run("scontrol update nodename=n[1-3] state=resume")
     for node in ("n1", "n2", "n3"):
         await_node(sandbox, node)
+
+
+@thorough_only
+def test_our_scontrol_asks_for_a_reboot_and_takes_it_back(sandbox: Sandbox) -> None:
+    job = submit(sandbox, "-w n2", "sleep 600")
+    await_job(sandbox, job, "RUNNING")
+    ours = f"FLURM_CONF={CLUSTER_DIR}/flurm.toml {PROGRAMS}/flurm scontrol"
+    asked = sandbox.run(f"{ours} reboot ASAP nextstate=down reason=Fans n2 && scontrol show node n2")
+    assert all(each in asked.stdout for each in ("DRAIN+REBOOT_REQUESTED", "NextState=DOWN", "Reason=Fans")), asked
+    assert "State=MIXED " in sandbox.run(f"{ours} cancel_reboot n2; scontrol show node n2; scancel {job}").stdout
+    await_node(sandbox, "n2")
 
 
 @pytest.mark.keys("RebootProgram")

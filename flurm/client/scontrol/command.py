@@ -11,21 +11,23 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.options import flag, maybe, parse, takes
-from flurm.client.scontrol import reservations
+from flurm.client.scontrol import reboot, reservations
 from flurm.client.scontrol.jobs import JOB_COMMANDS, change_jobs
 from flurm.client.scontrol.show import Settings, ping, show
 from flurm.client.scontrol.update import pairs_of, understand
 from flurm.client.shortened import Word, find, in_full
 from flurm.config.show_fields import DEBUG_FLAGS
-from protocol.constants import MessageType
+from protocol.constants import NO_VAL16, MessageType
 from protocol.messages import (
     JobDescription,
+    LastUpdate,
     NodeUpdate,
     PartitionUpdate,
     ReservationName,
     ReservationUpdate,
     SetDebugFlags,
     SetDebugLevel,
+    SetFsDampeningFactor,
     ShutdownRequest,
     StepUpdate,
     TokenRequest,
@@ -105,6 +107,40 @@ def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
 def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
     only = 2 if words[:1] in (["slurmctld"], ["controller"]) else 0
     return _simple(controller(), MessageType.REQUEST_SHUTDOWN, ShutdownRequest(options=only), "slurm_shutdown error")
+
+
+def _takeover(words: list[str], controller: Callable[[], Controller]) -> int:
+    """`takeover [N]`: the Nth controller behind the first is to lead."""
+    found, index = controller(), "".join(words[:1]) or "1"
+    if not index.isdecimal() or not 0 < int(index) < len(found.addresses):
+        raise CommandError(f"takeover: invalid backup controller index ({index})")
+    try:
+        found.ask(MessageType.REQUEST_TAKEOVER, address=found.addresses[int(index)])
+    except Refused as error:
+        raise CommandError(f"slurm_takeover error: {error}") from error
+    return 0
+
+
+def _reboot(words: list[str], controller: Callable[[], Controller]) -> int:
+    """Without a RebootProgram nodes would be taken down and never come back."""
+    record, found, failure = reboot.request(words), controller(), "scontrol_reboot_nodes error"
+    if not getattr(_asked(found, MessageType.REQUEST_BUILD_INFO, LastUpdate(), failure), "reboot_program", None):
+        raise CommandError(f"scontrol: error: RebootProgram isn't defined\n{failure}: Unspecified error")
+    return _nodes(found, MessageType.REQUEST_REBOOT_NODES, record, failure)
+
+
+def _cancel_reboot(words: list[str], controller: Callable[[], Controller]) -> int:
+    record = reboot.cancellation(words)
+    return _simple(controller(), MessageType.REQUEST_UPDATE_NODE, record, "slurm_update error")
+
+
+def _fsdampeningfactor(words: list[str], controller: Callable[[], Controller]) -> int:
+    if not words:
+        raise CommandError("too few arguments for keyword:fsdampeningfactor")
+    if not words[0].isdecimal() or not 0 < int(words[0]) < NO_VAL16:
+        raise CommandError(f"invalid dampening factor: {words[0]}")
+    record, failure = SetFsDampeningFactor(int(words[0])), "slurm_set_fs_dampeningfactor error"
+    return _simple(controller(), MessageType.REQUEST_SET_FS_DAMPENING_FACTOR, record, failure)
 
 
 def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -242,7 +278,7 @@ def _delete(words: list[str], controller: Callable[[], Controller]) -> int:
     return _nodes(controller(), MessageType.REQUEST_DELETE_NODE, record, f"delete_node {words[0]}")
 
 
-def _nodes(controller: Controller, msg_type: MessageType, record: NodeUpdate, failure: str) -> int:
+def _nodes(controller: Controller, msg_type: MessageType, record: Record, failure: str) -> int:
     _asked(controller, msg_type, record, failure)
     return 0
 
@@ -257,18 +293,22 @@ def _asked(controller: Controller, msg_type: MessageType, record: Record, failur
 
 _SHOW = {"sho[w]": show}
 _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
+    "can[cel_reboot]": _cancel_reboot,
     "cr[eate]": _create,
     "del[ete]": _delete,
+    "fsd[ampeningfactor] fai[rsharedampeningfactor]": _fsdampeningfactor,
     "l[istpids]": partial(_list, "pids"),
     "listj[obs]": partial(_list, "jobs"),
     "lists[teps]": partial(_list, "steps"),
     "pid[info]": _pidinfo,
     "pin[g]": ping,
+    "reb[oot] reboot_[nodes]": _reboot,
     "rec[onfigure]": _reconfigure,
     "sch[edloglevel]": _schedloglevel,
     "se[tdebug]": _setdebug,
     "setdebugf[lags]": _setdebugflags,
     "shutdown": _shutdown,
+    "takeover": _takeover,
     "tok[en]": _token,
     "u[pdate]": _update,
 }
