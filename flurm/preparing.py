@@ -23,6 +23,7 @@ from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.munge_key import read_key
 from flurm.config.records import bracketed
+from flurm.extras import lacking
 from flurm.otp import Behaviour, Dispatcher
 from flurm.otp.code import Loader
 from flurm.otp.release import PACKAGES
@@ -148,7 +149,7 @@ def export_of(system: ControllerSystem) -> Export | None:
     try:
         from actors.tracing.otlp import Collector
     except ImportError as error:
-        raise StartFailed("otlp_endpoint needs OpenTelemetry's messages: install flurm[otel]") from error
+        raise StartFailed(lacking("otlp_endpoint", "otel")) from error
     return Export(system.env, Collector(system.env.config).send)
 
 

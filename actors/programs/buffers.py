@@ -22,6 +22,7 @@ from flurm.config.records import Config
 from flurm.core.records.buffers import PLUGIN
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.statuses import exit_parts
+from flurm.extras import lacking
 
 __all__ = ["answered", "check", "order_of"]
 
@@ -72,7 +73,7 @@ def _packages() -> str:
     """The folder that has lupa."""
     found = find_spec("lupa")
     if found is None or found.origin is None:
-        raise FileNotFoundError(f"{PLUGIN} needs lupa: pip install 'flurm[lua]'")
+        raise FileNotFoundError(lacking(PLUGIN, "lua"))
     return str(Path(found.origin).parents[1])
 
 

@@ -9,6 +9,7 @@ import click
 
 from flurm.cli.common import SECONDS, ask, read_config
 from flurm.cli.main import config_option
+from flurm.extras import lacking
 
 
 @click.command(name="observer")
@@ -22,8 +23,7 @@ def command(config_path: Path | None, interval: float) -> None:
     try:
         from flurm.observer.application import ObserverApplication
     except ImportError as error:
-        advice = "`pipx inject flurm textual`, or install FLURM as '.[observer]'"
-        raise click.ClickException(f"the observer needs the package textual: {advice}") from error
+        raise click.ClickException(lacking("the observer", "observer")) from error
     config = read_config(config_path)
     ask(config, "/api/status")
     if not (sys.stdin.isatty() and sys.stdout.isatty()):

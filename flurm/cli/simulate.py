@@ -8,6 +8,7 @@ import sys
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -15,6 +16,7 @@ import click
 import msgspec
 
 from flurm.cli.main import config_option
+from flurm.extras import lacking
 
 HASH_SEED = "0"
 MOST_MINUTES = 1e6
@@ -72,11 +74,11 @@ def command(
         return
     if math.isnan(minutes):
         raise click.UsageError("--minutes: nan is no time")
+    if find_spec("greenlet") is None:
+        raise click.ClickException(lacking("the simulation", "sim"))
     _fix_hashes()
-    try:
-        from flurm.simulation.tree import plan as plans
-    except ImportError as error:
-        raise click.ClickException(f"{error}; install flurm[sim]") from error
+    from flurm.simulation.tree import plan as plans
+
     if plan_path is not None:
         todo = [_plan_in(plan_path)]
     else:

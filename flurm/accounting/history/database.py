@@ -17,6 +17,7 @@ import sqlalchemy as sa
 
 from flurm.accounting.errors import Away
 from flurm.accounting.history import schema
+from flurm.extras import lacking
 
 __all__ = ["Database", "engine_of", "having", "upsert"]
 
@@ -53,7 +54,7 @@ def engine_of(url: str) -> sa.Engine:
     try:
         return sa.create_engine(driven, connect_args=_PATIENCE[kind], pool_pre_ping=True, max_overflow=32, **level)
     except ImportError:
-        raise Away(f"its driver is missing: pip install 'flurm[{kind.replace('mysql', 'mariadb')}]'") from None
+        raise Away(lacking("the database", kind.replace("mysql", "mariadb"))) from None
 
 
 class Database:
