@@ -126,6 +126,14 @@ def test_one_machine_runs_a_job_that_outlives_a_restart_of_both_units_in_a_cgrou
         status = machine.within("alone", f"cat /proc/{pid}/status")
         assert {"Uid:\t6817\t6817\t6817\t6817", "CapBnd:\t0000000000000000", "Seccomp:\t2"} <= set(status.splitlines())
 
+        machine.within("alone", "flurm backup create /tmp/b.tar.gz && systemctl stop flurm")
+        machine.within("alone", "flurm backup restore --force /tmp/b.tar.gz && ! flurm start")
+        machine.within("alone", "sed -i '/^cluster_name/a join_port = 6815' /etc/flurm/flurm.toml")
+        machine.within("alone", "systemctl start flurm && flurm nodes token create > token && echo [flurm] > no.toml")
+        machine.within("alone", "flurmd --token token -f no.toml --munge-key joined.key -N guest --port 6900")
+        until(lambda: "guest" in machine.within("alone", "sinfo -h -t idle -o %N"), PATIENCE_S)
+        assert machine.within("alone", "cd; timeout 250 flurm run -w guest id -un", "user") == "user\n"
+
         conf = "DbdHost=localhost SlurmUser=flurm PidFile=/run/flurmdbd/pid StorageLoc=sqlite:////var/lib/flurm-dbd/db"
         machine.within("alone", f"printf '%s\n' {conf} | install -o flurm -m 600 /dev/stdin /etc/slurm/slurmdbd.conf")
         machine.within("alone", "systemctl enable --now flurmdbd")
