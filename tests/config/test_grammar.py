@@ -216,5 +216,11 @@ def test_check_config_is_content_with_a_good_file():
     assert (done.exit_code, done.output) == (0, f"{echo.path_of('minimal')}: FLURM starts on it.\n")
 
 
+def test_check_config_does_not_call_the_other_names_of_feature_and_cpus_meaningless(tmp_path):
+    path = tmp_path / "slurm.conf"
+    path.write_text("ClusterName=c\nSlurmctldHost=h\nNodeName=n1 Procs=4 Features=fast\n")
+    assert CliRunner().invoke(command, [str(path)]).output == f"{path}: FLURM starts on it.\n"
+
+
 def test_the_page_of_keys_is_the_one_that_the_tables_make():
     assert replaced(PAGE.read_text()) == PAGE.read_text()

@@ -99,6 +99,12 @@ def test_a_partition_goes_before_others(key):
     assert site.schedule() == [urgent]
 
 
+@pytest.mark.keys("NodeName.Procs", "NodeName.Features")
+def test_the_other_names_of_cpus_and_feature_are_taken():
+    site = Site(DEF, "NodeName=old Procs=16 RealMemory=4000 Features=fat")
+    assert site.nodes_of(site.start(features="fat", num_tasks=16, min_cpus=16)) == ["old"]
+
+
 @pytest.mark.keys("PartitionName.Shared")
 def test_the_old_name_of_oversubscribe_is_taken():
     site = Site(DEF, "PartitionName=alone Nodes=ALL Shared=EXCLUSIVE")
