@@ -172,7 +172,7 @@ def _what_next(dry_run: bool, shutdown: bool, directory: Path, controllers: int)
     then = f"Written to {directory}. {ended}; start FLURM's on the same slurm.conf."
     if controllers < 2:
         return then
-    return f"{then} It begins as a cluster of one: empty the state of another controller, start it, add it, and so on."
+    return f"{then} It begins as a cluster of one: start each other one with `raft_bootstrap = false`, and add it."
 
 
 def _section(title: str, rows: tuple[str, ...] | tuple[Note, ...]) -> None:

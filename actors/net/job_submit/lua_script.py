@@ -18,6 +18,7 @@ from actors.programs.lua_runtime import VERSIONS, runtime, source
 from flurm.bridge.jobs import lua_records
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
+from flurm.extras import lacking
 
 __all__ = ["LuaScript"]
 
@@ -93,7 +94,7 @@ class LuaScript:
         try:
             lupa, lua = runtime(version)
         except ImportError as error:
-            raise ImportError("JobSubmitPlugins=lua needs lupa: pip install 'flurm[lua]'") from error
+            raise ImportError(lacking("JobSubmitPlugins=lua", "lua")) from error
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
         load = lua.eval(b"loadstring or load")
         load(SLURM_TABLE.encode(), b"=slurm")(self._table(dict[str, Any](CONSTANTS)), self._write, self._tell)
