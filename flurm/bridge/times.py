@@ -42,10 +42,11 @@ def full_span(seconds: int) -> str:
     return f"{days}-{clock_text}" if days else clock_text
 
 
-def parse_moment(text: str, now_s: float) -> int:
+def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
     """A point in time in seconds since the epoch: `now+1hour`, or a day, a time of day or both, in any order.
 
-    A time without a day is the next one there is, and so is a day without a year. Raises ValueError.
+    A time without a day is the next one there is, and so is a day without a year; today is now. For who
+    `looks_back` they are today's and this year's, and today has begun at midnight. Raises ValueError.
     """
     if match := _FROM_NOW.fullmatch(text):
         sign, count, unit = match.groups()
@@ -72,10 +73,10 @@ def parse_moment(text: str, now_s: float) -> int:
                 clock = _CLOCKS[word]
             case "word":
                 day, has_year = (*today[:2], today[2] + (word == "tomorrow")), True
-    if day == today and has_year and clock is None:
+    if day == today and has_year and clock is None and not looks_back:
         return int(now_s)
     found = _seconds(day or today, clock or (0, 0, 0))
-    if found > now_s or (day is not None and has_year):
+    if looks_back or found > now_s or (day is not None and has_year):
         return found
     year, month, date = day or today
     return _seconds((year + 1, month, date) if day else (year, month, date + 1), clock or (0, 0, 0))

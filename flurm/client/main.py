@@ -53,7 +53,7 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
             print(VERSION_TEXT, flush=True)
             return 0
         with plugins.loaded(name, controller.config() if name in plugins.COMMANDS else None):
-            if argv[:1] in (["--help"], ["--usage"]):
+            if argv[:1] in (["--help"], ["--usage"]) or (argv == ["-h"] and _has_no_h(name)):
                 print(help_text(name), *plugins.present().help_lines(), sep="\n", flush=True)
                 return 0
             if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
@@ -83,6 +83,11 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
+
+
+def _has_no_h(name: str) -> bool:
+    """For squeue and sinfo it leaves out the header; elsewhere it asks for help."""
+    return all(each.short != "h" for each in options_of(name))
 
 
 def _without_config(name: str, argv: list[str]) -> list[str]:

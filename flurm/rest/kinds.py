@@ -19,8 +19,9 @@ from protocol import hostlist
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, NO_VAL64
 
 __all__ = [
-    "BOOL", "COMMAS", "GROUP", "HOSTS", "LIMIT16", "LIMIT32", "LIMIT64", "MOMENT", "NOTHING", "NO_LIST", "RATIO",
-    "REAL", "SECONDS", "TEXT", "TEXTS", "U16", "U32", "U64", "USER", "Kind", "Schemas", "Value", "texts_of", "whole",
+    "BOOL", "COMMAS", "GROUP", "HOSTS", "LIMIT16", "LIMIT32", "LIMIT64", "MOMENT", "NOTHING", "NO_LIST", "PAST",
+    "RATIO", "REAL", "SECONDS", "TEXT", "TEXTS", "U16", "U32", "U64", "USER", "Kind", "Schemas", "Value", "texts_of",
+    "whole",
 ]  # fmt: skip
 
 Schemas = dict[str, Any]
@@ -101,10 +102,10 @@ def _truth(given: Any, scene: Scene | None = None) -> int:
     return int(word in ("true", "yes", "1", ""))
 
 
-def _moment(given: Any, scene: Scene | None = None) -> int:
+def _moment(given: Any, scene: Scene | None = None, *, looks_back: bool = False) -> int:
     if isinstance(given, str) and not given.isdecimal():
         try:
-            given = parse_moment(given, time.time())
+            given = parse_moment(given, time.time(), looks_back=looks_back)
         except (ValueError, OverflowError):
             raise ValueError("expected seconds since 1970, or a time such as 2030-01-31T18:00 or now+1hour") from None
     return whole(given, 0, NO_VAL - 1)
@@ -187,6 +188,8 @@ LIMIT16, LIMIT32, LIMIT64 = map(_whole_limit, (16, 32, 64))
 RATIO = _limit(float(NO_VAL), float(INFINITE), _real)
 SECONDS = Value(_INTEGER, read=_moment)
 """Since 1970, as a bare number."""
+PAST = SECONDS._replace(read=lambda given, scene: _moment(given, looks_back=True))
+"""The same in a question about the history."""
 MOMENT = _limit(NO_VAL64, INFINITE64, _moment, absent=0)
 TEXTS = Value(_STRINGS, lambda value, _: [each or "" for each in value or ()], _listed)
 COMMAS = Value(_STRINGS, lambda value, _: value.split(",") if value else [], lambda given, _: ",".join(texts_of(given)))

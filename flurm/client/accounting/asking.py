@@ -102,10 +102,9 @@ def parts(text: str | None) -> list[Any]:
 
 
 def moment(text: str | None) -> int:
-    """0 for none. A time of day is today's, also where it is over. Raises ValueError."""
-    is_clock = bool(text) and ":" in str(text) and not set(str(text)) & set("-/T")
+    """A time in the history; 0 for none. Raises ValueError."""
     try:
-        return parse_moment(time.strftime("%Y-%m-%dT") * is_clock + text, time.time()) if text else 0
+        return parse_moment(text, time.time(), looks_back=True) if text else 0
     except ValueError:
         raise ValueError(f"Invalid time specification: {text}") from None
 

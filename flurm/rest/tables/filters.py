@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.rest.kinds import BOOL, GROUP, SECONDS, TEXT, TEXTS, U32, USER, Value, texts_of
+from flurm.rest.kinds import BOOL, GROUP, PAST, TEXT, TEXTS, U32, USER, Value, texts_of
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Row, Shape
 from flurm.rest.tables import words
@@ -65,7 +65,7 @@ def _put_not_truncated(cond: wire.DbJobCond, is_wished: int) -> None:
     cond.flags = cond.flags & ~JobCondFlag.NO_TRUNC | JobCondFlag.NO_TRUNC * is_wished
 
 
-_USAGE = Row("usage_end", SECONDS), Row("usage_start", SECONDS)
+_USAGE = Row("usage_end", PAST), Row("usage_start", PAST)
 
 JOBS = Shape(
     "job_condition",
@@ -99,9 +99,9 @@ JOBS = Shape(
     Row("reservation_id", _numbers(U32.read), "resvid_list"),
     Row("state", _numbers(_state), "state_list"),
     Row("step", _each(job_named), "step_list"),
-    Row("end_time", SECONDS, "usage_end"),
-    Row("submit_time", SECONDS, "usage_start"),
-    Row("start_time", SECONDS, "usage_start"),
+    Row("end_time", PAST, "usage_end"),
+    Row("submit_time", PAST, "usage_start"),
+    Row("start_time", PAST, "usage_start"),
     Row("node", TEXT, "used_nodes"),
     Row("users", _numbers(USER.read), "userid_list"),
     Row("wckey", _NAMES, "wckey_list"),
@@ -184,7 +184,7 @@ INSTANCES = Shape(
     "instance_condition",
     *(Row(key, _NAMES, f"{key}_list") for key in ("cluster", "extra", "instance_id", "instance_type")),
     Row("node_list", TEXT),
-    Row("time_end", SECONDS),
-    Row("time_start", SECONDS),
+    Row("time_end", PAST),
+    Row("time_start", PAST),
     make=wire.DbInstanceCond,
 )
