@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterator
+from functools import cached_property
 from typing import Any
 
 from msgspec.structs import replace
@@ -46,6 +47,11 @@ class _View:
         self._submitted: Counter[Group] = Counter()
         for payer, count in cluster.submitted.items():
             self._submitted.update(dict.fromkeys(groups_in(cluster, payer, payer.partition.split(",")), count))
+
+    @cached_property
+    def factors(self) -> dict[int, float]:
+        """The fair shares, by association id."""
+        return self.shares.factors() | self.context.cluster.ranking.fair_shares
 
     def usage(self, kind: str, number: int) -> dict[str, Any]:
         """The fields that the usage of an association has in common with that of a QOS."""
@@ -101,7 +107,6 @@ def _by_id(view: _View, written: str | None) -> list[int]:
 def share_info(request: wire.SharesRequest, context: Context) -> Answer:
     """REQUEST_SHARE_INFO."""
     view, found = _View(context), []
-    factors = view.shares.factors() | context.cluster.ranking.fair_shares
     for row in view.seen(request, PrivateData.USAGE):
         used, (shares, usage, level) = view.usage("association", row.id), view.shares.parts(row)
         is_root = not (row.user or row.parent)
@@ -120,7 +125,7 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 usage_norm=NO_VAL64 if is_root else view.shares.used(row) / view.shares.total,
                 usage_raw=min(int(view.shares.used(row)), 1 << 63),
                 usage_tres_raw=used["usage_tres_raw"],
-                fs_factor=factors.get(row.id, 0.0),
+                fs_factor=view.factors.get(row.id, 0.0),
                 level_fs=NO_VAL64 if is_root else level,
                 user=int(bool(row.user)),
             )
@@ -134,12 +139,21 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
     answer = wire.AssocMgrInfoResponse([*view.tres.values()], [], [], [])
     here = context.cluster.settings.cluster_name.lower()
     for row in view.seen(request, PrivateData.USAGE, PrivateData.USERS) if request.flags & _ASSOCIATIONS else ():
-        (shares, usage, _), (running, submitted) = view.shares.parts(row), view.counts("association", row.id)
+        (shares, usage, level), (running, submitted) = view.shares.parts(row), view.counts("association", row.id)
         its = wire.DbAssocUsage(
-            shares_norm=shares, usage_efctv=f"{usage:f}", usage_norm="0", used_jobs=running, used_submit_jobs=submitted,
-            level_fs="0", **view.usage("association", row.id),
-        )  # fmt: skip
-        answer.assoc_list.append(_with_limits(view, wire.DbAssocWithUsage, view.shown.association(row), its))
+            fs_factor=view.factors.get(row.id, 0.0),
+            level_fs=f"{level:f}",
+            level_shares=view.shares.of_siblings(row),
+            shares_norm=shares,
+            usage_efctv=f"{usage:f}",
+            usage_norm=f"{view.shares.used(row) / view.shares.total:f}",
+            used_jobs=running,
+            used_submit_jobs=submitted,
+            **view.usage("association", row.id),
+        )
+        record = view.shown.association(row)
+        record = replace(record, priority=record.priority if record.priority < NO_VAL else 0)
+        answer.assoc_list.append(_with_limits(view, wire.DbAssocWithUsage, record, its))
     for qos in listed(view.registry.qos) if request.flags & _QOS else ():
         if among(qos.name, request.qos_list):
             number = 0 if rights.hides(context, PrivateData.USAGE) else qos.id

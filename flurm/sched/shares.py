@@ -62,6 +62,10 @@ class ShareTree:
         _, *above = self._registry.lineage(row)
         return next((each for each in above if shares_of(each) != AS_PARENT), above[-1] if above else self._roots[0])
 
+    def of_siblings(self, row: Association) -> int:
+        """The shares that it and its siblings have together."""
+        return self._below.get(self._parent(row).id, 0) if row.user or row.parent else shares_of(row)
+
     def parts(self, row: Association) -> Parts:
         """Under Fair Tree among its siblings, else of the whole."""
         if row.id not in self._parts:

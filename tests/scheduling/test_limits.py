@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.shares import assoc_mgr_info
+from flurm.bridge.shares import assoc_mgr_info, share_info
 from flurm.bridge.shown.jobs import REASONS
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target, parse_array
@@ -11,7 +11,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
 from flurm.sched.plan import plan
 from protocol.dbd_constants import QosFlag
-from protocol.messages import AssocMgrInfoRequest, DbAssocMembers, DbQos
+from protocol.messages import AssocMgrInfoRequest, DbAssocMembers, DbQos, SharesRequest
 from tests.scheduling.site import ALICE, BOB, ROWS, Site
 
 LIMITS = "AccountingStorageEnforce=limits"
@@ -145,3 +145,15 @@ def test_a_qos_tells_what_each_user_and_account_has_of_it(private, users, accoun
     assert (hers.jobs, hers.submit_jobs, hers.tres[CPU - 1], hers.tres[NODE - 1]) == (2, 3, 2, 1)
     assert [each.uid for each in qos.usage.user_limit_list] == users
     assert [each.acct for each in qos.usage.acct_limit_list or ()] == accounts
+
+
+def test_the_association_manager_tells_the_shares_and_usage_that_sshare_tells():
+    site = Site("PriorityType=priority/multifactor", "AccountingStorageEnforce=limits", nodes=1, cpus=3)
+    site.run(user=ALICE)
+    site.wait(600)
+    context = site.context(ALICE)
+    (share,) = (each for each in share_info(SharesRequest(None, ["alice"]), context)[1].assoc_shares_list if each.user)
+    told = assoc_mgr_info(AssocMgrInfoRequest(flags=1, user_list=["alice"]), context)[1].assoc_list
+    (hers,) = (each for each in told if each.assoc.user)
+    assert float(hers.usage.usage_norm) == share.usage_norm == 1 and hers.usage.fs_factor == share.fs_factor > 0
+    assert (hers.usage.level_shares * share.shares_norm, hers.assoc.priority) == (share.shares_raw, 0)

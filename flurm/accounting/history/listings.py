@@ -82,7 +82,8 @@ def _reservation(row: Any, draft: Draft, connection: sa.Connection) -> wire.DbRe
         used.update({kind: seconds * max(amount, 0) for kind, amount in tres.amounts(had).items()})
     kinds = sorted((each for each in draft.registry.tres.values() if held.get(each.id, 0) > 0), key=lambda e: e.id)
     return wire.DbReservation(
-        row.assocs, row.cluster, row.comment, row.flags & t.UNSIGNED, row.id, row.name, row.nodes, row.node_inx,
+        row.assocs and row.assocs.strip(","),
+        row.cluster, row.comment, row.flags & t.UNSIGNED, row.id, row.name, row.nodes, row.node_inx,
         time_start=row.start,
         time_end=row.end,
         tres_str=row.tres_str,
