@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from flurm.core.records.registry import ENERGY, STANDARD_TRES
 from flurm.core.records.used import MOST, NOTHING_USED, Gauge, Used
-from protocol.constants import INFINITE64
-from protocol.messages import JobAccounting
+from protocol.constants import INFINITE64, NO_VAL64
+from protocol.messages import DbStepStats, JobAccounting
 
-__all__ = ["from_wire", "to_wire"]
+__all__ = ["from_wire", "stats_of", "to_wire"]
 
 _PARTS = ("tot", "max", "max_nodeid", "max_taskid", "min", "min_nodeid", "min_taskid")
 _FIELDS = {way: [f"tres_usage_{way}_{part}" for part in _PARTS] for way in ("in", "out")}
@@ -24,6 +24,22 @@ def from_wire(told: JobAccounting) -> Used:
     }
     user_us, system_us = told.user_cpu_sec * 10**6 + told.user_cpu_usec, told.sys_cpu_sec * 10**6 + told.sys_cpu_usec
     return Used(min(user_us, MOST), min(system_us, MOST), tuple(gauges.values()))
+
+
+def stats_of(told: JobAccounting, tasks: int) -> DbStepStats:
+    """As sacct and sstat show it, with the means of so many tasks."""
+
+    def text(amounts: list[int], by: int = 1) -> str:
+        return ",".join([f"{i}={n // by}" for i, n in zip(told.tres_ids, amounts, strict=False) if n < NO_VAL64])
+
+    tasks = max(tasks, 1)
+    return DbStepStats(
+        told.act_cpufreq / tasks,
+        told.energy_consumed_energy,
+        tres_usage_in_ave=text(told.tres_usage_in_tot, tasks),
+        tres_usage_out_ave=text(told.tres_usage_out_tot, tasks),
+        **{name: text(getattr(told, name)) for names in _FIELDS.values() for name in names},
+    )
 
 
 def to_wire(used: Used) -> JobAccounting:

@@ -24,7 +24,7 @@ BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
 CLIENT_COMMANDS = (
     "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
-    "sacct", "sacctmgr", "sreport", "sshare", "sprio", "scrontab",
+    "sacct", "sacctmgr", "sreport", "sshare", "sprio", "scrontab", "sstat", "sdiag",
 )  # fmt: skip
 DAEMON_COMMANDS = {name: f"flurm.cli.{name}" for name in ("slurmctld", "slurmd", "slurmdbd")}
 """Module of each daemon that takes Slurm's command line."""

@@ -34,6 +34,8 @@ ABOUT = {
     "sshare": About("List shares and usage along the tree of accounts."),
     "sprio": About("Show what the priorities of waiting jobs are made of."),
     "scrontab": About("List, edit or remove recurring jobs.", "[FILE]"),
+    "sstat": About("Show what the steps of a running job have used so far.", "[JOB[.STEP]...]"),
+    "sdiag": About("Show what the controller has counted of jobs, scheduling and requests."),
 }
 CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
 

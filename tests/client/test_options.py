@@ -7,6 +7,7 @@ import time
 import pytest
 
 from flurm.bridge.times import parse_minutes, parse_moment
+from flurm.client.accounting.asking import moment
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.main import run
@@ -16,6 +17,7 @@ from flurm.client.sbatch.options import OPTIONS
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.update_partition import partition_change
 from flurm.client.squeue.command import OPTIONS as SQUEUE
+from flurm.rest.kinds import PAST
 from protocol.auth import MungeKey, Signer
 from protocol.constants import INFINITE, MessageType
 from protocol.messages import JobDescription
@@ -188,6 +190,34 @@ def test_a_moment_is_the_one_that_slurm_takes_it_for(text: str, meant: str | Non
             parse_moment(text, now_s)
     else:
         assert time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(parse_moment(text, now_s))) == meant
+
+
+@pytest.mark.parametrize(
+    ("text", "meant"),
+    [
+        ("2026-12-22", "2026-12-22T00:00:00"),
+        ("today", "2026-12-22T00:00:00"),
+        ("midnight", "2026-12-22T00:00:00"),
+        ("noon", "2026-12-22T12:00:00"),
+        ("23:00", "2026-12-22T23:00:00"),
+        ("12.01", "2026-12-01T00:00:00"),
+        ("12/01-10:00", "2026-12-01T10:00:00"),
+        ("12/31", "2026-12-31T00:00:00"),
+    ],
+)
+def test_a_moment_in_the_history_is_never_put_off_to_the_next_day_or_year(text, meant, monkeypatch):
+    """ReFrame asks sacct for its jobs since today's date, and waits for ever where that means now."""
+    monkeypatch.setenv("TZ", "UTC")
+    time.tzset()
+    monkeypatch.setattr(time, "time", lambda: 1797975180.0)
+    for when_s in (moment(text), PAST.read(text, None)):
+        assert time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(when_s)) == meant
+
+
+@pytest.mark.parametrize("name", ["sacct", "sacctmgr", "sbatch", "sdiag", "srun", "sstat"])
+def test_h_asks_for_help_where_it_means_nothing_else(name, capsys):
+    assert run(name, ["-h"]) == 0
+    assert capsys.readouterr().out.startswith(f"Usage: {name} ")
 
 
 @pytest.mark.parametrize(

@@ -6,12 +6,12 @@ from typing import Any
 
 import msgspec
 
-from flurm.accounting import tres
+from flurm.accounting import measured, tres
 from flurm.accounting.history.schema import NEVER, signed
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU
 from protocol import messages as wire
-from protocol.constants import JOB_STATE_BASE, NO_VAL, NO_VAL64, SIG_OOM, JobStateFlag
+from protocol.constants import JOB_STATE_BASE, NO_VAL, SIG_OOM, JobStateFlag
 from protocol.dbd_constants import DbJobFlag
 
 __all__ = ["job_end", "job_start", "step_end", "step_start"]
@@ -29,7 +29,6 @@ _OF_STEPS = """
 """.split()  # noqa: SIM905
 _SAID_ONCE = ("start", "nodes", "alloc_nodes", "alloc_cpus", "tres_alloc_str", "env_hash", "script_hash")
 """slurmctld leaves these out when it tells of a job again."""
-_MEASURED = [name for name in wire.JobAccounting.__struct_fields__ if name.startswith("tres_usage_")]
 _EXCLUSIVE = dict(enumerate(("NO", "NODE", "USER", "MCS", "TOPO")))
 _OVERSUBSCRIBE = dict(enumerate(("NO", "YES", "OK")))
 _START_RECEIVED = int(DbJobFlag.START_R)
@@ -114,7 +113,7 @@ def step_end(told: wire.DbdStepComplete) -> Row:
         "requid": told.req_uid,
         "user_us": used.user_cpu_sec * 1_000_000 + used.user_cpu_usec,
         "system_us": used.sys_cpu_sec * 1_000_000 + used.sys_cpu_usec,
-        "stats": _stats(used, max(told.total_tasks, 1)) if used.tres_ids else None,
+        "stats": _stats(used, told.total_tasks) if used.tres_ids else None,
     }
 
 
@@ -127,10 +126,5 @@ def _state_of(told: wire.DbdStepComplete) -> int:
 
 
 def _stats(used: wire.JobAccounting, tasks: int) -> str:
-    def text(amounts: list[int], by: int = 1) -> str:
-        return ",".join([f"{i}={n // by}" for i, n in zip(used.tres_ids, amounts, strict=False) if n < NO_VAL64])
-
-    stats: Row = {name.removeprefix("tres_usage_"): text(getattr(used, name)) for name in _MEASURED}
-    stats |= {"in_ave": text(used.tres_usage_in_tot, tasks), "out_ave": text(used.tres_usage_out_tot, tasks)}
-    stats |= {"act_cpufreq": used.act_cpufreq / tasks, "consumed_energy": used.energy_consumed_energy}
-    return msgspec.json.encode({name: value for name, value in stats.items() if value}).decode()
+    stats = msgspec.structs.asdict(measured.stats_of(used, tasks))
+    return msgspec.json.encode({k.removeprefix("tres_usage_"): value for k, value in stats.items() if value}).decode()

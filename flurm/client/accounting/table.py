@@ -10,7 +10,7 @@ from flurm.client.accounting.asking import parts
 from flurm.client.options import flag
 from flurm.console.visible import visible
 
-__all__ = ["LAYOUTS", "Column", "chosen", "named", "show"]
+__all__ = ["LAYOUTS", "Column", "chosen", "named", "show", "show_titles"]
 
 T = TypeVar("T")
 LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
@@ -63,6 +63,13 @@ def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, s
             line("-" * abs(each.width) for each in columns)
     for row in rows:
         line((each.value(row) for each in columns), "+")
+
+
+def show_titles(columns: Iterable[Column], width: int = 19) -> None:
+    """Print which there are, four on a line."""
+    titles = sorted((each.title for each in columns), key=str.lower)
+    for first in range(0, len(titles), 4):
+        print(" ".join(title.ljust(width) for title in titles[first : first + 4]))
 
 
 def _fitted(text: str, width: int, mark: str) -> str:

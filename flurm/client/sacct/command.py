@@ -6,21 +6,28 @@ import grp
 import os
 import re
 import sys
+import time
 from collections.abc import Callable
 
-from flurm.bridge import states
+from msgspec.structs import replace
+
+from flurm.accounting.periods import day_of
+from flurm.bridge import states, users
 from flurm.bridge.times import parse_minutes
 from flurm.client import clusters
 from flurm.client.accounting import table
+from flurm.client.accounting.amounts import unit_named
 from flurm.client.accounting.asking import Accounts, accounts, moment, parts, uid_of
 from flurm.client.connection import Controller
-from flurm.client.options import DOCUMENTS, UsageError, flag, parse, takes
-from flurm.client.sacct.amounts import unit_named
-from flurm.client.sacct.fields import COLUMNS, LONG, STEPS, Line, job_name
+from flurm.client.options import DOCUMENTS, UsageError, flag, maybe, parse, takes
+from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, Line, job_name
+from flurm.client.steps.names import selected
+from flurm.client.texts import clock
+from flurm.core.records.bits import bits_of
 from protocol import messages as wire
-from protocol.constants import NO_VAL, JobReason
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import JobCondFlag
+from protocol.constants import JobReason
+from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
 __all__ = ["OPTIONS", "run"]
 
@@ -33,14 +40,26 @@ OPTIONS = (
     takes("constraints", "C"), takes("starttime", "S"), takes("endtime", "E"), flag("federation"), flag("local"),
     flag("long", "l"), takes("units"), flag("noconvert"), takes("group", "g", "group", "gid"), takes("nnodes", "i"),
     takes("ncpus", "I"), takes("timelimit_min", "k"), takes("timelimit_max", "K"), takes("associations", "x"),
-    takes("reason"), *DOCUMENTS,
+    takes("reason", "R"), takes("flags", "F"), flag("array"), maybe("whole_hetjob"), flag("use_local_uid"),
+    flag("verbose", "v"), *DOCUMENTS,
 )  # fmt: skip
 _USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
     "allocations": JobCondFlag.NO_STEP, "duplicates": JobCondFlag.DUP, "truncate": JobCondFlag.NO_TRUNC,
     "batch_script": JobCondFlag.SCRIPT, "env_vars": JobCondFlag.ENV,
 }  # fmt: skip
-_SAID_ONCE = ("starttime", "endtime", "delimiter", "units", "nnodes", "ncpus", "timelimit_min", "timelimit_max")
+_SAID_ONCE = (
+    "starttime",
+    "endtime",
+    "delimiter",
+    "units",
+    "nnodes",
+    "ncpus",
+    "timelimit_min",
+    "timelimit_max",
+    "whole_hetjob",
+)
+_WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
 _OWN_START = {"jobs", "state", "endtime"}
 """Without these, jobs are shown since midnight."""
 
@@ -54,7 +73,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     for name, value in given:
         options[name] = f"{options[name]},{value}" if options.get(name) and name not in _SAID_ONCE else value
     if "helpformat" in options:
-        print("\n".join(sorted(each.title for each in COLUMNS)))
+        table.show_titles(COLUMNS)
         return 0
     with accounts("sacct", controller()) as asked:
         formats = [options.get("format"), _BRIEF * ("brief" in options), LONG * ("long" in options)]
@@ -62,7 +81,14 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         unit = unit_named(options.get("units"), converts="noconvert" not in options)
         if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
             options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())
-        jobs = asked.items(Dbd.DBD_GET_JOBS_COND, _filter(options, asked))
+        cond = _filter(options, asked)
+        if "verbose" in options:
+            print(_window(cond), file=sys.stderr)
+        jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
+        if "array" in options:
+            jobs = [task for job in jobs for task in _tasks(job)]
+        for job in jobs if "use_local_uid" in options else ():
+            job.uid = next(uid for uid in (users.uid_of(job.user or ""), job.uid) if uid is not None)
         jobs.sort(key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
         if options.keys() & {"json", "yaml"}:
             from flurm.client.documents import Printer
@@ -77,25 +103,27 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
-    users = parts(options.get("user"))
+    whose = parts(options.get("user"))
     names = parts(options.get("clusters")) or [asked.cluster]
-    if not (users or options.keys() & {"allusers", "jobs"}) and os.getuid():
-        users = [str(os.getuid())]
+    if not (whose or options.keys() & {"allusers", "jobs"}) and os.getuid():
+        whose = [str(os.getuid())]
     cpus, nodes = _span(options.get("ncpus")), _span(options.get("nnodes"))
+    whole = table.named(options["whole_hetjob"] or "yes", _WHOLE, "--whole-hetjob") if "whole_hetjob" in options else 0
     return wire.DbJobCond(
         acct_list=parts(options.get("accounts")),
         cluster_list=None if "allclusters" in options or {"all", "-1"} & {*names} else names,
         constraint_list=parts(options.get("constraints")),
-        flags=sum(its for name, its in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC,
+        flags=sum(its for name, its in _FLAGS.items() if name in options) ^ JobCondFlag.NO_TRUNC | whole,
+        db_flags=sum({_scheduler(each) for each in parts(options.get("flags"))}) or DbJobFlag.NOTSET,
         jobname_list=parts(options.get("name")),
         partition_list=parts(options.get("partition")),
         qos_list=[str(asked.id_of("qos", each)) for each in parts(options.get("qos"))],
-        step_list=[_named(each) for each in parts(options.get("jobs"))] or None,
+        step_list=[selected(each) for each in parts(options.get("jobs"))] or None,
         state_list=[_state(each) for each in parts(options.get("state"))] or None,
         usage_start=moment(options.get("starttime") or (None if options.keys() & _OWN_START else "00:00")),
         usage_end=moment(options.get("endtime")),
         used_nodes=options.get("nodelist"),
-        userid_list=[str(uid_of(each)) for each in users],
+        userid_list=[str(uid_of(each)) for each in whose],
         wckey_list=parts(options.get("wckeys")),
         associd_list=parts(options.get("associations")),
         groupid_list=[_gid(each) for each in parts(options.get("group"))],
@@ -107,6 +135,25 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
         timelimit_min=_minutes(options.get("timelimit_min")),
         timelimit_max=_minutes(options.get("timelimit_max")),
     )
+
+
+def _window(cond: wire.DbJobCond) -> str:
+    """Which time is looked at, which is not obvious where it was not given."""
+    now_s = int(time.time())
+    start_s = cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+    end_s = cond.usage_end or (start_s if cond.state_list and start_s else now_s)
+    which = ",".join(states.job_state(int(each or 0)) for each in cond.state_list or ()) or "Eligible"
+    return f"sacct: Jobs {which} in the time window from {clock(start_s) if start_s else 'Epoch 0'} to {clock(end_s)}"
+
+
+def _tasks(job: wire.DbJob) -> list[wire.DbJob]:
+    """One for each of those that wait as one."""
+    waiting = bits_of(int(job.array_task_str or "0", 16))
+    return [replace(job, array_task_id=each, array_task_str=None) for each in waiting] or [job]
+
+
+def _scheduler(word: str) -> int:
+    return table.named(word, {name: its for its, name in FLAGS.items()}, "job flag")
 
 
 def _span(text: str | None) -> tuple[int, int]:
@@ -138,14 +185,6 @@ def _state(word: str) -> str:
     if (state := states.job_state_named(word)) is None:
         raise ValueError(f"Unrecognized job state value: {word}")
     return str(int(state))
-
-
-def _named(word: str) -> wire.SelectedStep:
-    by_name = {name: number for number, name in STEPS.items()}
-    if not (found := re.fullmatch(rf"(\d+)(?:_(\d+))?(?:\+(\d+))?(?:\.(\d+|{'|'.join(by_name)}))?", word)):
-        raise ValueError(f"Bad job/step specified: {word}")
-    job, task, part, step = (by_name.get(each) or int(each or NO_VAL) for each in found.groups())
-    return wire.SelectedStep(wire.StepId(0, job, step, NO_VAL), task, part)
 
 
 def _show_texts(jobs: list[wire.DbJob], *, is_script: bool) -> None:

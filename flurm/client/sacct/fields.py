@@ -10,18 +10,17 @@ from flurm.accounting.tres import amounts
 from flurm.bridge import states
 from flurm.bridge.times import full_span
 from flurm.client import jobs, texts
+from flurm.client.accounting.amounts import FITTING, amount
 from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
 from flurm.client.accounting.table import Column
-from flurm.client.job_fields.layout import speed_text
-from flurm.client.sacct.amounts import FITTING, amount
 from flurm.core.jobs.targets import describe
-from flurm.core.records.registry import CPU, DISK, ENERGY, MEMORY, NODE, PAGES, VIRTUAL_MEMORY
-from protocol import hostlist
+from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
 from protocol.dbd_constants import DbJobFlag
 from protocol.messages import DbJob, DbStep
 
-__all__ = ["COLUMNS", "LONG", "STEPS", "Line", "job_name"]
+__all__ = ["COLUMNS", "FLAGS", "LONG", "Line", "job_name"]
 
 STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
 LONG = (
@@ -34,11 +33,10 @@ LONG = (
     "tresusageouttot"
 )
 """The format of `--long`."""
-_FLAGS = {
+FLAGS = {
     DbJobFlag.SUBMIT: "SchedSubmit", DbJobFlag.SCHED: "SchedMain", DbJobFlag.BACKFILL: "SchedBackfill",
     DbJobFlag.START_R: "StartRecieved",  # Slurm's spelling, which programs look for
 }  # fmt: skip
-_SIZES = (MEMORY, VIRTUAL_MEMORY, PAGES, DISK)
 
 
 class Line(NamedTuple):
@@ -75,9 +73,10 @@ class Line(NamedTuple):
         """`cpu=2,mem=1G`."""
         return self.accounts.tres_text(written, lambda mib: self.size(mib, "M"))
 
-    def node(self, number: int) -> str:
-        """The name of one of its nodes."""
-        return "".join(hostlist.expand(self.it.nodes)[number : number + 1])
+    @property
+    def tres_names(self) -> dict[int, str]:
+        """By id."""
+        return self.accounts.tres
 
     def with_step(self, name: object) -> str:
         """`7`, or `7.batch`."""
@@ -116,42 +115,6 @@ def _of_job(title: str, width: int, field: str, written: Callable[[Any], object]
     return Column(title, width, lambda line: None if line.step else written(getattr(line.job, field)))
 
 
-def _measured(title: str, width: int, field: str, kind: int, written: Callable[[int], object] | None) -> Column:
-    def value(line: Line) -> object:
-        found = amounts(getattr(line.step.stats, f"tres_usage_{field}")).get(kind, -1) if line.step else -1
-        if found >= 0 and field.endswith("nodeid"):
-            return line.node(found)
-        return (written or line.size)(found) if found >= 0 else None
-
-    return Column(title, width, value)
-
-
-def _extremes(name: str, widths: tuple[int, int, int, int], field: str, kind: int, written: Any) -> list[Column]:
-    way, _, which = field.partition("_")
-    return [
-        _measured(f"{which.title()}{name}", widths[0], field, kind, written),
-        _measured(f"{which.title()}{name}Node", widths[1], f"{field}_nodeid", kind, str),
-        _measured(f"{which.title()}{name}Task", widths[2], f"{field}_taskid", kind, str),
-        _measured(f"Ave{name}", widths[3], f"{way}_ave", kind, written),
-    ]
-
-
-def _usage(way: str, which: str, width: int) -> Column:
-    """All that was measured of a step: `cpu=00:00:01,mem=8K`."""
-    field = f"tres_usage_{way}_{which}".lower().replace("node", "_nodeid").replace("task", "_taskid")
-
-    def written(line: Line, kind: int, found: int) -> object:
-        if field.endswith("id"):
-            return line.node(found) if field.endswith("nodeid") else found
-        return full_span(found // 1000) if kind == CPU else line.size(found) if kind in _SIZES else found
-
-    def value(line: Line) -> str:
-        used, names = amounts(getattr(line.step.stats, field) if line.step else None), line.accounts.tres
-        return ",".join(sorted(f"{names.get(k, k)}={written(line, k, n)}" for k, n in used.items() if n >= 0))
-
-    return Column(f"TRESUsage{way}{which}", width + len(way), value)
-
-
 def _waited(title: str, written: Callable[[int], object], *, for_each_cpu: bool = False) -> Column:
     """From when a job was eligible to its start; nothing yet of one that is to be eligible later."""
 
@@ -162,14 +125,6 @@ def _waited(title: str, written: Callable[[int], object], *, for_each_cpu: bool 
         return None if line.step else written(seconds * (job.req_cpus if for_each_cpu else 1))
 
     return Column(title, 10, value)
-
-
-def _speed(title: str, width: int, which: str) -> Column:
-    def value(line: Line) -> str:
-        speed = getattr(line.step, f"req_cpufreq_{which}", 0)
-        return speed_text(speed) if speed not in (0, NO_VAL) else "Unknown"
-
-    return Column(title, width, value)
 
 
 def _layout(step: DbStep) -> str:
@@ -186,14 +141,14 @@ def _energy(line: Line) -> int:
 
 
 def _flags(flags: int) -> str:
-    return "SchedNotSet" if flags & DbJobFlag.NOTSET else ",".join(name for its, name in _FLAGS.items() if flags & its)
+    return "SchedNotSet" if flags & DbJobFlag.NOTSET else ",".join(name for its, name in FLAGS.items() if flags & its)
 
 
 def _mib(size: int) -> str:
     return f"{size / 2**20:.2f}M" if size else "0"
 
 
-COLUMNS = (
+_COLUMNS = (
     Column("JobID", -12, lambda line: line.with_step(job_name(line.job))),
     Column("JobIDRaw", -12, lambda line: line.with_step(line.job.jobid)),
     Column("JobName", 10, lambda line: line.step.stepname if line.step else line.job.jobname),
@@ -240,24 +195,11 @@ COLUMNS = (
     _of_job("Reservation", 20, "resv_name"),
     _of_job("WCKey", 10, "wckey"),
     _of_job("WorkDir", 20, "work_dir"),
-    *_extremes("CPU", (10, 10, 10, 10), "in_min", CPU, lambda ms: full_span(ms // 1000)),
-    *_extremes("RSS", (10, 10, 10, 10), "in_max", MEMORY, None),
-    *_extremes("VMSize", (10, 14, 14, 10), "in_max", VIRTUAL_MEMORY, None),
-    *_extremes("Pages", (8, 12, 14, 10), "in_max", PAGES, None),
-    *_extremes("DiskRead", (12, 15, 15, 14), "in_max", DISK, _mib),
-    *_extremes("DiskWrite", (12, 16, 16, 14), "out_max", DISK, _mib),
-    *(
-        _usage(way, which, 16 if len(which) > 3 else 12)
-        for way in ("In", "Out")
-        for which in ("Ave", "Max", "MaxNode", "MaxTask", "Min", "MinNode", "MinTask", "Tot")
-    ),
+    *MEASURED,
+    *disks(_mib),
     Column("ConsumedEnergy", 14, lambda line: line.size(_energy(line))),
     Column("ConsumedEnergyRaw", 17, _energy),
-    Column("AveCPUFreq", 10, lambda line: line.step and speed_text(int(line.step.stats.act_cpufreq))),
-    _speed("ReqCPUFreq", 10, "max"),
-    _speed("ReqCPUFreqGov", 13, "gov"),
-    _speed("ReqCPUFreqMax", 13, "max"),
-    _speed("ReqCPUFreqMin", 13, "min"),
+    *SPEEDS,
     Column("ReqNodes", 8, lambda line: line.step.nnodes if line.step else line.wants(NODE)),
     Column("Layout", 9, lambda line: line.step and _layout(line.step)),
     Column("AssocID", 7, lambda line: line.job.associd),
@@ -275,3 +217,5 @@ COLUMNS = (
     _of_job("SystemComment", 15, "system_comment"),
     _of_job("WCKeyID", 10, "wckeyid"),
 )
+COLUMNS = sorted(_COLUMNS, key=lambda each: each.title.lower())
+"""In the order of `--format=ALL`, which also decides what a shortened name means."""

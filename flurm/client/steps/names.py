@@ -6,9 +6,9 @@ import re
 
 from flurm.node.spec import StepKey
 from protocol.constants import NO_VAL, SpecialStep
-from protocol.messages import StepId
+from protocol.messages import SelectedStep, StepId
 
-__all__ = ["name_of", "step_id", "step_named"]
+__all__ = ["name_of", "selected", "step_id", "step_named"]
 
 _WORDS = {each.name.lower(): int(each) for each in SpecialStep}
 
@@ -22,6 +22,17 @@ def step_named(text: str) -> StepId | None:
     """What a name means; None where it is none."""
     found = re.fullmatch(rf"([0-9]{{1,9}})(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?", text)
     return step_id(int(found[1]), _WORDS.get(found[2]) or int(found[2] or NO_VAL)) if found else None
+
+
+def selected(text: str) -> SelectedStep:
+    """As sacct and sstat take it, also of a task or a part: `12_4.batch`, `12+1`. Raises ValueError."""
+    number = "([0-9]{1,9})"
+    if not (
+        found := re.fullmatch(rf"{number}(?:_{number})?(?:\+{number})?(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?", text)
+    ):
+        raise ValueError(f"Bad job/step specified: {text}")
+    job, task, part, step = (_WORDS.get(each) or int(each or NO_VAL) for each in found.groups())
+    return SelectedStep(step_id(job, step), task, part)
 
 
 def name_of(step: StepId) -> str:

@@ -1,4 +1,4 @@
-"""Sizes as sacct writes them: in the unit that fits, in that of `--units`, or with `--noconvert` as they are kept."""
+"""Sizes of sacct and sstat: in the unit that fits, in that of `--units`, or with `--noconvert` as they are kept."""
 
 from __future__ import annotations
 
