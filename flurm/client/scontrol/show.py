@@ -58,7 +58,7 @@ def show(words: list[str], settings: Settings, controller: Ask) -> int:
     if not words:
         raise CommandError("too few arguments for keyword:show")
     if status := find(words[0], _STATUS):
-        return status[1](words[1:], controller())
+        return status[1](words[1:], settings, controller())
     name, equals, value = words[0].partition("=")
     if len(words) > (1 if equals else 2):
         raise CommandError("too many arguments for keyword:show")
@@ -197,6 +197,12 @@ def _partitions(which: str | None, settings: Settings, controller: Ask) -> int:
     return 0
 
 
+def _assoc_mgr(words: list[str], settings: Settings, controller: Controller) -> int:
+    from flurm.client.scontrol import show_assoc_mgr
+
+    return show_assoc_mgr.show(words, controller, one_line=settings.one_line)
+
+
 def _config(which: str | None, settings: Settings, controller: Ask) -> int:
     found = controller()
     try:
@@ -299,6 +305,9 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "r[eservations] reservationname": _reservations,
     "t[opology]": _topology,
 }
-_STATUS = {"bb[stat] dw[stat]": show_buffers.status}
+_STATUS: dict[str, Callable[[list[str], Settings, Controller], int]] = {
+    "as[soc_mgr] ca[che]": _assoc_mgr,
+    "bb[stat] dw[stat]": lambda words, settings, controller: show_buffers.status(words, controller),
+}
 """What takes any number of words."""
 ENTITIES = in_full(_ENTITIES, _HERE, _STATUS)

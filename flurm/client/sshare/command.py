@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 
 from flurm.client import clusters, texts
@@ -14,7 +14,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import DOCUMENTS, flag, parse, takes
 from flurm.core.records.registry import AS_PARENT
-from protocol.constants import NO_VAL, MessageType
+from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages import SharesRequest, SharesResponse
 
 __all__ = ["OPTIONS", "run"]
@@ -24,12 +24,17 @@ OPTIONS = (
     *DOCUMENTS,
     flag("all", "a"),
     flag("Users", "U"),
+    flag("long", "l"),
+    flag("partition", "m"),
+    flag("helpformat", "e"),
+    flag("verbose", "v"),
     takes("users", "u"),
     takes("accounts", "A"),
     takes("format", "o"),
     takes("clusters", "M", "clusters", "cluster"),
 )
-_USUAL = "account,user,rawshares,normshares,rawusage,effectvusage,fairshare"
+_USUAL = "rawshares,normshares,rawusage,effectvusage,fairshare"
+_LONG = "rawshares,normshares,rawusage,normusage,effectvusage,fairshare,levelfs,grptresmins,tresrunmins"
 
 
 def _fraction(value: float) -> str:
@@ -47,12 +52,35 @@ COLUMNS = (
     Column("EffectvUsage", 13, lambda row: _fraction(row.usage_efctv)),
     Column("FairShare", 10, lambda row: _fraction(row.fs_factor) if row.user or row.fs_factor else None),
     Column("LevelFS", 10, lambda row: _fraction(row.level_fs)),
+    Column("ID", 6, lambda row: row.assoc_id),
 )
+
+
+def _columns(told: SharesResponse) -> list[Column]:
+    """With those that depend on the answer: the depths of accounts, and the names of TRES."""
+    depths: dict[str | None, int] = {}
+    for row in told.assoc_shares_list or ():
+        if not row.user:
+            depths[row.name] = depths.get(row.parent, 0) + 1
+
+    def by_tres(amounts: Iterable[int]) -> str:
+        return ",".join(f"{name}={n}" for name, n in zip(told.tres_names, amounts, strict=False) if n != INFINITE64)
+
+    return [
+        Column("Account", -20, lambda row: " " * depths.get(row.parent, 0) + (row.parent if row.user else row.name)),
+        *COLUMNS,
+        Column("GrpTRESMins", 30, lambda row: by_tres(row.tres_grp_mins)),
+        Column("GrpTRESRaw", 30, lambda row: by_tres(int(float(each or 0)) // 60 for each in row.usage_tres_raw)),
+        Column("TRESRunMins", 30, lambda row: by_tres(each // 60 for each in row.tres_run_secs)),
+    ]
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print the accounts, and the user's own places in them."""
     options = dict(parse("sshare", OPTIONS, argv)[0])
+    if "helpformat" in options:
+        table.show_titles(_columns(SharesResponse()), 17)
+        return 0
     if named := clusters.named("sshare", options, controller):
         return clusters.in_turn(named, partial(_show, options), header=not options.keys() & {"json", "yaml"})
     return _show(options, controller())
@@ -65,17 +93,13 @@ def _show(options: dict[str, str | None], controller: Controller) -> int:
 
         whose = {"users": users, "accounts": options.get("accounts")}
         return Printer("sshare", options, controller).answer("shares", whose)
-    depths: dict[str | None, int] = {}
-    account = Column("Account", -20, lambda r: " " * depths.get(r.parent, 0) + (r.parent if r.user else r.name))
+    usual = f"account,user,{'partition,' * ('partition' in options)}{_LONG if 'long' in options else _USUAL}"
     try:
-        columns = table.chosen(options.get("format") or _USUAL, (account, *COLUMNS))
         request = SharesRequest(parts(options.get("accounts")) or None, users)
-        rows = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request).assoc_shares_list or []
+        told = controller.fetch(SharesResponse, MessageType.REQUEST_SHARE_INFO, request)
+        told.assoc_shares_list = [row for row in told.assoc_shares_list or () if row.user or "Users" not in options]
+        columns = table.chosen(options.get("format") or usual, _columns(told))
     except (Refused, ValueError) as error:
         raise CommandError(f"sshare: error: {error}") from error
-    rows = [row for row in rows if row.user or "Users" not in options]
-    for row in rows:
-        if not row.user:
-            depths[row.name] = depths.get(row.parent, 0) + 1
-    table.show(columns, rows, options)
+    table.show(columns, told.assoc_shares_list, options)
     return 0
