@@ -108,12 +108,14 @@ def _socket_to(address: tuple[str, int], timeout_s: float, source: str) -> socke
     return socket.create_connection(address, timeout_s)
 
 
-def connect(addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner, source: str = "") -> Connection:
+def connect(
+    addresses: Sequence[tuple[str, int]], cluster: str, signer: FrameSigner, source: str = "", newest: int = NEWEST
+) -> Connection:
     """To the first keeper of accounts that answers, in the newest release that it speaks; from the host `source` where
     that can be. Raises as Connection does."""
     init, failure = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD), Unreachable("nobody is named")
     for address in addresses:
-        for version in sorted(Version, reverse=True):
+        for version in sorted((each for each in Version if each <= newest), reverse=True):
             try:
                 return Connection(address, init, signer, version=version, timeout_s=ANSWER_S, source=source)
             except TurnedDown as refusal:

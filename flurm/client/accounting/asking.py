@@ -21,6 +21,7 @@ from flurm.net.rpc import Unreachable
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errors import EncodeError
+from protocol.versions import NEWEST
 
 __all__ = ["Accounts", "accounts", "moment", "parts", "uid_of"]
 
@@ -72,10 +73,10 @@ class Accounts:
 
 
 @contextmanager
-def accounts(program: str, controller: Controller) -> Iterator[Accounts]:
+def accounts(program: str, controller: Controller, newest: int = NEWEST) -> Iterator[Accounts]:
     """What goes wrong meanwhile, a ValueError for a word that was typed too, is raised as CommandError."""
     try:
-        with _connected(program, controller) as connection:
+        with _connected(program, controller, newest) as connection:
             yield Accounts(connection, controller.config.cluster_name.lower())
     except Unreachable as error:
         controller.is_silent = keeper_of(controller.config) != "daemon"
@@ -84,12 +85,12 @@ def accounts(program: str, controller: Controller) -> Iterator[Accounts]:
         raise CommandError(f"{program}: error: {str(error).strip()}") from error
 
 
-def _connected(program: str, controller: Controller) -> Connection:
+def _connected(program: str, controller: Controller, newest: int) -> Connection:
     """Where slurm.conf names no keeper FLURM's controller is one, and slurmctld hangs up."""
     config = controller.config
     if keeper_of(config) != "nobody":
         try:
-            return connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer)
+            return connect(daemon_addresses(config), config.cluster_name.lower(), controller.signer, newest=newest)
         except Unreachable as error:
             if accounting_of(config).is_named or not isinstance(error.__cause__, ConnectionResetError):
                 raise

@@ -9,11 +9,12 @@ from typing import Any
 from msgspec.structs import replace
 
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import accounts
+from flurm.client.accounting.asking import Accounts, accounts
 from flurm.client.connection import Controller
+from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
-from flurm.client.sacctmgr import listing
-from flurm.client.sacctmgr.sentence import Sentence
+from flurm.client.sacctmgr import books, configuration, listing
+from flurm.client.sacctmgr.sentence import THINGS, Sentence
 from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
@@ -21,7 +22,12 @@ from protocol.errno import Errno, errno_text
 
 __all__ = ["OPTIONS", "run"]
 
-OPTIONS = (*table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), *DOCUMENTS)
+OPTIONS = (
+    *table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
+    flag("oneliner", "o"), flag("verbose", "v"), *DOCUMENTS,
+)  # fmt: skip
+_ENTITIES = {name: name for name in (*THINGS, *books.BOOKS, "configuration")} | {"txn": "transaction"}
+_IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping",
@@ -32,20 +38,25 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Carry out one command; a change is shown, and made final once that is wanted."""
     given, words = parse("sacctmgr", OPTIONS, argv)
     options = dict(given)
+    try:
+        verb = table.named("".join(words[:1]), _VERBS, "command")
+        kind = table.named("".join(words[1:2]), _ENTITIES, "entity") if verb == "list" else ""
+    except ValueError as error:
+        raise CommandError(f"sacctmgr: error: {error}") from error
+    if "readonly" in options and verb not in ("list", "ping"):
+        raise CommandError("Can't run this command in readonly mode.")
+    if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _IN_DOCUMENTS):
+        raise CommandError(f"sacctmgr: error: --json and --yaml are for list {', '.join(_IN_DOCUMENTS)}")
+    if kind == "configuration":
+        configuration.show(controller())
+        return 0
     with accounts("sacctmgr", controller()) as asked:
-        if (verb := table.named("".join(words[:1]), _VERBS, "command")) == "ping":
+        if verb == "ping":
             print(f"accounting of {asked.cluster} is UP")
             return 0
-        said = Sentence(verb, words[1:], asked)
-        if options.keys() & {"json", "yaml"}:
-            from flurm.client.documents import Printer
-
-            if verb != "list":
-                raise ValueError("--json and --yaml are for list")
-            return Printer("sacctmgr", options, controller()).listed(said.number("GET"), listing.found(said, options))
         if verb == "list":
-            listing.show(said, options)
-            return 0
+            return _list(kind, words[2:], options, asked, controller())
+        said = Sentence(verb, words[1:], asked)
         if said.kind == "association" or said.thing.names not in said.which:
             raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
         if not (done := {"add": _add, "modify": _modify, "delete": _delete}[verb](said)):
@@ -57,6 +68,24 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         else:
             print(" Changes Discarded")
     return 0
+
+
+def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Accounts, controller: Controller) -> int:
+    as_document = bool(options.keys() & {"json", "yaml"})
+    if book := books.BOOKS.get(kind):
+        if not as_document:
+            books.show(book, words, asked, options)
+            return 0
+        question, records = book.request, books.found(book, words, asked)
+    else:
+        said = Sentence("list", [kind, *words], asked)
+        if not as_document:
+            listing.show(said, options)
+            return 0
+        question, records = said.number("GET"), listing.found(said, options)
+    from flurm.client.documents import Printer
+
+    return Printer("sacctmgr", options, controller).listed(question, records)
 
 
 def _is_confirmed() -> bool:

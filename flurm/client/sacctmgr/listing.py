@@ -4,49 +4,127 @@ from __future__ import annotations
 
 from typing import Any
 
+from flurm.accounting.tres import amounts
 from flurm.client.accounting import table
+from flurm.client.accounting.tree import in_tree
 from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
-from flurm.client.sacctmgr.values import OF_ASSOCIATIONS, Value
+from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, TRES, Kind, Value
+from flurm.core.records.registry import CPU, MEMORY, NODE
 from protocol.dbd_constants import AccountFlag
 
 __all__ = ["found", "show"]
 
+Row = tuple[Any, Any]
+
+
+def _one_of(tres: int) -> Kind:
+    def shown(written: str | None, _: object) -> object:
+        amount = amounts(written).get(tres, -1)
+        return None if amount < 0 else amount
+
+    return TRES._replace(shown=shown)
+
+
+_ID = Value("ID", "id", width=6)
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
-_CONTROLLER = Value("ControlHost", "control_host", width=15), Value("ControlPort", "control_port", width=12)
-_FED_ID = Value("ID", "fed_id", width=2)
+_ONLY_SHOWN = (
+    _ID,
+    Value("ParentID", "parent_id", width=8),
+    Value("GrpCPUs", "grp_tres", _one_of(CPU), 8),
+    Value("GrpCPUMins", "grp_tres_mins", _one_of(CPU), 11),
+    Value("GrpMemory", "grp_tres", _one_of(MEMORY), 7, "GrpMem"),
+    Value("GrpNodes", "grp_tres", _one_of(NODE), 8),
+    Value("MaxCPUsPerJob", "max_tres_pj", _one_of(CPU), 8, "MaxCPUs"),
+    Value("MaxCPUMinsPerJob", "max_tres_mins_pj", _one_of(CPU), 11, "MaxCPUMins"),
+    Value("MaxNodesPerJob", "max_tres_pj", _one_of(NODE), 8, "MaxNodes"),
+)
+"""Of associations and QOS; the limits are set as TRES."""
+_OF_CLUSTERS = (
+    Value("ControlHost", "control_host", width=15),
+    Value("ControlPort", "control_port", width=12),
+    Value("RPC", "rpc_version", COUNT, 5),
+    Value("ID", "fed_id", width=6),
+    Value("TRES", "tres_str", TRES, 20),
+    Value("NodeCount", "tres_str", _one_of(NODE), 9),
+)
+_EACH_JOB = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
+_USUAL = {
+    "account": "account,descr,org",
+    "association": "cluster,account,user,partition,"
+    + ",".join(each.word for each in OF_ASSOCIATIONS if each.word != "ParentName"),
+    "cluster": "cluster,controlhost,controlport,rpc,share,grpjobs,grptres,grpsubmit,maxjobs,maxtres,maxsubmit,maxwall,"
+    "qos,defqos",
+    "qos": "name,priority,gracetime,preempt,preemptexempttime,preemptmode,flags%40,usagethres,usagefactor,grptres,"
+    "grptresmins,grptresrunmins,grpjobs,grpsubmit,grpwall,maxtres,maxtrespernode,maxtresmins,maxwall,maxtrespu,"
+    "maxjobspu,maxsubmitpu,maxtrespa,maxjobspa,maxsubmitpa,mintres",
+    "user": "user,defacct,admin",
+}
+"""Programs read these by their places."""
+_WITH_PLACES = {
+    "account": "cluster,parentname,user,share,priority,grpjobs,grpnodes,grpcpus,grpmem,grpsubmit,grpwall,grpcpumins,"
+    + _EACH_JOB,
+    "user": f"cluster,account,partition,share,priority,{_EACH_JOB}",
+}
 
 
 def show(said: Sentence, options: dict[str, str | None]) -> None:
-    """Print what a sentence names."""
+    """Print what a sentence names. Raises ValueError."""
+    if said.kind == "coordinator":
+        raise ValueError("`list user withcoord` and `list account withcoord` show coordinators")
+    things, has_places = found(said, options), _has_places(said, options)
     if said.kind == "federation":
-        federations.show(said, found(said, options), options)
+        federations.show(said, things, options)
         return
-    has_places = _has_places(said, options)
-    rows, thing = _rows(said, found(said, options), has_places), said.thing
-    own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
-    if said.kind == "cluster":
-        place = [thing.own[0], _FED_ID, *thing.own[1:]] if "withfed" in said.wishes or "format" in said.which else []
-        own = [own[0], *_CONTROLLER, *place]
-    others = [each for each in (*_PLACE, *OF_ASSOCIATIONS) if thing.has_associations and each.word != thing.title]
-
-    def column(value: Value, part: int) -> table.Column:
-        def shown(row: tuple[Any, Any]) -> object:
-            return row[part] and value.kind.shown(getattr(row[part], value.told_in or value.field), said.asked)
-
-        return table.Column(value.title or value.word, value.width, shown)
-
-    first, second = [column(each, 0) for each in own], [column(each, 1) for each in others]
-    if "withcoord" in said.wishes and said.kind in ("account", "user"):
+    own, of_places = _values(said)
+    columns = [_column(each, part, said) for part, values in enumerate((own, of_places)) for each in values]
+    if said.kind in ("account", "user"):
         field = "coord_accts" if said.kind == "user" else "coordinators"
-        first.append(table.Column("Coord Accounts", 20, lambda r: ",".join(c.name for c in getattr(r[0], field) or ())))
-    words = {each.word.lower(): each.title.replace(" ", "") for each in (*own, *others) if each.title}
-    wanted = table.chosen(",".join(said.which.get("format", ())), first + second, **words)
-    table.show(wanted or first + second[:-1] * (has_places or not own), rows, options)
+        columns += [table.Column("Coord Accounts", 20, lambda r: ",".join(c.name for c in getattr(r[0], field) or ()))]
+    if "tree" in said.wishes:
+        columns = [_indented(things) if each.title == "Account" else each for each in columns]
+    words = {each.word.lower(): each.title.replace(" ", "") for each in (*own, *of_places) if each.title}
+    wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places)
+    chosen = table.chosen(wanted, columns, **words, coordinators="CoordAccounts")
+    table.show(chosen, _rows(said, things, has_places), options)
+
+
+def _values(said: Sentence) -> tuple[list[Value], list[Value]]:
+    """What can be shown of the thing itself, and of its associations."""
+    thing = said.thing
+    own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
+    own += {"cluster": _OF_CLUSTERS, "qos": [each for each in _ONLY_SHOWN if each.word != "ParentID"]}.get(
+        said.kind, ()
+    )
+    taken = {each.word for each in own}
+    of_places = [each for each in (*_PLACE, *OF_ASSOCIATIONS, *_ONLY_SHOWN) if each.word not in taken]
+    return own, of_places if thing.has_associations else []
+
+
+def _column(value: Value, part: int, said: Sentence) -> table.Column:
+    def shown(row: Row) -> object:
+        return row[part] and value.kind.shown(getattr(row[part], value.told_in or value.field), said.asked)
+
+    return table.Column(value.title or value.word, value.width, shown)
+
+
+def _indented(associations: list[Any]) -> table.Column:
+    """Their accounts, each further in than its parent."""
+    depths = {(each.cluster, each.id): depth for depth, each in in_tree(associations)}
+    return table.Column("Account", -20, lambda row: " " * depths[row[1].cluster, row[1].id] + row[1].acct)
+
+
+def _usual(said: Sentence, has_places: bool) -> str:
+    more = [_WITH_PLACES[said.kind]] if has_places else []
+    if "withcoord" in said.wishes and said.kind in _WITH_PLACES:
+        more.insert(0 if said.kind == "user" else 1, "coordinators")
+    if "withfed" in said.wishes and said.kind == "cluster":
+        more.append("federation,id,features,fedstate")
+    return ",".join([_USUAL[said.kind], *more])
 
 
 def _has_places(said: Sentence, options: dict[str, str | None]) -> bool:
-    return said.kind in ("account", "user") and ("withassoc" in said.wishes or "associations" in options)
+    return said.kind in _WITH_PLACES and ("withassoc" in said.wishes or "associations" in options)
 
 
 def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
@@ -56,10 +134,11 @@ def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
         cond.with_assocs, cond.with_coords = int(has_places or said.kind == "user"), 1
     if said.kind == "account":
         cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * has_places
-    return said.asked.items(said.number("GET"), cond)
+    things = said.asked.items(said.number("GET"), cond)
+    return [each for _, each in in_tree(things)] if said.kind == "association" else things
 
 
-def _rows(said: Sentence, things: list[Any], has_places: bool) -> list[tuple[Any, Any]]:
+def _rows(said: Sentence, things: list[Any], has_places: bool) -> list[Row]:
     if has_places:
         return [(each, place) for each in things for place in each.assoc_list or [None]]
     return [(each, each if said.kind == "association" else getattr(each, "root_assoc", None)) for each in things]

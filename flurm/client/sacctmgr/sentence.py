@@ -11,7 +11,7 @@ from flurm.client.sacctmgr import values as v
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["Sentence"]
+__all__ = ["THINGS", "Sentence"]
 
 
 class Thing(NamedTuple):
@@ -54,6 +54,8 @@ class Sentence:
                 sets = word.lower() == "set"
             elif verb == "list" and word.lower().startswith(("withassoc", "withcoord", "withfed")):
                 self.wishes.add(word.lower()[:9])
+            elif verb == "list" and self.kind == "association" and word.lower() == "tree":
+                self.wishes.add("tree")
             else:
                 key, _, text = word.partition("=") if "=" in word else ("names", "", word)
                 self._take(key, text, chooses=not sets, sets=verb == "add" or (sets and verb == "modify"))

@@ -16,7 +16,7 @@ from protocol.constants import NO_VAL, NO_VAL64, MessageType
 from protocol.constants import ReservationFlag as F
 from protocol.messages import ReservationInfo, ReservationInfoRequest, ReservationInfoResponse, ReservationUpdate
 
-__all__ = ["change", "listing", "show"]
+__all__ = ["change", "flags_text", "listing", "show"]
 
 _FLAGS = {
     "MAINT[ENANCE]": (F.MAINT, F.NO_MAINT), "FLEX": (F.FLEX, F.NO_FLEX), "OVERLAP": (F.OVERLAP, 0),
@@ -138,10 +138,14 @@ def _times(its: ReservationInfo) -> tuple[str, str, str, str]:
     return state, moment(its.start_time), moment(its.end_time), full_span(its.end_time - its.start_time)
 
 
+def flags_text(flags: int) -> str:
+    """`MAINT,DAILY`."""
+    return ",".join(word.split()[0].partition("[")[0] for word, (bit, _) in _FLAGS.items() if flags & bit)
+
+
 def _lines(its: ReservationInfo) -> Iterator[str]:
     state, start, end, duration = _times(its)
-    flags = ",".join(word.split()[0].partition("[")[0] for word, (bit, _) in _FLAGS.items() if its.flags & bit)
-    flags = flags.replace("PURGE_COMP", f"PURGE_COMP={full_span(its.purge_comp_time)}")
+    flags = flags_text(its.flags).replace("PURGE_COMP", f"PURGE_COMP={full_span(its.purge_comp_time)}")
     yield f"ReservationName={its.name} StartTime={start} EndTime={end} Duration={duration}"
     yield (
         f"Nodes={or_null(its.node_list)} NodeCnt={its.node_cnt} CoreCnt={its.core_cnt} "

@@ -1,0 +1,216 @@
+"""`sacctmgr list` of what it only reads: TRES, events, reservations, transactions and wckeys. A row for each."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from typing import Any, NamedTuple
+
+from flurm.accounting.periods import day_of
+from flurm.bridge import states
+from flurm.bridge.times import full_span
+from flurm.client import texts
+from flurm.client.accounting import table
+from flurm.client.accounting.asking import Accounts, moment, parts, uid_of
+from flurm.client.accounting.table import Column
+from flurm.client.scontrol.reservations import flags_text
+from protocol import messages as wire
+from protocol.constants import NO_VAL, NodeState, NodeStateFlag
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import EventCondFlag, EventType
+
+__all__ = ["BOOKS", "Book", "found", "show"]
+
+Filter = tuple[str, Callable[[str], object]]
+"""A field of the request, and how its value is read, which raises ValueError."""
+_STATES: dict[str, int] = {"down": NodeState.DOWN, "drain": NodeStateFlag.DRAIN, "fail": NodeStateFlag.FAIL}
+_KINDS = {"cluster": EventType.CLUSTER, "node": EventType.NODE, "all": EventType.ALL}
+_THINGS = {
+    "ACCOUNTS": "Accounts", "ASSOCS": "Associations", "CLUSTERS": "Clusters", "FEDERATIONS": "Federations",
+    "JOB": "Job", "QOS": "QOS", "RES": "Resources", "TRES": "TRES", "USERS": "Users", "WCKEYS": "WCKeys",
+}  # fmt: skip
+_ACTIONS: dict[int, str] = {
+    Dbd[name]: f"{verb} {things}"
+    for verb in ("Add", "Modify", "Remove")
+    for ending, things in _THINGS.items()
+    if (name := f"DBD_{verb.upper()}_{ending}") in Dbd.__members__
+} | {
+    Dbd.DBD_ADD_ACCOUNT_COORDS: "Add Account Coord",
+    Dbd.DBD_REMOVE_ACCOUNT_COORDS: "Remove Account Coords",
+    Dbd.DBD_FIX_RUNAWAY_JOB: "Fix Runaway Job(s)",
+}
+
+
+class Book(NamedTuple):
+    """`begin` gives the request as it is before any filter; bare words go to the first of those."""
+
+    request: int
+    begin: Callable[[Accounts], Any]
+    filters: Mapping[str, Filter]
+    columns: Callable[[Accounts], tuple[Column, ...]]
+    usual: str
+
+
+def _field(title: str, width: int, field: str, written: Callable[[Any], object] = lambda value: value) -> Column:
+    return Column(title, width, lambda record: written(getattr(record, field)))
+
+
+def _each(read: Callable[[str], object]) -> Callable[[str], list[str]]:
+    return lambda text: [str(read(each)) for each in parts(text)]
+
+
+def _action(text: str) -> int:
+    return int(table.named(text.replace(" ", ""), {words: its for its, words in _ACTIONS.items()}, "action"))
+
+
+def _yesterday() -> int:
+    return day_of(int(time.time()), -1)
+
+
+def _of_events(asked: Accounts) -> tuple[Column, ...]:
+    def by(uid: int) -> str | None:
+        return f"{texts.user_name(uid)}({uid})" if uid < NO_VAL else None
+
+    def state(event: wire.DbEvent) -> str | None:
+        return states.node_state(event.state, compact=True) if event.event_type == EventType.NODE else None
+
+    return (
+        _field("Cluster", 10, "cluster"),
+        _field("Cluster Nodes", 20, "cluster_nodes"),
+        Column("Duration", 13, lambda event: full_span((event.period_end or int(time.time())) - event.period_start)),
+        _field("Event", 7, "event_type", lambda kind: EventType(kind).name.title()),
+        _field("EventRaw", 8, "event_type"),
+        _field("NodeName", -15, "node_name"),
+        _field("Reason", 30, "reason"),
+        _field("TimeStart", 19, "period_start", texts.moment),
+        _field("TimeEnd", 19, "period_end", texts.moment),
+        Column("State", 6, state),
+        _field("StateRaw", 8, "state"),
+        _field("TRES", 20, "tres_str", asked.tres_text),
+        _field("User", 10, "reason_uid", by),
+    )
+
+
+def _of_reservations(asked: Accounts) -> tuple[Column, ...]:
+    return (
+        _field("Assocs", 10, "assocs"),
+        _field("Cluster", 10, "cluster"),
+        _field("Flags", 20, "flags", flags_text),
+        _field("ID", 6, "id"),
+        _field("Name", 10, "name"),
+        _field("NodeName", -15, "nodes"),
+        _field("TimeStart", 19, "time_start", texts.moment),
+        _field("TimeEnd", 19, "time_end", texts.moment),
+        _field("TRES", 20, "tres_str", asked.tres_text),
+        _field("UnusedWall", 10, "unused_wall", "{:f}".format),
+    )
+
+
+_OF_TRANSACTIONS = (
+    _field("Time", 19, "timestamp", texts.moment),
+    _field("Action", 20, "action", lambda number: _ACTIONS.get(number, number)),
+    _field("Actor", 10, "actor_name"),
+    _field("Where", 20, "where_query"),
+    _field("Info", 20, "set_info"),
+    _field("ID", 6, "id"),
+    _field("Cluster", 10, "clusters"),
+    _field("Account", 10, "accts"),
+    _field("User", 10, "users"),
+)
+_CLUSTERS: dict[str, Filter] = {"clusters": ("cluster_list", parts)}
+_NAMES: dict[str, Filter] = {"names": ("name_list", parts), "ids": ("id_list", parts)}
+_TIMES: dict[str, Filter] = {"start": ("time_start", moment), "end": ("time_end", moment)}
+BOOKS = {
+    "event": Book(
+        Dbd.DBD_GET_EVENTS,
+        lambda asked: wire.DbEventCond([asked.cluster], period_start=_yesterday()),
+        {
+            "event": ("event_type", lambda text: table.named(text, _KINDS, "event type")),
+            **_CLUSTERS,
+            "all_clusters": ("cluster_list", lambda _: None),
+            "all_time": ("period_start", lambda _: 0),
+            "start": ("period_start", moment),
+            "end": ("period_end", moment),
+            "condflags": ("cond_flags", lambda text: table.named(text, {"open": EventCondFlag.OPEN}, "flag")),
+            "mincpus": ("cpus_min", int),
+            "maxcpus": ("cpus_max", int),
+            "nodes": ("node_list", str),
+            "reason": ("reason_list", parts),
+            "states": ("state_list", _each(lambda word: int(table.named(word, _STATES, "node state")))),
+            "users": ("reason_uid_list", _each(uid_of)),
+        },
+        _of_events,
+        "cluster,nodename,start,end,state,reason,user",
+    ),
+    "reservation": Book(
+        Dbd.DBD_GET_RESVS,
+        lambda asked: wire.DbReservationCond([asked.cluster], time_start=_yesterday()),
+        {**_NAMES, **_CLUSTERS, **_TIMES, "nodes": ("nodes", str)},
+        _of_reservations,
+        "cluster,name%15,tres%30,start,end,unusedwall",
+    ),
+    "transaction": Book(
+        Dbd.DBD_GET_TXN,
+        lambda _: wire.DbTxnCond(),
+        {
+            "ids": ("id_list", parts),
+            "accounts": ("acct_list", parts),
+            "action": ("action_list", _each(_action)),
+            "actor": ("actor_list", parts),
+            "users": ("user_list", parts),
+            "withassoc": ("with_assoc_info", lambda _: 1),
+            **_CLUSTERS,
+            **_TIMES,
+        },
+        lambda _: _OF_TRANSACTIONS,
+        "time,action,actor,where,info",
+    ),
+    "tres": Book(
+        Dbd.DBD_GET_TRES,
+        lambda _: wire.DbTresCond(),
+        {"type": ("type_list", parts), **_NAMES},
+        lambda _: (_field("Type", 8, "type"), _field("Name", 15, "name"), _field("ID", 6, "id")),
+        "type,name,id",
+    ),
+    "wckey": Book(
+        Dbd.DBD_GET_WCKEYS,
+        lambda _: wire.DbWckeyCond(),
+        {**_NAMES, **_CLUSTERS, "users": ("user_list", parts)},
+        lambda _: (
+            _field("WCKey", 10, "name"),
+            _field("Cluster", 10, "cluster"),
+            _field("User", 10, "user"),
+            _field("ID", 6, "id"),
+        ),
+        "wckey,cluster,user",
+    ),
+}
+_OF_CLUSTER_EVENTS = "cluster,tres,start,end,clusternodes"
+_SWITCHES = ("all_clusters", "all_time", "withassoc")
+_OTHER_NAMES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", "associations": "Assocs"}
+
+
+def _read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
+    """The request, and the format that is given."""
+    cond, formats = book.begin(asked), []
+    for word in (each for each in words if each.lower() != "where"):
+        is_bare = "=" not in word and word.lower() not in _SWITCHES
+        key, _, text = (next(iter(book.filters)), "", word) if is_bare else word.partition("=")
+        if chosen := table.named(key, {"format": None, **book.filters}, "option"):
+            setattr(cond, chosen[0], chosen[1](text))
+        else:
+            formats.append(text)
+    return cond, ",".join(formats)
+
+
+def found(book: Book, words: list[str], asked: Accounts) -> list[Any]:
+    """The records that the words behind its name mean. Raises ValueError."""
+    return asked.items(book.request, _read(book, words, asked)[0])
+
+
+def show(book: Book, words: list[str], asked: Accounts, options: Mapping[str, str | None]) -> None:
+    """Print them. Raises ValueError."""
+    cond, wanted = _read(book, words, asked)
+    usual = _OF_CLUSTER_EVENTS if getattr(cond, "event_type", None) == EventType.CLUSTER else book.usual
+    others = _OTHER_NAMES | ({"name": "WCKey"} if book is BOOKS["wckey"] else {})
+    table.show(table.chosen(wanted or usual, book.columns(asked), **others), asked.items(book.request, cond), options)
