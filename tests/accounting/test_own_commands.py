@@ -1,4 +1,4 @@
-"""FLURM's own sacct, sacctmgr, sreport and sshare beside Debian's."""
+"""FLURM's own sacct, sacctmgr, sreport, sshare, sstat and sdiag beside Debian's."""
 
 import pytest
 
@@ -33,15 +33,36 @@ OTHERS = (
         for which in ("-g bob", "-i 2", "-I 2-3", "-k 599 -K 700", "-k 10:00:00", "--reason Priority")
     ),
     "sacct -j 1 --env-vars",
+    "sacct -j 99 -o all",
+    "sacct -e",
+    f"sacct -aX {THEN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
+    f"sacct -Xv -j 1 {THEN} 2>&1 | grep -v 'plugin loaded'",
     "sacctmgr list user",
+    "sacctmgr list qos",
+    "sacctmgr list cluster withfed",
+    "sacctmgr list assoc tree format=account,user,id,parentid,grpmem",
+    "sacctmgr -snorp list account withcoord",
+    "sacctmgr list user withassoc withcoord",
+    "sacctmgr show tres",
+    f"sacctmgr show event {SPAN}",
+    f"sacctmgr show event event=cluster {SPAN}",
+    "sacctmgr -P show event all_time where nodes=n4 state=down user=root format=duration,eventraw,stateraw,tres",
+    f"sacctmgr show reservation {SPAN} format=name,associations,flags,id,nodenames,start,end,tres",
+    f"sacctmgr -P show reservation {SPAN}",
+    "sacctmgr show transaction",
+    "sacctmgr -nP show transaction action='Add Users' format=where,timestamp",
+    "sacctmgr show wckey user=alice",
+    "sacctmgr show config | sed -n '/StorageHost/p; /SlurmDBD/,$p'",
     "sacctmgr list account",
     "sacctmgr -nP list user withcoord",
     "sacctmgr -n -s list user alice format=account%256",
     "sacctmgr -P list account physics withassoc format=account,user,fairshare,maxwall",
     "sacctmgr list qos format=name,priority,usagefactor,maxtresperuser",
     "sacctmgr list cluster format=cluster,controlport,qos",
-    f"sreport -nP -T cpu,mem cluster utilization {SPAN}",
-    f"sreport -nP -t hours cluster UserUtilizationByAccount {SPAN} users=alice",
+    f"sreport -t secper -T cpu,mem cluster utilization {SPAN}",
+    f"sreport -t hours cluster UserUtilizationByAccount {SPAN} users=alice",
+    f"sreport -t percent cluster AccountUtilizationByUser {SPAN} tree",
+    f"sreport -t minper -T cpu,mem user top {SPAN} group",
     f"sreport -nP user top {SPAN} topcount=2 format=login,used",
 )
 
@@ -75,8 +96,41 @@ def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
 def test_our_sshare_prints_what_slurms_prints():
     with Office(Cast("embedded"), conf=("PriorityType=priority/multifactor",)) as office:
         office.does("sacctmgr -i add account physics fairshare=3; sacctmgr -i add user alice,bob account=physics")
-        for command in ("sshare", "sshare -aP", "sshare -U -u bob", "sshare -A physics -n -o user,levelfs,normusage"):
+        for command in (
+            "sshare",
+            "sshare -alPm",
+            "sshare -U -u bob",
+            "sshare -A physics -n -o user,id,levelfs,grptresraw",
+            "scontrol -o show assoc_mgr",
+        ):
             assert office.does(f"flurm {command}", "alice") == office.does(command, "alice")
+
+
+@thorough_only
+def test_our_sstat_and_sdiag_tell_of_a_running_job_what_slurms_tell():
+    with Office(Cast("embedded", "sqlite", "flurm")) as office:
+        task = "sh -c 'seq 1$SLURM_PROCID > $SLURM_PROCID; exec sleep 999'"
+        office.write("/mnt/alice/job", f"#!/bin/sh\nsrun {task}\n", "alice")
+        office.does("sbatch -a 1-2%1 -w n[1-2] -n3 job", "alice")
+        office.until("[ $(pgrep -cxf 'sleep 999') = 3 ] && ! ps -C sleep -o stat= | grep -qv S")
+        job = office.does("squeue -ht R -o %A").strip()
+        for words in (
+            f"-o ntasks,nodelist,maxdiskwrite,maxdiskwritenode,maxdiskwritetask,avediskwrite {job}",
+            "-aij 99",
+        ):
+            assert office.tries(f"flurm sstat {words}", "alice") == office.tries(f"sstat {words}", "alice")
+        assert office.does("flurm sstat -nPi -j 70000_1.0", "alice") == office.does(f"sstat -nPi {job}", "alice")
+        strangers = office.tries(f"flurm sstat -n {job}", "bob")
+        assert not strangers.stdout and "n1 does not tell of" in strangers.stderr
+        assert office.tries("flurm sdiag -r", "alice") == office.tries("sdiag -r", "alice")
+        assert office.does("flurm sdiag | grep ^Jobs") == office.does("sdiag | grep ^Jobs")
+        assert '"jobs_running": 1' in office.does("flurm sdiag --json")
+        assert "Jobs started:   0" in office.does("flurm sdiag -r && sdiag")
+
+
+@thorough_only
+def test_tasks_that_wait_as_one_get_a_line_each(office):
+    assert office.does("flurm sacct -nX -j 7 --array -o jobid").split() == ["7_0", "7_1", "7_2", "7_3", "7_4"]
 
 
 def test_what_our_sacctmgr_changes_slurms_sees(office):
@@ -126,6 +180,10 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacct -o nothing", "Invalid field"),
         ("sacct -j x", "Bad job/step"),
         ("sacct --units=x", "there are K, M"),
+        ("sacct -F odd", "Invalid job flag"),
+        ("sstat -j 1.x", "Bad job/step"),
+        ("sacctmgr -ri add account x", "readonly"),
+        ("sacctmgr show event state=odd", "Invalid node state"),
         ("sacct -I many", "no count"),
         ("sacctmgr -i modify qos high set flags=odd", "Invalid flag"),
         ("sacct -S never", "Invalid time"),
