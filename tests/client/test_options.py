@@ -16,11 +16,12 @@ from flurm.client.sbatch.directives import from_script
 from flurm.client.sbatch.options import OPTIONS
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.update_partition import partition_change
+from flurm.client.sinfo.groups import node_cpus
 from flurm.client.squeue.command import OPTIONS as SQUEUE
 from flurm.rest.kinds import PAST
 from protocol.auth import MungeKey, Signer
-from protocol.constants import INFINITE, MessageType
-from protocol.messages import JobDescription
+from protocol.constants import INFINITE, MessageType, NodeState, NodeStateFlag
+from protocol.messages import JobDescription, NodeInfo
 
 
 def test_the_first_operand_ends_the_options_of_sbatch():
@@ -244,6 +245,10 @@ def test_a_number_that_the_wire_has_no_room_for_is_told_by_name():
 @pytest.mark.parametrize(("sign", "sent"), [("", "a,b[1,3]"), ("+", "+a,+b[1,3]"), ("-", "-a,-b[1,3]")])
 def test_each_part_of_a_list_that_a_partition_gains_or_loses_is_sent_with_its_sign(sign, sent):
     assert partition_change(Pair("PartitionName", "p"), [Pair("Nodes", "a,b[1,3]", sign)]).nodes == sent
+
+
+def test_sinfo_counts_a_node_that_has_not_registered_yet_as_idle():
+    assert node_cpus(NodeInfo(cpus=2, node_state=NodeState.UNKNOWN | NodeStateFlag.NO_RESPOND)) == (0, 2, 0, 2)
 
 
 def test_elevenses_are_at_eleven():

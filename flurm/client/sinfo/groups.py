@@ -56,7 +56,7 @@ class Group(msgspec.Struct):
 def node_cpus(node: NodeInfo) -> tuple[int, int, int, int]:
     """A node's CPUs allocated, idle, otherwise unusable, and in all."""
     total, used = node.cpus_efctv or node.cpus, node.select_nodeinfo.alloc_cpus
-    drained = node.node_state & _F.DRAIN or node.node_state & 0xF in (NodeState.DOWN, NodeState.UNKNOWN)
+    drained = node.node_state & _F.DRAIN or node.node_state & 0xF == NodeState.DOWN
     free = total - used
     return used, 0 if drained else free, free if drained else 0, total
 
@@ -65,7 +65,7 @@ def _kind(node: NodeInfo) -> str:
     state, base = node.node_state, node.node_state & 0xF
     if base in (NodeState.ALLOCATED, NodeState.MIXED) or state & _F.COMPLETING:
         return "A"
-    if state & _F.DRAIN or base != NodeState.IDLE:
+    if state & _F.DRAIN or base == NodeState.DOWN:
         return "O"
     return "I"
 
