@@ -43,6 +43,8 @@ OTHERS = (
     "sacctmgr list assoc tree format=account,user,id,parentid,grpmem",
     "sacctmgr -snorp list account withcoord",
     "sacctmgr list user withassoc withcoord",
+    "sacctmgr list assoc onlydefaults woplimits",
+    "sacctmgr list assoc account=root withsub withrawqos format=user,qos,grpjobsaccrue,maxjobsaccrue,minpriothres",
     "sacctmgr show tres",
     f"sacctmgr show event {SPAN}",
     f"sacctmgr show event event=cluster {SPAN}",
@@ -170,6 +172,11 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
     for what in ("cluster x", "qos x", "account x", "user bob account=biology", "coordinator bob account=biology"):
         assert office.does(f"flurm sacctmgr -iQ add {what} && {look}") != before
         assert office.does(f"flurm sacctmgr -iQ delete {what} && {look}") == before
+    for what in ("qos", "account"):
+        assert (
+            office.does(f"flurm sacctmgr -nP list {what} x withdeleted format={'name' if what == 'qos' else what}")
+            == "x\n"
+        )
     assert "UP" in office.does("flurm sacctmgr ping")
 
 

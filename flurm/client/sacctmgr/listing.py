@@ -11,7 +11,7 @@ from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, TRES, Kind, Value
 from flurm.core.records.registry import CPU, MEMORY, NODE
-from protocol.dbd_constants import AccountFlag
+from protocol.dbd_constants import AccountFlag, QosCondFlag
 
 __all__ = ["found", "show"]
 
@@ -48,11 +48,12 @@ _OF_CLUSTERS = (
     Value("TRES", "tres_str", TRES, 20),
     Value("NodeCount", "tres_str", _one_of(NODE), 9),
 )
+_DELETED = {"account": AccountFlag.DELETED, "qos": QosCondFlag.WITH_DELETED}
 _EACH_JOB = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
 _USUAL = {
     "account": "account,descr,org",
-    "association": "cluster,account,user,partition,"
-    + ",".join(each.word for each in OF_ASSOCIATIONS if each.word != "ParentName"),
+    "association": "cluster,account,user,partition,share,priority,grpjobs,grptres,grpsubmit,grpwall,grptresmins,"
+    "maxjobs,maxtres,maxtrespernode,maxsubmit,maxwall,maxtresmins,qos,defqos,grptresrunmins",
     "cluster": "cluster,controlhost,controlport,rpc,share,grpjobs,grptres,grpsubmit,maxjobs,maxtres,maxsubmit,maxwall,"
     "qos,defqos",
     "qos": "name,priority,gracetime,preempt,preemptexempttime,preemptmode,flags%40,usagethres,usagefactor,grptres,"
@@ -116,15 +117,16 @@ def _indented(associations: list[Any]) -> table.Column:
 
 def _usual(said: Sentence, has_places: bool) -> str:
     more = [_WITH_PLACES[said.kind]] if has_places else []
-    if "withcoord" in said.wishes and said.kind in _WITH_PLACES:
+    if "withcoordinators" in said.wishes and said.kind in _WITH_PLACES:
         more.insert(0 if said.kind == "user" else 1, "coordinators")
-    if "withfed" in said.wishes and said.kind == "cluster":
+    if "withfederation" in said.wishes and said.kind == "cluster":
         more.append("federation,id,features,fedstate")
-    return ",".join([_USUAL[said.kind], *more])
+    usual = _USUAL[said.kind]
+    return ",".join([usual.partition(",share")[0] if said.wishes & {"wolimits", "woplimits"} else usual, *more])
 
 
 def _has_places(said: Sentence, options: dict[str, str | None]) -> bool:
-    return said.kind in _WITH_PLACES and ("withassoc" in said.wishes or "associations" in options)
+    return said.kind in _WITH_PLACES and ("withassociations" in said.wishes or "associations" in options)
 
 
 def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
@@ -132,8 +134,14 @@ def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
     cond, has_places = said.cond(), _has_places(said, options)
     if said.kind in ("account", "user"):
         cond.with_assocs, cond.with_coords = int(has_places or said.kind == "user"), 1
+    if said.kind == "user":
+        cond.with_wckeys = 1
     if said.kind == "account":
         cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * has_places
+    if "withdeleted" in said.wishes:
+        cond.with_deleted = 1
+        if said.kind in _DELETED:
+            cond.flags |= _DELETED[said.kind]
     things = said.asked.items(said.number("GET"), cond)
     return [each for _, each in in_tree(things)] if said.kind == "association" else things
 

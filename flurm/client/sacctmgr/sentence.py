@@ -8,8 +8,10 @@ from typing import Any, NamedTuple
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.client.sacctmgr import values as v
+from flurm.client.shortened import words as shortened
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import AssocCondFlag
 
 __all__ = ["THINGS", "Sentence"]
 
@@ -39,6 +41,22 @@ THINGS = {
 }
 
 
+_WISHES = (
+    "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "
+    "onlyd[efaults] woli[mits] wopl[imits] wopi[nfo]"
+)
+"""Bare words of a list that are no names."""
+_ASKED_AS = {
+    "withdeleted": ("with_deleted", AssocCondFlag.WITH_DELETED),
+    "withsubaccounts": ("with_sub_accts", AssocCondFlag.SUB_ACCTS),
+    "withrawqoslevel": ("with_raw_qos", AssocCondFlag.RAW_QOS),
+    "onlydefaults": ("only_defs", AssocCondFlag.ONLY_DEFS),
+    "woplimits": ("without_parent_limits", AssocCondFlag.WOPL),
+    "wopinfo": ("without_parent_info", AssocCondFlag.WOPI),
+}
+"""In a filter of associations: the field of older releases, and the flag of newer ones."""
+
+
 class Sentence:
     """Values count only where things are added, and behind `set`. Raises ValueError."""
 
@@ -52,13 +70,15 @@ class Sentence:
         for word in words[1:]:
             if word.lower() in ("set", "where"):
                 sets = word.lower() == "set"
-            elif verb == "list" and word.lower().startswith(("withassoc", "withcoord", "withfed")):
-                self.wishes.add(word.lower()[:9])
-            elif verb == "list" and self.kind == "association" and word.lower() == "tree":
-                self.wishes.add("tree")
+            elif verb == "list" and (wish := self._wish(word)):
+                self.wishes.add(wish)
             else:
                 key, _, text = word.partition("=") if "=" in word else ("names", "", word)
                 self._take(key, text, chooses=not sets, sets=verb == "add" or (sets and verb == "modify"))
+
+    def _wish(self, word: str) -> str | None:
+        wishes = _WISHES + " tree" * (self.kind == "association")
+        return next((each.full for each in shortened(wishes) if each.is_meant(word)), None)
 
     def _take(self, key: str, text: str, *, chooses: bool, sets: bool) -> None:
         thing, known = self.thing, dict[str, Any]()
@@ -92,7 +112,11 @@ class Sentence:
         get = self.which.get
         users = get("users", [] if self.kind == "user" else None)
         accounts = ["root"] if self.kind == "cluster" else get("accounts")
-        return wire.DbAssocCond(accounts, get("clusters"), user_list=users, partition_list=get("partitions"))
+        cond = wire.DbAssocCond(accounts, get("clusters"), user_list=users, partition_list=get("partitions"))
+        for field, flag in (_ASKED_AS[each] for each in self.wishes & _ASKED_AS.keys()):
+            setattr(cond, field, 1)
+            cond.flags |= flag
+        return cond
 
     def cond(self) -> Any:
         """The things that are meant."""

@@ -72,6 +72,12 @@ def _qos(text: str, asked: Accounts) -> list[str]:
     return [f"{sign}{asked.id_of('qos', each)}" for each in parts(text[len(sign) :])] or [""]
 
 
+def _qos_names(ids: list[str] | None, asked: Accounts) -> str:
+    """As they were set, ids have a sign."""
+    signed = ((each.rstrip("0123456789"), each.lstrip("+-")) for each in ids or () if each)
+    return ",".join(sorted(f"{sign}{asked.qos.get(int(number), number)}" for sign, number in signed))
+
+
 def _qos_flags(text: str, asked: Accounts) -> int:
     if text == "-1":
         return INFINITE
@@ -108,7 +114,7 @@ MINUTES = Kind(
 FACTOR = Kind(lambda text, _: float(INFINITE if text == "-1" else text), lambda n, _: f"{n:f}" if n < NO_VAL else None)
 TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
 QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
-SOME_QOS = Kind(_qos, lambda ids, asked: ",".join(sorted(asked.qos.get(int(each), each) for each in ids or ())))
+SOME_QOS = Kind(_qos, _qos_names)
 LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, _: LEVELS.get(value, "Not Set"))
 FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
 MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
@@ -161,11 +167,15 @@ OF_ASSOCIATIONS = (
     Value("DefaultQOS", "def_qos_id", QOS, 9, "Def QOS"),
     Value("GrpTRESRunMins", "grp_tres_run_mins", TRES, 13),
     Value("ParentName", "parent_acct"),
+    Value("GrpJobsAccrue", "grp_jobs_accrue", COUNT, 13),
+    Value("MaxJobsAccrue", "max_jobs_accrue", COUNT, 13),
+    Value("MinPrioThreshold", "min_prio_thresh", COUNT, 12, "MinPrioThres"),
 )
 OF_ACCOUNTS = _DESCRIPTION, Value("Organization", "organization", TEXT, 20, "Org")
 OF_USERS = (
     Value("DefaultAccount", "default_acct", TEXT, 10, "Def Acct"),
     Value("AdminLevel", "admin_level", LEVEL, 9, "Admin"),
+    Value("DefaultWCKey", "default_wckey", TEXT, 10, "Def WCKey"),
 )
 OF_CLUSTERS = (
     Value("Federation", "fed_name"),
