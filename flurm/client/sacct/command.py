@@ -49,16 +49,8 @@ _FLAGS = {
     "batch_script": JobCondFlag.SCRIPT, "env_vars": JobCondFlag.ENV,
 }  # fmt: skip
 _SAID_ONCE = (
-    "starttime",
-    "endtime",
-    "delimiter",
-    "units",
-    "nnodes",
-    "ncpus",
-    "timelimit_min",
-    "timelimit_max",
-    "whole_hetjob",
-)
+    "starttime", "endtime", "delimiter", "units", "nnodes", "ncpus", "timelimit_min", "timelimit_max", "whole_hetjob",
+)  # fmt: skip
 _WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
 _OWN_START = {"jobs", "state", "endtime"}
 """Without these, jobs are shown since midnight."""
@@ -81,15 +73,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         unit = unit_named(options.get("units"), converts="noconvert" not in options)
         if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
             options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())
-        cond = _filter(options, asked)
-        if "verbose" in options:
-            print(_window(cond), file=sys.stderr)
-        jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
-        if "array" in options:
-            jobs = [task for job in jobs for task in _tasks(job)]
-        for job in jobs if "use_local_uid" in options else ():
-            job.uid = next(uid for uid in (users.uid_of(job.user or ""), job.uid) if uid is not None)
-        jobs.sort(key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
+        jobs = _jobs(options, asked)
         if options.keys() & {"json", "yaml"}:
             from flurm.client.documents import Printer
 
@@ -100,6 +84,19 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             lines = (Line(job, step, asked, unit) for job in jobs for step in [None] * job.show_full + job.steps)
             table.show(columns, lines, options)
     return 0
+
+
+def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
+    cond = _filter(options, asked)
+    if "verbose" in options:
+        print(_window(cond), file=sys.stderr)
+    jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
+    if "array" in options:
+        jobs = [task for job in jobs for task in _tasks(job)]
+    for job in jobs if "use_local_uid" in options else ():
+        if job.user and (uid := users.uid_of(job.user)) is not None:
+            job.uid = uid
+    return sorted(jobs, key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
 
 
 def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:

@@ -37,6 +37,9 @@ OPTIONS = (
 _TIMES = {"Allocated": "alloc", "Down": "down", "PLND Down": "pdown", "Idle": "idle", "Planned": "plan"}
 _WIDTHS = {"Cluster": 9, "Account": 15, "Login": 9, "Proper Name": 15, "TRES Name": 14}
 _BY_USER = "cluster,login,proper,account"
+_WORDS = {
+    each: each for each in ("start", "end", "accounts", "users", "clusters", "format", "topcount", "tree", "group")
+}
 _RULE = "-" * 80
 Row = dict[str, Any]
 
@@ -47,12 +50,8 @@ class _Report:
     def __init__(
         self, asked: Accounts, options: dict[str, str | None], words: list[str], federation: wire.DbFederation | None
     ) -> None:
-        keys = {
-            name: name
-            for name in ("start", "end", "accounts", "users", "clusters", "format", "topcount", "tree", "group")
-        }
         self.said = {
-            table.named(key, keys, "option"): value for key, _, value in (each.partition("=") for each in words)
+            table.named(key, _WORDS, "option"): value for key, _, value in (each.partition("=") for each in words)
         }
         self.asked, now_s = asked, int(time.time())
         self.start_s = moment(self.said.get("start")) or day_of(now_s, -1)
@@ -130,15 +129,13 @@ class _Report:
 
     def by_user(self) -> list[Row]:
         """A user's lines for several TRES stay together, in the order of the first."""
-        rows, step = (
-            [row | {"Account": row["Account"].strip()} for row in self.by_account() if row["Login"]],
-            len(self._kinds),
-        )
+        rows = [row | {"Account": row["Account"].strip()} for row in self.by_account() if row["Login"]]
         if "group" in self.said:
             accounts: dict[tuple[str, str], dict[str, None]] = defaultdict(dict)
             for row in rows:
                 accounts[row["Cluster"], row["Login"]][row["Account"]] = None
             rows = _summed([row | {"Account": ", ".join(accounts[row["Cluster"], row["Login"]])} for row in rows])
+        step = len(self._kinds)
         users = [rows[first : first + step] for first in range(0, len(rows), step)]
         return [row for its in sorted(users, key=lambda its: (-its[0]["Used"].seconds, its[0]["Login"])) for row in its]
 
