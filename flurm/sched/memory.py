@@ -1,7 +1,7 @@
 """What passes keep for later ones: what is free, who holds the rest, who waits. It saves work and decides nothing.
 
-It is corrected by the jobs and nodes that have changed. When the rules change (`_RULES`), or what a node is, only that
-stays which follows from the records of jobs.
+It is corrected by the jobs and nodes that have changed. When the rules change (`rules_of`), or what a node is, only
+that stays which follows from the records of jobs.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from flurm.sched.queue import Begins
 from flurm.sched.roster import Roster
 from flurm.sched.stretches import Stretches
 
-_RULES = attrgetter(
+rules_of = attrgetter(
     "node_order", "shape_version", "machine_version", "partitions", "settings", "scheduling", "accounting", "registry",
     "ranking.fair_shares",
 )  # fmt: skip
@@ -49,7 +49,7 @@ class Memory:
 
     def has_the_rules_of(self, cluster: Cluster) -> bool:
         """Whether that state has the very same."""
-        return all(map(is_, _RULES(cluster), _RULES(self.cluster)))
+        return all(map(is_, rules_of(cluster), rules_of(self.cluster)))
 
     def follow(self, cluster: Cluster, now_s: int, changed: list[int]) -> None:
         """Become that of another state, in which these jobs are not what they were."""

@@ -12,10 +12,15 @@ from operator import attrgetter, is_
 from flurm.core.jobs.plans import told
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
-from flurm.sched.memory import Memory
+from flurm.sched.memory import Memory, rules_of
 from flurm.sched.plan import Pass, Plan
 
 _BESIDE_JOBS = attrgetter("nodes", "reservations", "ranking", "usage", "qos_usage", "pools", "buffers")
+
+
+def looked_at(cluster: Cluster) -> tuple[object, ...]:
+    """All of a state that a pass goes by."""
+    return cluster.jobs, *_BESIDE_JOBS(cluster), *rules_of(cluster)
 
 
 class Planner:

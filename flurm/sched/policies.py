@@ -7,7 +7,6 @@ may remember what it has seen to save work, never to decide: the same cluster, o
 
 from __future__ import annotations
 
-from operator import attrgetter
 from typing import ClassVar
 
 import msgspec
@@ -16,10 +15,9 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.sched import fairshare
 from flurm.sched.plan import Plan
-from flurm.sched.planner import Planner
+from flurm.sched.planner import Planner, looked_at
 
 MOST_FACTOR = 0x7FFFFFFD
-_DECIDING = attrgetter("jobs", "nodes", "partitions", "settings", "scheduling", "registry", "ranking", "reservations")
 
 
 class Policy:
@@ -35,7 +33,7 @@ class Policy:
 
     def plan(self, cluster: Cluster, order: tuple[int, ...], now_s: int) -> Plan | None:
         """What starts now and why the rest waits."""
-        seen = _DECIDING(cluster)
+        seen = looked_at(cluster)
         if self._is_quiet(seen, now_s) and order == self._order:
             return Plan(wake_s=self._quiet_until_s)
         decided = self.decide(cluster, order, now_s)

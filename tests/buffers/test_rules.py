@@ -22,6 +22,7 @@ from flurm.core.records.tables import put
 from flurm.core.records.triggers import Trigger, TriggerKind
 from flurm.sched.plan import plan
 from flurm.sched.planner import Planner
+from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
 from flurm.sched.why import why
 from protocol.versions import NEWEST
@@ -109,6 +110,17 @@ def test_jobs_wait_for_the_first_word_of_pools_and_a_failure_takes_none_away():
     site.after(30)
     site.answer(None)
     assert site.cluster.pools.known == (Pool("fast", used=MIB),)
+
+
+@pytest.mark.parametrize("before", [None, (FAST.with_(unfree=FAST.total),)], ids=["untold", "full"])
+def test_a_job_waits_for_room_no_longer_once_the_script_tells_of_it_though_nothing_else_happens(before):
+    site, policy = Depot(pools=before), Backfill()
+    job = site.ask()
+    site.after(30)
+    assert not policy.plan(site.cluster, (job,), site.now_s).is_news
+    site.answer(None, pools=(FAST,))
+    site.do(policy.plan(site.cluster, (job,), site.now_s).command(site.cluster, site.now_s))
+    assert site.calling(job) == "setup"
 
 
 def test_data_are_tested_until_they_are_there_or_the_time_is_up():
