@@ -73,6 +73,13 @@ def test_what_hooks_do_reaches_the_script_and_its_end_reaches_them(node, stack_o
     assert "TASK_EXIT_STATUS=768" in notes.read_text()
 
 
+def test_a_script_has_its_arguments_however_many(node, stack_of):
+    files = tuple(f"/data/sample-{number:06}.fastq" for number in range(12_000))
+    node.launcher.launch(batch(3000, "echo $#", node.work, spank=stack_of(), argv=("script", *files)))
+    node.wait_for(StepEnded, 3000)
+    assert node.output(3000) == "12000\n"
+
+
 def test_a_crash_costs_its_own_job_and_not_the_next_of_that_manager(node, stack_of, notes):
     job = launch(node, stack_of(), "echo ran", "PROBE=crash:remote.user_init")
     failed = node.wait_for(StepFailedToStart, job)

@@ -10,7 +10,8 @@ without them. It ends with its step. The two talk in JSON, an object a message:
                      {"ended": 4711, "wait_status": 0, "used": [...]}    before its task_exit
                      {"idle": true}                           after the last of those
                      {"over": true}                           after exit
-    to the host      {"task": {its own plan}, "open": [0, 1]}     with those of its streams, and its socket for PMI
+    to the host      {"task": {its own plan}, "open": [0, 1]}     with those of its streams, and its socket for PMI;
+                                                                  without "argv", which the host has from its fork
                      {"forked": true}                         that were all
                      {"exit": true}
 
@@ -52,6 +53,7 @@ class Host:
         speech: int,
     ) -> None:  # fmt: skip
         self._plan, self._cgroup, self._manager, self._speech = plan, cgroup, manager, speech
+        self._tasks = tasks
         self._speaker = task.speaker_of(plan)
         log = fcntl.fcntl(2, fcntl.F_DUPFD_CLOEXEC, 3)
         identity.let_go(2, log, manager.fileno(), speech)
@@ -138,7 +140,7 @@ class Host:
                 for facts, pid in zip(self._scene.tasks, pids, strict=False):
                     facts["pid"] = pid
                 return "forked" in order
-            own, open_ones = order["task"], dict(zip(order["open"], handles, strict=False))
+            own, open_ones = self._tasks[len(pids)] | order["task"], dict(zip(order["open"], handles, strict=False))
             if "pmi" in own:
                 own["pmi"] = handles[-1]
                 own["environment"]["PMI_FD"] = str(handles[-1])

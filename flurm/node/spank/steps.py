@@ -88,7 +88,8 @@ class StepWithPlugins(StepManager):
         goes_on = self._start_host() if child is self.tasks[0] else "fails" not in self._heard
         if goes_on := goes_on and not self.ending.has_begun:
             self._forking = child
-            self._order({"task": child.plan, "open": open_ones}, *handles)
+            own = {name: value for name, value in child.plan.items() if name != "argv"}  # it may be too long for that
+            self._order({"task": own, "open": open_ones}, *handles)
         for handle in {*handles}:
             os.close(handle)
         goes_on = goes_on and self._await("pid")
