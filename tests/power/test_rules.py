@@ -124,6 +124,16 @@ def test_the_parts_of_a_job_count_together_for_that():
     assert site.schedule() == [] and site.job(job).reason == "MaxPoweredUpNodes"
 
 
+@pytest.mark.parametrize("names", [("n1", "c1"), ("c1", "n1"), ("c2", "c1")])
+def test_the_time_of_all_parts_of_a_job_begins_when_the_last_node_is_there(names):
+    site = Cloud(KEPT, "ResumeTimeout=600")
+    one, other = (asked(user_id=ALICE, required_nodes=name, time_limit_min=2) | {"now_s": site.now_s} for name in names)
+    site.do(c.SubmitJob(**one, followers=(c.SubmitJob(**other),)))
+    parts = site.schedule()
+    site.after(), site.comes("c2"), site.after(), site.after(200), site.comes("c1"), site.after()
+    assert [(site.job(each).launch, site.job(each).end_s) for each in parts] == [("wanted", site.now_s + 120)] * 2
+
+
 def test_a_node_that_comes_too_late_stays_down_and_is_powered_down_again():
     site = Cloud(KEPT)
     site.order("c1", "power_up"), site.after(), site.after(61), site.comes("c1")

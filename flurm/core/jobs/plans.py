@@ -73,7 +73,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
         if job.array is not None and job.array.task_id is None:
             assert start.task_id is not None
             cluster, job = arrays.split(cluster, job, start.task_id)
-        cluster, job = _start(cluster, job, start, command.now_s)
+        cluster, job = _start(cluster, job, start, command)
         if job.launch == "wanted":
             effects.append(LaunchBatch(job.id))
         changed = True
@@ -121,8 +121,8 @@ def _startable(cluster: Cluster, start: Start) -> Job | None:
     return job if check_still_free(cluster, start.allocation, job.spec.user_id) else None
 
 
-def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluster, Job]:
-    partition = cluster.partitions[start.partition]
+def _start(cluster: Cluster, job: Job, start: Start, plan: ApplyPlan) -> tuple[Cluster, Job]:
+    partition, now_s = cluster.partitions[start.partition], plan.now_s
     limit = time_limit_at(job, partition, now_s) if cluster.machine_version >= 2 else time_limit_of(job, partition)
     limit = min(limit, start.time_limit_min or UNLIMITED)
     if start.reservation not in (None, job.spec.reservation):
@@ -154,7 +154,8 @@ def _start(cluster: Cluster, job: Job, start: Start, now_s: int) -> tuple[Cluste
         run_queued_s=job.queued_s,
     )
     started = started if started.buffer is None else stages.before_start(started)
-    cluster, started = await_nodes(cluster, started)
+    of_parts = [each.allocation for each in plan.starts if each.job_id in job.parts] if job.parts else []
+    cluster, started = await_nodes(cluster, started, of_parts)
     cluster, started = programs.before_start(cluster, started, now_s)
     cluster = occupy(put(cluster, started), started, now_s)
     return mail.began(cluster, started, now_s), started

@@ -1,7 +1,10 @@
 """A job whose nodes are not all there: it is CONFIGURING, nothing of it is sent to any node, and its time stands still.
+The parts of a heterogeneous job wait together.
 
 Nobody knows the cards of a node that has never been there. Its jobs are given so many, and which ones when it comes.
 """
+
+from collections.abc import Iterable
 
 from flurm.core.around.program_ends import launched_if_ready
 from flurm.core.outcome import Outcome
@@ -9,18 +12,19 @@ from flurm.core.places import devices
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, NodeFlag
 from flurm.core.records.gres import PARTS, Devices, Grants, merged
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Allocation, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.tables import put, put_node
 
 
-def await_nodes(cluster: Cluster, job: Job) -> tuple[Cluster, Job]:
-    """A job that has just got its nodes waits for those that are not there."""
+def await_nodes(cluster: Cluster, job: Job, of_parts: Iterable[Allocation]) -> tuple[Cluster, Job]:
+    """A job that has just got its nodes waits for those that are not there, and for those of its other parts."""
     if cluster.settings.power is None:
         return cluster, job
     nodes = [cluster.nodes[name] for name in job.node_names]
     for node in nodes if cluster.partitions[job.partition].powers_down_on_idle else ():
         cluster = put_node(cluster, node.with_(flags=node.flags | NodeFlag.POWER_DOWN))
+    nodes += [node for each in of_parts for node in cluster.nodes_in(each.node_mask)]
     if any(node.sleep for node in nodes):
         job = job.with_(flags=job.flags | JobFlag.CONFIGURING | JobFlag.POWER_UP_NODE, launch="prolog")
     return cluster, job
@@ -28,7 +32,8 @@ def await_nodes(cluster: Cluster, job: Job) -> tuple[Cluster, Job]:
 
 def has_its_nodes(cluster: Cluster, job: Job) -> bool:
     """Whether all of them are there."""
-    return not any(cluster.nodes[name].sleep for name in job.node_names)
+    waiting = (part for part in cluster.parts_of(job) if part.awaits_nodes)
+    return not any(cluster.nodes[name].sleep for part in waiting for name in part.node_names)
 
 
 def go_on(cluster: Cluster, job: Job, now_s: int) -> Outcome:
