@@ -6,15 +6,18 @@ import sys
 from collections.abc import Callable, Sequence
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from flurm.client.clusters import federation_of, with_siblings
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from protocol.constants import JobStateFlag, MessageType
+from flurm.client.jobs import is_over
+from protocol.constants import JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
 from protocol.messages import DbCluster, JobIdRequest, JobInfo, JobInfoResponse
 
-__all__ = ["STATES", "from_all", "is_federated", "job", "jobs_of", "show", "state_text"]
+__all__ = ["STATES", "followed", "from_all", "is_federated", "job", "jobs_of", "member", "show", "state_text"]
 
 T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
@@ -86,6 +89,30 @@ def job(
     return jobs_of(
         members or [controller], lambda each: each.fetch(JobInfoResponse, kind, asked).jobs, every_copy=every_copy
     )
+
+
+def followed(record: JobInfo, controller: Controller) -> JobInfo:
+    """In the place of the record that an origin keeps, that of the one sibling which has the job, under its name.
+
+    Whether the job is over is the origin's to say: a run that has ended may be followed by another.
+    """
+    if not record.job_state & JobStateFlag.REVOKED:
+        return record
+    plain = replace(record, job_state=record.job_state & ~JobStateFlag.REVOKED)
+    if (there := member(record.fed_siblings_active_str, controller)) is None:
+        return plain
+    try:
+        copies = job(record.job_id, there, ShowFlag.ALL, is_local=True)
+    except Refused:
+        copies = []
+    return replace(next((each for each in copies if is_over(each) == is_over(record)), plain), cluster=there.cluster)
+
+
+def member(name: str | None, controller: Controller) -> Controller | None:
+    """The sibling of this name; None where there is none that has an address."""
+    if not name or "," in name or name.lower() == (controller.cluster or "").lower():
+        return None
+    return next((each for each in with_siblings(controller) if each.cluster == name), None)
 
 
 def show(controller: Controller) -> int:

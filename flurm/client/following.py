@@ -3,7 +3,7 @@
 For `flurm run`, `logs` and `wait`, and for Python.
 
 Output is fetched from the node that runs the script. Slurm's slurmd gives none: then the file is read here, which
-takes a file system that both share.
+takes a file system that both share. A job of a federation is followed to the sibling that runs it.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from pathlib import Path
 from typing import BinaryIO
 
 from flurm.bridge import states
-from flurm.client import jobs
+from flurm.client import federation, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps.ends import exit_status
@@ -145,14 +145,23 @@ class Output:
 
         The file may be yet to come; where it `must` be there, raises CommandError.
         """
-        if jobs.is_pending(job) or not job.batch_host or (stream == "stderr" and job.std_err in (None, job.std_out)):
+        if jobs.is_pending(job) or (stream == "stderr" and job.std_err in (None, job.std_out)):
+            return
+        if not job.batch_host:
+            if must and self._sibling(job) is not None:
+                raise CommandError(
+                    f"cluster {job.cluster} does not tell where job {job.job_id} has run: see {_path(job, stream)}"
+                )
             return
         if self._run != job.restart_cnt:
             self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, 0)
-            self._nodes = Nodes(self._controller, [job.batch_host])
+            self._nodes = Nodes(self._sibling(job) or self._controller, [job.batch_host])
         while piece := self._next(job, stream, must):
             self._read[stream] += len(piece)
             yield piece
+
+    def _sibling(self, job: wire.JobInfo) -> Controller | None:
+        return federation.member(job.cluster, self._controller) if federation.is_federated(job.job_id) else None
 
     def _next(self, job: wire.JobInfo, stream: str, must: bool) -> bytes:
         (node,) = self._nodes.names
@@ -204,11 +213,12 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
 def _shown(job_id: int, controller: Controller) -> list[wire.JobInfo]:
     asked = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL))
     try:
-        return controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
+        found = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
     except Refused as error:
         if error.number == Errno.ESLURM_INVALID_JOB_ID:
             return []
         raise
+    return [federation.followed(job, controller) for job in found]
 
 
 def _remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:

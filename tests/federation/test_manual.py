@@ -41,6 +41,20 @@ def test_the_first_configuration_works(tried):
     assert "west" in printed.splitlines() and re.search(r"67108865 .* R .* east1", printed)
 
 
+def test_a_job_is_followed_to_the_sibling_that_runs_it(tried):
+    printed = typed(
+        tried[0],
+        """
+        flurm run 'echo $SLURM_CLUSTER_NAME; exit 3' || echo $?
+        job=$(flurm sbatch --parsable -o /dev/null --wrap 'sleep 600')
+        until flurm squeue -h -t revoked -a | grep -q $job; do sleep 0.5; done
+        flurm srun --overlap --jobid $job printenv SLURMD_NODENAME
+        python -c "import flurm; j = flurm.Cluster().job($job); print(j.state); j.cancel(); j.wait(); print(j.state)"
+        """,
+    )
+    assert printed.split() == ["west", "3", "west1", "RUNNING", "CANCELLED"]
+
+
 def test_a_sibling_that_hangs_costs_only_its_own_work_and_then_goes_on(tried):
     machine, _ = tried
     west = "env SLURM_CONF=/etc/slurm/west.conf"

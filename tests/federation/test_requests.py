@@ -44,6 +44,7 @@ def request_to(what: str, job_id: int):
         "step": (MessageType.REQUEST_CANCEL_JOB_STEP, wire.KillStep(step)),
         "suspend": (MessageType.REQUEST_SUSPEND, wire.SuspendJob(job_id_str=str(job_id))),
         "notify": (MessageType.REQUEST_JOB_NOTIFY, wire.JobNotify(step)),
+        "join": (MessageType.REQUEST_HET_JOB_ALLOC_INFO, wire.AllocationInfoRequest(job_id)),
     }[what]
 
 
@@ -58,6 +59,8 @@ def request_to(what: str, job_id: int):
         ("step", "runs", "bbb"),
         ("suspend", "runs", "bbb"),
         ("notify", "runs", "bbb"),
+        ("join", "runs", "bbc"),
+        ("join", "waits", "abc"),
     ],
 )
 def test_whichever_cluster_is_asked_the_one_that_decides_answers(shared, what, job, answer):

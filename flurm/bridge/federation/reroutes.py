@@ -34,6 +34,8 @@ def rerouted(msg_type: int, record: Record | None, context: Context) -> Answer |
             sibling = _who_runs(_job_id(record.job_id_str, record.job_id or record.step_id.job_id), context)
         case wire.JobNotify():
             sibling = _who_runs(record.step_id.job_id, context)
+        case wire.AllocationInfoRequest() if (job_id := record.job_id or record.step_id.job_id) in context.cluster.jobs:
+            sibling = _who_runs(job_id, context)
         case _:
             return None
     federation = federation_of(context.cluster)
