@@ -39,6 +39,12 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
         return f"is suspended until {'an operator resumes it' if job.pause.by_hand else 'its CPUs are free again'}"
     if job.is_elsewhere and job.is_pending:
         return "is another cluster's to run: `squeue --federation` shows whose"
+    if job.flags & JobFlag.CONFIGURING:
+        return f"has its nodes, and waits until they are {'powered up' if job.awaits_nodes else 'made ready for it'}"
+    if job.flags & JobFlag.STAGE_OUT and job.state.is_finished:
+        if job.reason is Reason.BURST_BUFFER_OPERATION:
+            return f"is {job.state.name}, and its data could not be staged out ({job.reason_text})"
+        return f"is {job.state.name}, and its data are being staged out"
     if not job.is_pending:
         return f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
     if not job.priority:
@@ -47,6 +53,10 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     if job.dependencies:
         in_vain = " in vain" if job.reason is Reason.DEPENDENCY_NEVER_SATISFIED else ""
         return f"waits{in_vain} for other jobs: {dependencies.describe(job.dependencies)}"
+    if job.tie is not None and job.tie.doubts & job.tie.viable:
+        return "is out of a backup, and waits until the other clusters have told whether they have started it since"
+    if job.tie is not None and job.tie.declined and not job.tie.viable & ~job.tie.declined:
+        return "cannot start as it is: each cluster that it may go to has declined it, and says why in its log"
     if job.flags & JobFlag.REVOKED:
         return "waits on other clusters of the federation: `squeue --sibling` shows why"
     if job.reason is Reason.FED_JOB_LOCK:
@@ -112,6 +122,11 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             free = licenses.free(cluster)
             left = ", ".join(f"{max(0, free.count(name))} of {name}" for name in licenses.parse(spec.licenses))
             return f"waits for the licenses {spec.licenses}, with {left} not in use"
+        case Reason.BURST_BUFFER_RESOURCES if (pool := cluster.pools.named(spec.buffer_pool)) is not None:
+            if (size := pool.rounded(spec.buffer_bytes or 0)) > pool.total:
+                return (
+                    f"cannot start as it is: it asks for {size >> 20} MiB, and pool {pool.name} has {pool.total >> 20}"
+                )
         case Reason.PARTITION_TIME_LIMIT:
             minutes = time_limit_of(job, partition)
             asked = "unlimited time" if minutes == UNLIMITED else _count(minutes, "minute")

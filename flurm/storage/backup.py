@@ -31,6 +31,7 @@ import msgspec
 from flurm import __version__
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
+from flurm.core.restoring import restored
 from flurm.raft.records import Configuration, Entry, HardState
 from flurm.storage import dump, reading
 from flurm.storage.blobs import BlobMissing, BlobStore
@@ -280,8 +281,8 @@ def _unpack(file: Path, staging: Path, alone: Configuration | None, next_job_id:
             for name, content in files:
                 if name == _SNAPSHOT:
                     cluster = _check_state(file, manifest, content)
-                    is_behind = cluster.next_job_id < next_job_id
-                    state = snapshot.dump(cluster.with_(next_job_id=next_job_id)) if is_behind else content
+                    after = restored(cluster, next_job_id)
+                    state = content if after is cluster else snapshot.dump(after)
                     SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [state], alone)
                     continue
                 if name.startswith(_HISTORY):

@@ -20,6 +20,7 @@ from flurm.core.records.enums import JobFlag, JobState, Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.tables import put
 from flurm.core.records.triggers import Trigger, TriggerKind
+from flurm.core.restoring import restored
 from flurm.sched.plan import plan
 from flurm.sched.planner import Planner
 from flurm.sched.policies import Backfill
@@ -211,6 +212,35 @@ def test_a_requeued_job_is_staged_out_and_then_in_again():
     assert site.schedule() == [] and site.until(job) == OUT
     site.schedule()
     assert (site.calling(job), site.job(job).flags) == ("setup", JobFlag.NONE)
+
+
+@pytest.mark.parametrize("until", ["data_in", None])
+def test_a_job_that_waits_in_a_backup_is_staged_in_anew(until):
+    site = Depot()
+    job = site.ask()
+    site.until(job, until)
+    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster, 0)))
+    assert site.schedule() == []
+    site.after()
+    assert site.until(job) == ["job_teardown"]
+    site.schedule()
+    assert (site.calling(job), site.used_mib) == ("setup", 1)
+
+
+def test_flurm_why_tells_of_each_wait_around_a_buffer():
+    site = Depot()
+
+    def said(job):
+        return why(site.cluster, site.job(job), {}, site.now_s)
+
+    assert "asks for 11 MiB, and pool fast has 10" in said(site.ask(11))
+    site.until(job := site.ask())
+    site.schedule()
+    assert "waits until they are made ready for it" in said(job)
+    site.until(job), site.end(job)
+    assert "COMPLETED, and its data are being staged out" in said(job)
+    site.answer(job, failure="quota")
+    assert "could not be staged out (burst_buffer/lua: slurm_bb_post_run: quota)" in said(job)
 
 
 def test_a_buffer_that_cannot_be_torn_down_is_given_up():

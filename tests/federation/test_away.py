@@ -1,10 +1,14 @@
 """Siblings that do not tell, tell twice, forget, or leave: as a slurmctld may, whose letters have no numbers."""
 
+import pytest
 from msgspec.structs import replace
 
 from flurm.core import commands as c
 from flurm.core.federation.syncing import MARGIN_S
 from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.record import UNLIMITED
+from flurm.core.restoring import restored
+from flurm.sched.why import why
 from protocol.siblings import pack_item, unpack_item
 from tests.core.world import ROOT, code
 from tests.federation.league import League, Member
@@ -38,6 +42,27 @@ def test_a_copy_that_was_not_taken_back_goes_with_the_list():
     league.wait(MARGIN_S + 1)
     league.sync(league.a, league.b)
     assert not league.b.has(job)
+
+
+@pytest.mark.parametrize("is_held", [False, True])
+def test_an_origin_out_of_a_backup_starts_nothing_that_a_sibling_has_started_since(is_held):
+    league = League("abc")
+    runs, waits = league.a.submit(hold=is_held), league.a.submit(nice=10)
+    league.talk()
+    backup = league.a.cluster
+    league.a.update(runs, priority=UNLIMITED)
+    assert league.start_on(league.b) == [runs]
+    league.a.cluster = restored(backup, 0)
+    league.wait(MARGIN_S + 1)
+    league.sync(league.a, league.b)
+    assert league.a.schedule() == league.start_on(league.c) == []
+    assert "out of a backup" in why(league.a.cluster, league.a.job(waits), {}, league.a.now_s)
+    for sibling in (league.c, league.b):
+        league.sync(sibling, league.a)
+    assert league.a.schedule() == [waits]
+    league.b.end(runs)
+    league.talk()
+    assert league.a.state(runs) is JobState.COMPLETED
 
 
 def test_a_sibling_that_has_lost_its_state_gets_new_copies_but_what_it_ran_is_not_run_again():

@@ -9,6 +9,7 @@ from flurm.core.effects import Done, SiblingsChanged, SignalJob
 from flurm.core.federation import copies, post
 from flurm.core.jobs.deadlines import due
 from flurm.core.jobs.targets import Target
+from flurm.core.records.buffers import BufferTerms, Pools
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.ties import Phase
@@ -104,6 +105,28 @@ def test_a_sibling_that_could_never_run_a_job_declines_it():
     job = league.a.submit(partition="long")
     league.talk()
     assert (league.b.has(job), league.a.job(job).tie.active) == (False, 0b01)
+
+
+def test_a_job_that_all_decline_is_shown_at_its_origin_until_it_is_changed():
+    league = League()
+    league.b.do(c.DeletePartition(ROOT, "long", now_s=1000))
+    job = league.a.submit(partition="long", clusters="b")
+    league.talk()
+    assert league.a.schedule() == [] and not league.a.job(job).flags & JobFlag.REVOKED
+    assert "has declined it" in why(league.a.cluster, league.a.job(job), {}, 1000)
+    league.a.update(job, partitions=("debug",))
+    assert league.start_on(league.b) == [job]
+
+
+def test_many_jobs_are_cancelled_in_a_hurry_as_one_is():
+    home = League(buffers=BufferTerms()).a
+    home.cluster = home.cluster.with_(pools=Pools(()))
+    job = home.submit(burst_buffer="#BB_LUA", buffer_bytes=0)
+    while home.job(job).launch != "wanted":
+        home.schedule()
+        home.do(c.BufferCallDone(home.job(job).buffer.run, now_s=1000))
+    home.do(c.KillJobs(ALICE, (Target(job),), hurry=True, now_s=1000))
+    assert home.job(job).buffer_stage == "teardown"
 
 
 def test_a_siblings_plugins_and_partitions_have_their_say_about_a_copy():

@@ -64,7 +64,7 @@ def may_start(cluster: Cluster, job: Job) -> bool:
         return True
     if federation.is_foreign(job.id):
         return copies.may_start(cluster, job)
-    return tie.phase is Phase.OFFERED and not job.flags & JobFlag.REVOKED
+    return tie.is_free and bool(tie.active & bit(federation.own))
 
 
 def plan(rule: Rule, cluster: Cluster, command: c.ApplyPlan) -> Outcome:
@@ -135,7 +135,7 @@ def kill_many(rule: Rule, cluster: Cluster, command: c.KillJobs) -> Outcome:
     for target in command.targets:
         one = c.KillJob(
             command.user_id, target, command.signal, command.batch_only, command.whole_job, command.steps_only,
-            now_s=command.now_s,
+            spares_crontabs=command.spares_crontabs, hurry=command.hurry, now_s=command.now_s,
         )  # fmt: skip
         if _shared(cluster, one) is None:
             cluster, reply, more = rule(cluster, command.with_(targets=(target,)))

@@ -34,7 +34,8 @@ def follow(cluster: Cluster, was: Job | None, job: Job, now_s: int) -> Cluster:
             cluster, wanted = post.with_line(cluster, sibling, is_behind=True), wanted & ~bit(sibling)
         else:
             cluster, tie = post.send(cluster, sibling, Offer(job.id)), tie.with_(since_s=now_s)
-    is_revoked = tie.phase in (Phase.AWAY, Phase.OVER) or not (wanted & own or job.state.is_finished)
+    is_shown = wanted & own or job.state.is_finished or (tie.phase is Phase.OFFERED and not wanted)  # else by nobody
+    is_revoked = tie.phase in (Phase.AWAY, Phase.OVER) or not is_shown
     followed = job.with_(
         tie=tie.with_(active=wanted),
         flags=job.flags | JobFlag.REVOKED if is_revoked else job.flags & ~JobFlag.REVOKED,
@@ -99,7 +100,7 @@ def lend(cluster: Cluster, job: Job, sibling: int, now_s: int) -> Cluster:
     tie = tie_of(job)
     if not tie.active & bit(sibling):
         return cluster if post.is_full(cluster, sibling) else offer_anew(cluster, job, sibling)
-    if tie.phase is not Phase.OFFERED or not job.is_pending or is_outdated_at(cluster, job, sibling):
+    if not tie.is_free or not job.is_pending or is_outdated_at(cluster, job, sibling):
         return cluster
     return put(cluster, job.with_(tie=tie.with_(phase=Phase.LENT, holder=sibling, since_s=now_s)))
 
@@ -161,7 +162,8 @@ def _speaks_for(job: Job, sibling: int, start_s: int) -> bool:
         return False
     if tie.is_elsewhere:
         return tie.holder == sibling
-    return tie.phase is Phase.OFFERED and job.is_pending and bool(tie.active & bit(sibling))
+    may_have_it = tie.doubts | (tie.active if tie.phase is Phase.OFFERED else 0)
+    return job.is_pending and bool(may_have_it & bit(sibling))
 
 
 def _requeue_for_its_code(cluster: Cluster, job: Job) -> str | None:

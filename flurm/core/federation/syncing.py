@@ -12,6 +12,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.letters import Ended, Sighting, Sync
+from flurm.core.records.tables import put
 from flurm.core.records.ties import Phase, bit, origin_of
 
 MARGIN_S = 10
@@ -24,15 +25,15 @@ def live_jobs(cluster: Cluster) -> list[Job]:
 
 
 def shared_with(cluster: Cluster, sibling: int) -> list[Job]:
-    """What a sibling is listed: the jobs of this cluster that it should have, and its own that are here or have had
-    their last run here."""
+    """What a sibling is listed: the jobs of this cluster that it should or may have, and its own that are here or have
+    had their last run here."""
     own, found = federation_of(cluster).own, []
     for job in cluster.jobs.values():
         if (tie := job.tie) is None:
             continue
         is_last_run = bool(tie.active) and not tie.requeue
         if origin_of(job.id) == own:
-            found += [job] if tie.active & bit(sibling) else []
+            found += [job] if (tie.active | tie.doubts) & bit(sibling) else []
         elif origin_of(job.id) == sibling and (is_last_run or job.id not in cluster.ended):
             found.append(job)
     return found
@@ -50,6 +51,9 @@ def reconcile(cluster: Cluster, sibling: int, sync: Sync, now_s: int) -> Outcome
             cluster = _as_seen(cluster, job, sibling, seen[job.id], now_s)
         elif origin_of(job.id) == own and tie_of(job).since_s + MARGIN_S < sync.time_s:
             cluster = _lost_by(cluster, job, sibling, now_s, is_up_to_date=is_up_to_date)
+    for job in cluster.jobs.values():
+        if (tie := job.tie) is not None and tie.doubts & bit(sibling):
+            cluster = put(cluster, job.with_(tie=tie.with_(doubts=tie.doubts & ~bit(sibling))))
     return Outcome(awaited.ask_again(cluster, sibling), effects=tuple(effects))
 
 

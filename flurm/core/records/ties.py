@@ -124,6 +124,13 @@ class Tie(Record, frozen=True):
     """Its run on a sibling is being ended so that it waits again: "free", "held" or "special"."""
     round: int = 0
     """Of a copy: how often the origin had requeued the job when it offered this one."""
+    doubts: int = 0
+    """Of a job out of a backup: the siblings that may have started it since, and have not listed their jobs yet."""
+
+    @property
+    def is_free(self) -> bool:
+        """At its origin: whether the lock is there to be had."""
+        return self.phase is Phase.OFFERED and not self.doubts & self.viable
 
     @property
     def is_elsewhere(self) -> bool:
