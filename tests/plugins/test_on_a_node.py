@@ -202,6 +202,22 @@ def test_a_hook_around_a_job_that_crashes_or_hangs_is_told_from_one_that_fails(s
 
 
 @thorough_only
+def test_the_daemon_takes_up_a_new_version_of_a_plugin_under_the_same_name(node, stack_of, probe):
+    source, path = node.place / "grows.c", node.place / "grows.so"
+    hook = "int slurm_spank_init(spank_t s, int c, char **v) { return 0; }"
+    source.write_text(f"#include <slurm/spank.h>\nSPANK_PLUGIN(grows, 1)\n{hook}\n")
+    resident = Resident()
+    resident.change(stack_of(path=build(source, path)))
+    before = resident.hooks
+    shutil.copy(probe, node.place / "new.so")
+    (node.place / "new.so").replace(path)
+    resident.change(stack_of(path=path))
+    after = resident.hooks
+    resident.stop()
+    assert before == ["init"] and "job_prolog" in after
+
+
+@thorough_only
 def test_the_daemon_keeps_its_plugins_where_new_ones_fail_and_outlives_those_that_crash(stack_of, notes):
     resident = Resident()
     resident.change(stack_of())

@@ -52,6 +52,7 @@ class Resident:
     def __init__(self) -> None:
         self.hooks: list[str] = []
         self._stack: dict[str, Any] = {}
+        self._versions: list[object] = []
         self._aside: _Aside | None = None
         self._why_not = ""
         self._lock = threading.RLock()
@@ -59,12 +60,14 @@ class Resident:
     def change(self, stack: dict[str, Any]) -> None:
         """Has these in place of others. Raises ConfigError where a required one fails; the others are back then."""
         with self._lock:
-            if stack == (before := self._stack):
+            before, versions = self._stack, [_version_of(each["path"]) for each in stack.get("plugins", ())]
+            if (stack, versions) == (before, self._versions):
                 return
             self.stop()
             if not self._start(stack):
                 self._start(before)
                 raise ConfigError(f"expected a required plugin that works ({self._why_not})", file="plugstack.conf")
+            self._versions = versions
 
     def stop(self) -> None:
         """Has slurmd_exit called."""
@@ -87,6 +90,15 @@ class Resident:
             self._why_not = aside.complaints
             aside.end(_KILLED_S)
         return goes_on
+
+
+def _version_of(path: str) -> object:
+    """What is another once a plugin's file has been replaced."""
+    try:
+        found = Path(path).stat()
+    except OSError:
+        return None
+    return found.st_ino, found.st_mtime_ns, found.st_size
 
 
 class _Aside:
