@@ -31,6 +31,7 @@ from flurm.node.spec import LaunchSpec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
+from protocol.job_ids import JOB_ID
 from protocol.job_output import OutputPiece
 
 __all__ = [
@@ -195,7 +196,7 @@ def _path(job: wire.JobInfo, stream: str) -> Path:
 def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
     """The records of this name. A later source is asked where they are missing, or may be: tasks of an array that is
     over have ended one by one."""
-    if not (named := re.fullmatch(r"([0-9]{1,9})(?:_([0-9]{1,9}))?", name)):
+    if not (named := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?", name)):
         raise Refused(Errno.ESLURM_INVALID_JOB_ID)
     found: dict[int, wire.JobInfo] = {}
     for source in sources:

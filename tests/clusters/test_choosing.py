@@ -2,10 +2,15 @@
 
 import pytest
 
+from flurm.api.names import number_of
 from flurm.client import clusters, federation, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.following import records_of
 from flurm.client.sbatch.request import Script
+from flurm.client.steps.asking import number
+from flurm.client.steps.voice import Voice
+from flurm.rest.tables.common import job_named
 from protocol import messages as w
 from protocol.constants import JobState, JobStateFlag
 from protocol.errno import Errno
@@ -61,3 +66,19 @@ def test_of_a_job_the_copy_that_runs_is_shown_and_nothing_of_a_siblings_own_past
 def test_who_cannot_follow_a_job_elsewhere_refuses_a_script_that_names_another_cluster():
     with pytest.raises(CommandError, match="'far' is another cluster"):
         submitting.described(Script("#!/bin/sh\n#SBATCH -M home,far\n", "job", []), [], "", Answering("home", None))
+
+
+@pytest.mark.parametrize("job_id", [15 << 26 | 1, 60 << 26 | 1, 63 << 26 | 0x03FF0000, 1 << 32])
+def test_the_jobs_of_every_member_of_a_large_federation_can_be_named(job_id):
+    readers = (
+        lambda text: number_of(text)[0],
+        lambda text: job_named(text).step_id.job_id,
+        lambda text: number({"jobid": text}, "jobid", Voice("srun", False)),
+        lambda text: records_of(text, Answering("a", w.JobInfoResponse(jobs=[w.JobInfo(job_id=job_id)])))[0].job_id,
+    )
+    for read in readers:
+        if job_id < 1 << 32:
+            assert read(str(job_id)) == job_id
+        else:
+            with pytest.raises((ValueError, CommandError, Refused)):
+                read(str(job_id))

@@ -19,6 +19,7 @@ from flurm.client.scontrol.update_node import node_change
 from flurm.client.scontrol.update_partition import partition_change
 from flurm.client.shortened import Word, find
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
+from protocol.job_ids import JOB_ID
 from protocol.messages import JobDescription, StepId, StepUpdate
 
 __all__ = ["Change", "empty_job_change", "job_change", "pairs_of", "understand"]
@@ -110,7 +111,7 @@ def _value(pair: Pair, key: str, update: Update) -> str:
 
 def _step_change(named: Pair, pairs: Sequence[Pair], now_s: float) -> Change:
     """A step, or all of a job, gets another time limit; nothing else of it can change."""
-    match = re.fullmatch(r"(\d{1,9})(?:\.(\d{1,9}))?", named.value, re.ASCII)
+    match = re.fullmatch(rf"({JOB_ID})(?:\.(\d{{1,9}}))?", named.value, re.ASCII)
     if match is None:
         raise CommandError(f"Invalid step id {named.value}")
     step = StepId(job_id=int(match[1]), step_id=int(match[2]) if match[2] else NO_VAL, step_het_comp=NO_VAL)

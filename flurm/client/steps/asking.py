@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Iterable
 
@@ -11,6 +12,7 @@ from flurm.client.options import Option, flag, maybe, takes
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps import x11
 from flurm.client.steps.voice import Voice
+from protocol.job_ids import JOB_ID
 from protocol.messages import JobDescription
 
 __all__ = ["described", "number", "options_with", "with_enough_tasks"]
@@ -40,7 +42,7 @@ def number(options: Options, name: str, voice: Voice, alone: int = 1) -> int | N
     if name not in options:
         return None
     text = options[name] or str(alone)
-    if not (text.isascii() and text.isdecimal() and len(text) < 10):
+    if not re.fullmatch(JOB_ID if name == "jobid" else "[0-9]{1,9}", text):
         raise voice.failure(f'Invalid numeric value "{text}" for --{name.replace("_", "-")}.')
     return int(text)
 

@@ -15,13 +15,14 @@ from flurm.rest.shapes import Many, Row, Shape, Word, Words, whole_record
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, JobReason
 from protocol.field_constants import Signal, SpecialStep
+from protocol.job_ids import JOB_ID
 
 _CORE_DUMPED = 0x80
 _ENDINGS = ("INVALID", "PENDING", "SUCCESS", "ERROR", "SIGNALED", "CORE_DUMPED")
 _STEPS = {**{int(each): each.name.lower() for each in SpecialStep}, int(SpecialStep.PENDING): "TBD"}
 _REASONS = {int(each): each.text for each in JobReason}
 _SIGNALS = {int(each): each.name for each in Signal if 0 < each < 32}
-_JOB_NAME = re.compile(r"([0-9]{1,9})(?:_([0-9]{1,9})|\+([0-9]{1,9}))?(?:\.([0-9]{1,9}|batch|extern|interactive))?")
+_JOB_NAME = re.compile(f"({JOB_ID})" + r"(?:_([0-9]{1,9})|\+([0-9]{1,9}))?(?:\.([0-9]{1,9}|batch|extern|interactive))?")
 _PATTERN = re.compile(r"%([0-9]?)(.)")
 
 
