@@ -7,9 +7,9 @@ import random
 import pytest
 
 from flurm.bridge import configure
-from flurm.bridge.context import HostNames
+from flurm.bridge.context import Context, HostNames
 from flurm.bridge.importing.buffers import with_buffer
-from flurm.bridge.jobs import allocations
+from flurm.bridge.jobs import allocations, queries
 from flurm.bridge.shown.jobs import job_info
 from flurm.config.records import Config
 from flurm.core import commands as c
@@ -26,10 +26,12 @@ from flurm.sched.planner import Planner
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
 from flurm.sched.why import why
+from protocol.errno import Errno
+from protocol.messages import AllocationInfoRequest
 from protocol.versions import NEWEST
 from tests.buffers.site import FAST, MIB, Depot
 from tests.core.site import configured
-from tests.core.world import BOB, ROOT, code, on_first_core
+from tests.core.world import ALICE, BOB, ROOT, code, on_first_core
 from tests.scheduling import site as scheduling
 from tests.thorough import THOROUGH
 
@@ -183,6 +185,21 @@ def test_an_allocation_is_not_granted_before_its_nodes_are_ready_and_is_cancelle
     assert allocations.told(site.cluster, site.job(job), HostNames(), Config())[1].node_list is None
     site.answer(job, failure="no mount")
     assert (site.state(job), site.until(job), site.used_mib) == (JobState.CANCELLED, ["job_teardown"], 0)
+
+
+def test_who_asks_for_his_allocation_by_himself_gets_it_with_the_variables_of_its_buffer():
+    site = Depot()
+    site.until(job := site.ask(response_port=4000))
+    site.schedule()
+
+    def told():
+        context = Context(site.cluster, NEWEST, ALICE, ALICE, site.now_s, site.config)
+        return queries.allocation_info(AllocationInfoRequest(job), context)[1]
+
+    assert told().return_code == Errno.ESLURM_JOB_PENDING
+    site.answer(job, variables=("BUFFER=/fast",))
+    site.answer(job)
+    assert told().environment == ["BUFFER=/fast"]
 
 
 def test_data_that_could_not_be_staged_out_are_kept_until_somebody_decides():

@@ -17,6 +17,7 @@ from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS
 from flurm.core.outcome import is_operator
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
@@ -200,8 +201,8 @@ def _allocation(job: Job, request: wire.AllocationInfoRequest, context: Context)
 def _no_allocation(job: Job | None) -> Answer | None:
     if job is None:
         return _NO_SUCH_JOB
-    if job.state is JobState.PENDING:
-        return number(Errno.ESLURM_JOB_PENDING)
+    if job.state is JobState.PENDING or (job.is_awaited and job.buffer_stage is Stage.PRE_RUN):
+        return number(Errno.ESLURM_JOB_PENDING)  # also until it is known where its buffer is
     if job.state.is_finished or job.allocation is None:
         return number(Errno.ESLURM_ALREADY_DONE)
     return None
