@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import http.client
 import json
 import os
@@ -17,9 +16,8 @@ from typing import Any
 import click
 
 from flurm.config import Config, ConfigError, find_file, load
-from flurm.config.drop_in import STANDARD_FILE
-from flurm.config.load import MACHINE_STATE, STANDARD_FILES
-from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started
+from flurm.config.load import MACHINE_STATE
+from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started, load_controllers
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
@@ -31,10 +29,10 @@ LONGEST_S = 86400
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
-def read_config(path: Path | None) -> Config:
-    """The configuration, or a clean error on the terminal."""
+def read_config(path: Path | None, *, to_start: bool = False) -> Config:
+    """The configuration, or a clean error on the terminal; `to_start` a controller, never that of a slurmctld."""
     try:
-        return load(path or find_file())
+        return load(path or find_file()) if path or to_start else load_controllers()
     except ConfigError as error:
         raise click.ClickException(config_error_text(error, path)) from error
 
@@ -158,25 +156,10 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
             f" `squeue`, `sinfo`, `scancel` and `scontrol` serve everybody. None of your own runs ({config.state_dir})"
         )
-    if config.source is None and _is_served(slurm_conf := os.environ.get("SLURM_CONF") or STANDARD_FILE):
-        return NotRunning(
-            f'FLURM runs here as slurmctld: this command finds it with slurm_conf = "{slurm_conf}" below [flurm] in '
-            f"{STANDARD_FILES[0]}"
-        )
     return NotRunning(
         f"no controller is running on {config.state_dir}; start one with `flurm start`"
         " (or give the --config that the running one was started with)"
     )
-
-
-@functools.cache  # `flurm start` asks again and again
-def _is_served(slurm_conf: str) -> bool:
-    """Whether a controller of FLURM's was started on the StateSaveLocation of a slurm.conf."""
-    try:
-        site = load(None, overrides={"slurm_conf": slurm_conf})
-    except ConfigError:
-        return False
-    return bool(site.state_save_location) and is_started(site.state_dir)
 
 
 def _is_roots(config: Config) -> bool:

@@ -40,7 +40,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
 
     keep_files_from_others()
     started = told_to_systemd() if os.environ.get("NOTIFY_SOCKET") else stay
-    config = read_config(config_path)
+    config = read_config(config_path, to_start=True)
     refuse_root_on_slurm_users_state(config)
     log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
     logs.configure(log_level or config.log_level, log_file)

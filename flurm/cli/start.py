@@ -40,7 +40,7 @@ def command(config_path: Path | None) -> None:
 
     One that waits for others, to be added or to elect a leader, is left waiting: what for is said, and is no error.
     """
-    config = read_config(config_path)
+    config = read_config(config_path, to_start=True)
     try:
         running = ask(config, "/api/status", timeout_s=2.0)
     except NotRunning as error:

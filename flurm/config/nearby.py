@@ -15,12 +15,21 @@ import os
 import re
 from pathlib import Path
 
-from flurm.config.drop_in import STANDARD_FILE, load_drop_in
+from flurm.config.drop_in import STANDARD_FILE, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.records import Config
 
-__all__ = ["CLIENT_CONF", "CONTROL_SOCKET", "SENT_FILE", "USERS_SOCKET", "is_slurm_conf", "is_started", "load_nearest"]
+__all__ = [
+    "CLIENT_CONF",
+    "CONTROL_SOCKET",
+    "SENT_FILE",
+    "USERS_SOCKET",
+    "is_slurm_conf",
+    "is_started",
+    "load_controllers",
+    "load_nearest",
+]
 
 CLIENT_CONF = "slurm.conf"
 CONTROL_SOCKET = "flurm.sock"
@@ -47,6 +56,27 @@ def load_nearest() -> Config:
         return own
     slurm_conf = _slurm_conf(own.state_dir)
     return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug")
+
+
+def load_controllers() -> Config:
+    """Return the configuration of the controller on this machine, for who manages it. Raises ConfigError.
+
+    That is flurm.toml's, unless the cluster here is one that `slurmctld` has started, which takes no such file: one
+    that runs counts before one that was stopped, and only for who may read its state.
+    """
+    own = load(find_file())
+    if own.slurm_conf is not None or is_started(own.state_dir):
+        return own
+    try:
+        sites = load_drop_in(path, "SlurmctldDebug") if os.access(path := slurm_conf_path(None), os.R_OK) else own
+    except ConfigError:
+        return own
+    is_meant = is_started(sites.state_dir) or not _has_state(own)
+    return sites if sites.state_dir != own.state_dir and _has_state(sites) and is_meant else own
+
+
+def _has_state(config: Config) -> bool:
+    return os.access(f"{config.state_dir}/raft", os.R_OK)
 
 
 def _slurm_conf(state_dir: str) -> Path | None:

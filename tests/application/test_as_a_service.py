@@ -6,7 +6,6 @@ import pwd
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import common
 from flurm.cli.main import group
 from flurm.console.backups import Backups
 from flurm.storage import backup
@@ -42,14 +41,3 @@ def test_root_starts_no_controller_on_the_state_of_slurm_user(command, tmp_path)
     done = flurm(command, "--config", write_config(tmp_path, slurm_user="nobody"))
     assert (done.exit_code, "start the controller as nobody" in done.output) == (1, True)
     assert [each.name for each in (tmp_path / "state").rglob("*")] == ["raft"] and not (tmp_path / "log").exists()
-
-
-def test_beside_a_slurmctld_of_flurm_commands_say_how_they_find_it(tmp_path, monkeypatch):
-    (tmp_path / "saved/flurm").mkdir(parents=True)
-    (tmp_path / "saved/flurm/flurm.sock").touch()
-    conf = tmp_path / "slurm.conf"
-    conf.write_text(f"ClusterName=c\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/saved\nNodeName=n1\n")
-    monkeypatch.setenv("SLURM_CONF", str(conf))
-    monkeypatch.delenv("FLURM_CONF", raising=False)
-    with pytest.raises(common.NotRunning, match=f'slurm_conf = "{conf}"'):
-        common.ask(common.load(None, overrides={"state_dir": str(tmp_path / "none")}), "/api/status")

@@ -36,8 +36,7 @@ def tried():
 
 def test_the_first_configuration_works(tried):
     machine, printed = tried
-    machine.write("/mnt/east.toml", '[flurm]\nslurm_conf = "/etc/slurm/slurm.conf"\n')
-    assert "flurm_line_2" in typed(machine, "flurm tree --config /mnt/east.toml")
+    assert "flurm_line_2" in typed(machine, "flurm tree")
     assert "west" in printed.splitlines() and re.search(r"67108865 .* R .* east1", printed)
 
 
