@@ -9,6 +9,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.following import records_of
 from flurm.client.sbatch.request import Script
 from flurm.client.steps.asking import number
+from flurm.client.steps.names import selected, step_named
 from flurm.client.steps.voice import Voice
 from flurm.rest.tables.common import job_named
 from protocol import messages as w
@@ -72,6 +73,8 @@ def test_who_cannot_follow_a_job_elsewhere_refuses_a_script_that_names_another_c
 def test_the_jobs_of_every_member_of_a_large_federation_can_be_named(job_id):
     readers = (
         lambda text: number_of(text)[0],
+        lambda text: (step_named(f"{text}.0") or selected(text).step_id).job_id,
+        lambda text: selected(f"{text}_3.batch").step_id.job_id,
         lambda text: job_named(text).step_id.job_id,
         lambda text: number({"jobid": text}, "jobid", Voice("srun", False)),
         lambda text: records_of(text, Answering("a", w.JobInfoResponse(jobs=[w.JobInfo(job_id=job_id)])))[0].job_id,

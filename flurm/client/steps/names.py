@@ -6,11 +6,13 @@ import re
 
 from flurm.node.spec import StepKey
 from protocol.constants import NO_VAL, SpecialStep
+from protocol.job_ids import JOB_ID
 from protocol.messages import SelectedStep, StepId
 
 __all__ = ["name_of", "selected", "step_id", "step_named"]
 
 _WORDS = {each.name.lower(): int(each) for each in SpecialStep}
+_STEP = rf"(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?"
 
 
 def step_id(job_id: int, step: int = NO_VAL) -> StepId:
@@ -20,16 +22,13 @@ def step_id(job_id: int, step: int = NO_VAL) -> StepId:
 
 def step_named(text: str) -> StepId | None:
     """What a name means; None where it is none."""
-    found = re.fullmatch(rf"([0-9]{{1,9}})(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?", text)
+    found = re.fullmatch(f"({JOB_ID}){_STEP}", text)
     return step_id(int(found[1]), _WORDS.get(found[2]) or int(found[2] or NO_VAL)) if found else None
 
 
 def selected(text: str) -> SelectedStep:
     """As sacct and sstat take it, also of a task or a part: `12_4.batch`, `12+1`. Raises ValueError."""
-    number = "([0-9]{1,9})"
-    if not (
-        found := re.fullmatch(rf"{number}(?:_{number})?(?:\+{number})?(?:\.([0-9]{{1,9}}|{'|'.join(_WORDS)}))?", text)
-    ):
+    if not (found := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?(?:\+([0-9]{{1,9}}))?{_STEP}", text)):
         raise ValueError(f"Bad job/step specified: {text}")
     job, task, part, step = (_WORDS.get(each) or int(each or NO_VAL) for each in found.groups())
     return SelectedStep(step_id(job, step), task, part)
