@@ -32,6 +32,6 @@ def replay(path: Path, config_path: Path | None, shares_text: str) -> None:
         if (found := re.fullmatch(r"(.+)=([0-9]{1,9})", word)) is None or found[1] not in known:
             raise click.UsageError(f"--shares {word}: expected NAME=NUMBER, of a user or an account of the workload")
         shares[found[1]] = int(found[2])
-    click.echo(f"workload     {len(trace)} jobs" + f", without {left_out} that never ran" * bool(left_out))
+    click.echo(f"workload     {len(trace)} jobs" + f", without {left_out} that ran for no time" * bool(left_out))
     for line in trial(config, trace, policies, shares):
         click.echo(line)
