@@ -52,6 +52,10 @@ SHUTDOWN_THREADS = 16
 TERMINATE_AGAIN_S = 30.0
 _UNKNOWN = (OLDEST, Version.V23_02, Version.V24_11)
 """A daemon hangs up on versions that it does not know; each release from 22.05 on knows one of these."""
+_REFUSALS: dict[int, str] = {
+    Errno.ESLURM_USER_ID_MISSING: "its daemon takes no orders from this controller's user, who is not its SlurmUser",
+    Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET: "its daemon cannot read the request: its key, clock or user is another",
+}
 
 log = structlog.get_logger(__name__)
 
@@ -136,6 +140,14 @@ def _call(node: Node, msg_type: int, record: Any, env: Surroundings, version: in
     return answer
 
 
+def _order(node: Node, msg_type: int, record: Any, env: Surroundings, version: int | None = None) -> Asking:
+    """`_call` for what no daemon refuses to its controller. One that does can run no job, and counts as silent."""
+    answer = yield from _call(node, msg_type, record, env, version)
+    if isinstance(answer.body, ReturnCode) and answer.body.return_code in _REFUSALS:
+        raise rpc.NoAnswer(_REFUSALS[answer.body.return_code])
+    return answer
+
+
 def _readers(config: Config) -> list[int]:
     """Whom a node daemon may run as: SlurmdUser, or SlurmUser, as where one user runs everything."""
     likeliest, other = users.uid_of(config.slurmd_user), configure.slurm_user_id(config)
@@ -206,7 +218,7 @@ def _terminate(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surr
         cluster=cluster,
         signer=env.authority.launch_signer,
     )
-    answer = yield from _call(node, msg_type, record, env)
+    answer = yield from _order(node, msg_type, record, env)
     if launch.is_already_gone(answer.msg_type, answer.body):
         command = c.EpilogDone(now_s=_now_s(env), job_id=task.job_id, node=node.name)
         return Sent(task, attempt, reached=True, done=True, commands=(command,))
@@ -265,7 +277,7 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     if node.facts is None or node.state is not NodeState.IDLE or node.sleep:
         return (yield from _register(task, attempt, cluster, node, env))
-    said = (yield from _call(node, MessageType.REQUEST_PING, None, env)).body
+    said = (yield from _order(node, MessageType.REQUEST_PING, None, env)).body
     load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None
     return Sent(task, attempt, reached=True, done=True, load=load)
 
@@ -275,7 +287,7 @@ def _register(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surro
     versions = [_version(node)] if node.facts else list(_UNKNOWN)
     while True:
         try:
-            yield from _call(node, MessageType.REQUEST_NODE_REGISTRATION_STATUS, None, env, versions.pop(0))
+            yield from _order(node, MessageType.REQUEST_NODE_REGISTRATION_STATUS, None, env, versions.pop(0))
             return Sent(task, attempt, reached=True, done=True)
         except (rpc.NoAnswer, ProtocolError):  # 26.05 answers in HTTP to what it does not know
             if not versions:

@@ -206,7 +206,7 @@ class NodeManagerCalls(_Part):
         said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
         answers: list[agent.Sent] = []
         agent.carry_out(agent.Task(agent.Kind.REGISTER, name), 0, cluster, self._system.env, answers.append)
-        if not answers[0].reached:
+        if not answers[0].done:
             said.append(f"It does not answer: {answers[0].error}.")
             said.append(
                 "Is flurmd or slurmd running there, does the name resolve, is the port open, is munge.key the same?"

@@ -1,4 +1,4 @@
-"""A node daemon that has never registered is of any release."""
+"""A node daemon that has never registered is of any release, and one that refuses the controller is as none."""
 
 import time
 from types import SimpleNamespace
@@ -8,7 +8,10 @@ import pytest
 from actors.net.agent import Course, Kind, Task
 from flurm.config import Config
 from flurm.net import rpc
+from protocol.constants import MessageType
+from protocol.errno import Errno
 from protocol.errors import DecodeError
+from protocol.messages import ReturnCode
 from protocol.versions import Version
 from tests.bridge.test_steps import a_job_of_two_nodes
 
@@ -22,3 +25,18 @@ def test_it_is_asked_in_the_next_version_whether_it_hangs_up_or_speaks_another_l
     asked = [course.go_on(each).version for each in (None, came, came)]
     assert asked == [Version.V22_05, Version.V23_02, Version.V24_11]
     assert course.go_on(came) is None and not told[0].done
+
+
+@pytest.mark.parametrize("kind", [Kind.PING, Kind.REGISTER, Kind.TERMINATE])
+@pytest.mark.parametrize(
+    ("number", "hint"), [(Errno.ESLURM_USER_ID_MISSING, "SlurmUser"), (Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET, "key")]
+)
+def test_one_that_refuses_the_controller_has_not_answered(kind, number, hint):
+    """Or its node would stay idle, and be given one job after the other."""
+    cluster, _ = a_job_of_two_nodes()
+    env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=SimpleNamespace(launch_signer=None))
+    course = Course(Task(kind, "n1", 4711), 0, cluster, env, (told := []).append)
+    question = course.go_on()
+    while question is not None:
+        question = course.go_on(rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=number)))
+    assert (told[0].reached, told[0].done, hint in told[0].error) == (False, False, True)
