@@ -116,10 +116,12 @@ def test_bytes_behind_a_body_are_refused_and_named(version):
 @pytest.mark.parametrize("version", VERSIONS[-1:], ids=versions.name)
 def test_a_lie_costs_no_more_memory_than_the_bytes_are_worth(version):
     for number, body in samples(version):
-        decode_body(number, body, version)
+        told = [*itertools.islice(lies(number, body, version), 2, None, 7 if THOROUGH else 40)]
         body += bytes(2000)
+        for lie in told:  # codecs are made when they are first needed
+            outcome(number, lie + bytes(2000), version)
         tracemalloc.start()
-        for lie in itertools.islice(lies(number, body[:-2000], version), 2, None, 7 if THOROUGH else 40):
+        for lie in told:
             outcome(number, lie + bytes(2000), version)
         peak = tracemalloc.get_traced_memory()[1]
         tracemalloc.stop()
