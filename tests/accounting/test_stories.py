@@ -1,5 +1,7 @@
 """Slurm's commands print under FLURM what they print under slurmdbd and slurmctld."""
 
+from itertools import combinations
+
 import pytest
 
 from tests.accounting import story
@@ -33,8 +35,13 @@ def casts_of(name):
 
 
 def cases():
-    for case in ((name, release, cast) for name in NAMES for release in ALL_RELEASES for cast in casts_of(name)):
-        title = "-".join(map(str, case))
+    """The daily ones, and as many more as it takes for any two of story, release and cast to meet."""
+    left = {f"{n}-{r}-{c}": (n, r, c) for n in NAMES for r in ALL_RELEASES for c in casts_of(n)}
+    unmet = {pair for case in left.values() for pair in combinations(case, 2)}
+    while unmet:
+        title = max(left, key=lambda each: (each in DAILY, len(unmet.intersection(combinations(left[each], 2)))))
+        case = left.pop(title)
+        unmet -= {*combinations(case, 2)}
         yield pytest.param(*case, id=title, marks=[] if title in DAILY else [thorough_only])
 
 

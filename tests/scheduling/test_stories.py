@@ -33,8 +33,10 @@ def test_on_flurms_own_nodes(name, release):
 
 @thorough_only
 class TestOtherCasts:
-    @pytest.mark.parametrize("release", ["22.05", "24.11"])
-    @pytest.mark.parametrize("name", ["gang", "preempt_partitions", "qos_limits", "reserved_time", "suspend"])
+    @pytest.mark.parametrize(("name", "release"), [
+        ("gang", "22.05"), ("suspend", "24.11"), ("qos_limits", "22.05"), ("reserved_time", "24.11"),
+        ("preempt_partitions", "22.05"), ("preempt_partitions", "24.11"),
+    ])  # fmt: skip
     def test_with_real_slurmd_and_slurmdbd(self, name, release):
         check(name, release, story.REAL._replace(controller="flurm"))
 

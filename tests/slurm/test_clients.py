@@ -82,7 +82,7 @@ def played_with(release: str) -> pytest.MarkDecorator:
 
 
 def _is_daily(story: Story, release: str) -> bool:
-    """Stories of steps take long, and tests/steps plays them in all ways: here one release does for each daemon.
+    """Stories of steps take long, and tests/steps plays them with all releases: here one release does for each daemon.
     So it does, unless tests are thorough, for all others."""
     if len(story.nodes) == 1:
         if THOROUGH or not (story.belongs_to("22.05") and story.belongs_to("24.11")):

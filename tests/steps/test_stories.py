@@ -1,9 +1,10 @@
-"""The stories of steps in all ways: with the clients of each release, on flurmd and on that release's slurmd."""
+"""The stories of steps: on flurmd with the clients of each release, and on slurmd with the releases in turn."""
 
 from dataclasses import replace
 
 import pytest
 
+from tests.slurm.cluster import ALL_RELEASES
 from tests.slurm.story import stories
 from tests.slurm.test_clients import clusters, play  # noqa: F401 a fixture
 from tests.thorough import thorough_only
@@ -18,11 +19,23 @@ IN_THE_NODES_WORDS = (
     "interactive-the_shell_is_on_the_first_node_and_takes_nothing",
 )
 """These show what slurmd 26.05 words otherwise than its elders, and than flurmd (docs/flurmd.md)."""
+ON_EVERY_SLURMD = ("stepmgr-steps_run_as_ever", "attended-in_a_terminal")
+"""Here slurmd does much by itself, and not the same in each release."""
+OF_STEPS = [story for story in stories() if len(story.nodes) > 1]
 
 
-def on(release, daemon, but=()):
-    chosen = [story for story in stories() if story.belongs_to(release) and len(story.nodes) > 1]
-    chosen = [story for story in chosen if story.name not in but]
+def releases(story, daemon):
+    """Those with which a story is played on a node daemon."""
+    own = [each for each in ALL_RELEASES if story.belongs_to(each)]
+    if story.name in IN_THE_NODES_WORDS:
+        return ["26.05"] if daemon == "slurmd" else [each for each in own if each != "26.05"]
+    if daemon == "flurmd" or story.name in ON_EVERY_SLURMD:
+        return own
+    return [own[OF_STEPS.index(story) % len(own)]]
+
+
+def on(release, daemon):
+    chosen = [story for story in OF_STEPS if release in releases(story, daemon)]
     return pytest.mark.parametrize("story", [pytest.param(replace(s, nodes=(daemon,)), id=s.name) for s in chosen])
 
 
@@ -53,7 +66,7 @@ class TestNewClientsOnSlurmd:
 
 
 class TestNewestClientsOnFlurmd:
-    @on("26.05", "flurmd", but=IN_THE_NODES_WORDS)
+    @on("26.05", "flurmd")
     def test_as_under_slurmctld(self, story, clusters):  # noqa: F811
         play("26.05", story, clusters)
 
