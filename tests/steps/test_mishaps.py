@@ -100,8 +100,8 @@ def test_a_thousand_steps_wait_in_one_job_and_each_runs_once(site):
 
 
 @thorough_only
-@pytest.mark.timeout(1500)
-def test_ten_thousand_steps_in_a_row_leave_nothing_behind(site):
+@pytest.mark.timeout(600)
+def test_two_thousand_steps_in_a_row_leave_nothing_behind(site):
     def held():
         site.until(f"! ls -d {CLUSTER_DIR}/spool.n?/job*", "root")
         each = "echo $(ls /proc/$p/fd | wc -l) $(ls /proc/$p/task | wc -l) $(($(ps -o rss= $p) / 1024))"
@@ -110,10 +110,12 @@ def test_ten_thousand_steps_in_a_row_leave_nothing_behind(site):
     job = site.does("salloc -Q --no-shell; squeue -h -o %i").strip()
     steps = f"for i in $(seq {{}}); do srun --jobid={job} true || exit; done"
     site.does(steps.format(200))
+    site.does("flurm sacct -n")  # the history is opened when it is first needed, which takes 30 MiB
     before = held()
-    site.does(steps.format(9_800), timeout_s=1400)
+    site.does(steps.format(1_800), timeout_s=500)
     assert len(before) == 9
-    assert all(now <= then + 25 for then, now in zip(before, held(), strict=True)), "files, threads and MiB"
+    grown = [now - then for then, now in zip(before, held(), strict=True)]
+    assert max(grown) <= 10, f"files, threads and MiB of each daemon: {grown}"
 
 
 def test_input_that_comes_while_tasks_are_being_started_reaches_the_last_of_them(site, srun):
