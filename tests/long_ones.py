@@ -14,7 +14,12 @@ PORTIONS = {
     "sim/test_tree.py": 1,
     "steps/test_stories.py": 1000,
     "resources/test_machine.py": 1,
-    "steps/test_mishaps.py": 1000,
+    "steps/test_mishaps.py": 5,
+    "federation/test_stories.py": 1,
+    "faults/test_rolling.py": 1000,
+    "scheduling/test_three.py": 1,
+    "accounting/test_three.py": 1,
+    "fuzz/test_fuzz.py": 1000,
     "sim/test_raising.py": 1000,
     "scheduling/test_stories.py": 3,
     "sim/test_always_raising.py": 1000,
@@ -25,6 +30,14 @@ PORTIONS = {
     "slurm/test_drop_in.py": 1000,
     "first_minute/test_readme.py": 1,
     "resources/test_stories.py": 3,
+    "resources/test_properties.py": 1,
+    "accounting/test_daemon.py": 3,
+    "client/test_typed_commands.py": 1,
+    "protocol/test_round_trips.py": 500,
+    "clusters/test_stories.py": 1,
+    "power/test_beside_slurm.py": 1,
+    "plugins/test_beside_slurm.py": 1,
+    "buffers/test_beside_slurm.py": 1,
 }
 """How many tests of a file or class go together; none may need another. Those that compute and those that wait take
 turns, so that the processors have work."""
