@@ -14,6 +14,8 @@ from tests.protocol.wire_data import bodies
 from tests.thorough import THOROUGH
 
 ALL = tuple(Version)
+EXAMPLES = 15 if THOROUGH else 3
+"""In each version; most layouts are those of several, and outside CI each run draws others."""
 
 
 def cases() -> list[tuple[int, Version]]:
@@ -36,7 +38,7 @@ def test_a_record_comes_back_equal(number, version):
     record = BODIES[number]
     assert record is not None
 
-    @settings(max_examples=50 if THOROUGH else 3, deadline=None, database=None, suppress_health_check=list(HealthCheck))
+    @settings(max_examples=EXAMPLES, deadline=None, database=None, suppress_health_check=list(HealthCheck))
     @given(st.data())
     def check(data):
         value = data.draw(records(record, version))

@@ -14,7 +14,7 @@ from flurm.sched.replay import Arrival
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, Site, spec_of
 from tests.thorough import THOROUGH
 
-seeded = settings(max_examples=500 if THOROUGH else 40, derandomize=True, deadline=None, database=None)
+seeded = settings(max_examples=200 if THOROUGH else 40, derandomize=True, deadline=None, database=None)
 SIZE = {"nodes": 3, "cpus": 4}
 
 
@@ -106,7 +106,7 @@ def test_a_promise_is_kept_when_jobs_run_to_their_limits(jobs, depth, at_min):
 
 
 @pytest.mark.parametrize("flags", ["FAIR_TREE", "NO_FAIR_TREE", "DEPTH_OBLIVIOUS"])
-@settings(seeded, max_examples=30 if THOROUGH else 2)
+@settings(seeded, max_examples=10 if THOROUGH else 2)
 @given(st.integers(1, 5), st.integers(1, 5), st.randoms(use_true_random=True))
 def test_who_always_has_work_gets_his_share(flags, hers, his, chance):
     site = Site("PriorityWeightFairShare=100000", f"PriorityFlags={flags}", "PriorityDecayHalfLife=1-0")

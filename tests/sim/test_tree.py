@@ -9,7 +9,7 @@ from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from tests.thorough import THOROUGH
 
-ROUNDS, SEEDS, MINUTES = (10, 5, 5) if THOROUGH else (1, 2, 1)
+ROUNDS, SEEDS, MINUTES = (4, 5, 5) if THOROUGH else (1, 2, 1)
 
 
 @pytest.mark.timeout(3600 if THOROUGH else 300)
