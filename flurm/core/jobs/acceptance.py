@@ -16,7 +16,9 @@ from flurm.core.policy.terms import terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.jobs import JobSpec
 from flurm.core.records.ties import ID_BITS, origin_of
+from flurm.core.reservations import access
 
 
 def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
@@ -163,10 +165,26 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             found = placement.misfit(cluster, wanted, terms.relaxed(cluster.partitions[name]))
         if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
             return Rejected(limit)
+        if found is None and spec.reservation:
+            found = _misfit_in_reservations(cluster, spec, name)
         refusals.append(_refusal_of(found, command.strict, enforced=enforced != "NO"))
     if any(each is None or (held and each.code in _MAY_CHANGE) for each in refusals):
         return None
     return refusals[0]
+
+
+def _misfit_in_reservations(cluster: Cluster, spec: JobSpec, name: str) -> placement.Misfit | None:
+    """Of a job that fits its partition, but has to make do with the nodes of one of its reservations."""
+    partition = terms_of(cluster, spec, name).relaxed(cluster.partitions[name])
+    wanted, layout = placement.wanted_of(spec), placement.Layout(cluster)
+    required, holds_required = placement.demand_of(cluster, wanted, partition).required, False
+    for each in map(cluster.reservations.__getitem__, access.names_in(spec)):
+        nodes = -1 if each.has("FLEX", "ANY_NODES") else access.nodes_of(cluster, each)
+        if placement.misfit(cluster, wanted, partition.with_(node_mask=partition.node_mask & nodes), layout) is None:
+            return None
+        holds_required |= not required & ~nodes
+    text = None if holds_required else "Problem using reservation"
+    return placement.Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=text)
 
 
 _REFUSED_AS: dict[Reason | None, Refusal] = {
