@@ -16,8 +16,8 @@ from flurm.core.records.steps import StepSpec
 from flurm.core.records.used import Gauge, Used
 from flurm.sched.admission import admitted
 from protocol import messages as w
+from protocol.constants import NO_VAL, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
-from protocol.constants import JobStateFlag
 from protocol.versions import NEWEST
 from tests.accounting.ledger import ANN, BEN, Ledger
 
@@ -72,6 +72,19 @@ def test_a_job_on_one_node_has_the_energy_of_its_script(ledger):
 def test_the_history_says_where_the_output_is_also_of_a_job_that_named_no_file(ledger, asked, told):
     ledger.submit(digest="script", work_dir="/work", **asked)
     assert ledger.sacct()[0].std_out == told
+
+
+def test_the_rest_of_an_array_is_told_to_wait_for_its_throttle(ledger):
+    ledger.submit(user=ANN, array="1-5%1")
+    ledger.schedule()
+    assert [each.state_reason_prev for each in ledger.sacct() if each.array_task_str] == [JobReason.ARRAY_TASK_LIMIT]
+
+
+def test_a_job_without_a_time_limit_has_its_partitions_from_its_start_on(ledger):
+    ledger.submit(user=ANN)
+    assert [each.timelimit for each in ledger.sacct()] == [NO_VAL]
+    ledger.schedule()
+    assert [each.timelimit for each in ledger.sacct()] == [60]
 
 
 def test_runs_of_one_second_are_records_of_their_own(ledger):

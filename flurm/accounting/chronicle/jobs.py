@@ -22,16 +22,18 @@ from flurm.core.commands import (
     UpdateNode,
 )
 from flurm.core.jobs.accounts import association_of
+from flurm.core.jobs.arrays import running_tasks
 from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, Script
 from flurm.core.records.letters import Signal
+from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
-from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobStateFlag
+from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
 from protocol.hostlist import fold
@@ -148,7 +150,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         std_out=script.std_out or _usual_output(job),
         submit_line=script.submit_line,
         submit_time=queued_s,
-        timelimit=shown.time_limit_min(job, partition),
+        timelimit=_time_limit(job, partition),
         tres_req_str=written(tres.asked_for(cluster, spec, job.partition, (cpus, memory_mib))),
         uid=spec.user_id,
         wckey=spec.wckey,
@@ -161,9 +163,15 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         told.resv_id, told.resv_req = reservation.id, spec.reservation
     if job.parts:
         told.het_job_id, told.het_job_offset = job.parts[0], job.parts.index(job.id)
-    _tell_array(told, job)
+    _tell_array(told, cluster, job)
     _tell_allocation(told, cluster, job)
     return told
+
+
+def _time_limit(job: Job, partition: Partition | None) -> int:
+    """NO_VAL, which sacct shows as Partition_Limit, where nothing but MaxTime will say it when the job starts."""
+    limits = job.time_limit_min, job.spec.time_limit_min, partition.default_time_min if partition else None
+    return next((each for each in limits if each is not None), NO_VAL)
 
 
 def _usual_output(job: Job) -> str | None:
@@ -182,12 +190,14 @@ def written(amounts: tres.Amounts) -> str:
     return ",".join([f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key != MEMORY)])
 
 
-def _tell_array(told: DbdJobStart, job: Job) -> None:
+def _tell_array(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if (array := job.array) is not None:
         told.array_job_id, told.array_max_tasks = array.job_id, array.max_running
         told.array_task_id = NO_VAL if array.task_id is None else array.task_id
         if array.task_id is None:
             told.array_task_str, told.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()
+            if job.is_pending and 0 < array.max_running <= running_tasks(cluster, array.job_id):
+                told.state_reason_prev = int(JobReason.ARRAY_TASK_LIMIT)
 
 
 def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
