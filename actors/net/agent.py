@@ -50,6 +50,9 @@ __all__ = [
 
 SHUTDOWN_THREADS = 16
 TERMINATE_AGAIN_S = 30.0
+REVOKED_TRIES = 8
+"""A minute's worth. slurmd refuses a launch that seems older than the job's last end there: for a second, or for as
+long as the clocks were set back."""
 _UNKNOWN = (OLDEST, Version.V23_02, Version.V24_11)
 """A daemon hangs up on versions that it does not know; each release from 22.05 on knows one of these."""
 _REFUSALS: dict[int, str] = {
@@ -196,7 +199,8 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     answer = yield from _call(node, MessageType.REQUEST_BATCH_JOB_LAUNCH, record, env)
     verdict = launch.verdict_of(answer.msg_type, answer.body)
     now_s = _now_s(env)
-    if verdict.retry:
+    is_revoked = getattr(answer.body, "return_code", None) == Errno.ESLURMD_CREDENTIAL_REVOKED
+    if verdict.retry and not (is_revoked and attempt >= REVOKED_TRIES):
         return Sent(task, attempt, reached=True, done=False, error=verdict.error or "busy")
     drained = node.name if verdict.drains else None
     done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)

@@ -89,6 +89,8 @@ class Terminate(msgspec.Struct, frozen=True):
     started_s: int = 0
     restart_count: int = 0
     uid: int = 0
+    next_run: int | None = None
+    """The restart count from which on the job's runs are not meant; None where the controller does not say."""
 
     @property
     def end(self) -> tuple[int, ...]:

@@ -251,22 +251,26 @@ def _terminate(exchange: Exchange, system: NodeSystem) -> Response:
     if msg_type in REASONS and record.step_id.step_id < BATCH_STEP:
         system.call(m.STEPS, m.EndStep(record.step_id.job_id, record.step_id.step_id, grace_s, reason), CALL_TIMEOUT_S)
         return code(0)
-    request = _with_epilog(m.Terminate(record.step_id.job_id, grace_s, reason, record.time), exchange, system)
+    request = _with_credential(m.Terminate(record.step_id.job_id, grace_s, reason, record.time), exchange, system)
     system.env.displays.close(request.job_id)
     fate = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return code(Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE if fate is m.Fate.GONE else 0)
 
 
-def _with_epilog(request: m.Terminate, exchange: Exchange, system: NodeSystem) -> m.Terminate:
-    """What the epilog is told comes with the order to end the job, in its credential; an order without is all that an
-    unknown job gets."""
+def _with_credential(request: m.Terminate, exchange: Exchange, system: NodeSystem) -> m.Terminate:
+    """Which run ends and what the epilog is told come with the order to end the job, in its credential; an order
+    without is all that an unknown job gets. A job that is back in the queue has the count of its next run already."""
     record: KillJob = exchange.record
     settings = system.env.settings
-    if not record.has_slurm_cred or not settings.programs.epilog:
+    if not record.has_slurm_cred:
         return request
     job_id = record.step_id.job_id
     credential = _proven(record.slurm_cred, job_id, exchange, exchange.frame.version, system)
     if credential is None:
+        return request
+    is_requeued = record.job_state & JOB_STATE_BASE == JobState.PENDING
+    request = msgspec.structs.replace(request, next_run=credential.job_restart_cnt + (not is_requeued))
+    if not settings.programs.epilog:
         return request
     facts = from_wire.job_facts(
         credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,

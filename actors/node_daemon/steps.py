@@ -68,7 +68,7 @@ log = structlog.get_logger(__name__)
 
 class State(msgspec.Struct):
     """All jobs; `over` remembers steps that the spool has forgotten, with their job's start, and `revoked` when a job
-    was last told to end."""
+    was last told to end, and which of its runs is the first that may still come."""
 
     launcher: Launcher
     around: Around
@@ -76,7 +76,7 @@ class State(msgspec.Struct):
     untold: Untold
     jobs: dict[int, Job] = msgspec.field(default_factory=dict)
     over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
-    revoked: OrderedDict[int, int] = msgspec.field(default_factory=OrderedDict)
+    revoked: OrderedDict[int, tuple[int, int | None]] = msgspec.field(default_factory=OrderedDict)
 
 
 class Steps(GenServer[NodeEnvironment]):
@@ -208,7 +208,7 @@ class Steps(GenServer[NodeEnvironment]):
         if spec.key in state.over:
             log.info("launch of a job that is over here", job=spec.job_id)
             return repeated
-        if request.allocated_s <= state.revoked.get(spec.job_id, 0):
+        if request.allocated_s <= _revoked_s(spec.job_id, spec.restart_count, state):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
         if _overtakes_an_end(request, state.jobs.get(spec.job_id)):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
@@ -287,7 +287,7 @@ class Steps(GenServer[NodeEnvironment]):
         state.around.prepare((key.job_id, key.restart_count), prolog)
 
     def _prepare(self, request: m.Prepare, state: State) -> int:
-        revoked_s = state.revoked.get(request.job_id, 0)
+        revoked_s = _revoked_s(request.job_id, request.restart_count, state)
         if request.allocated_s < revoked_s or (request.extern and request.allocated_s == revoked_s):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
         state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
@@ -328,7 +328,7 @@ class Steps(GenServer[NodeEnvironment]):
             self._conclude(ran.job_id, state)
 
     def _terminate(self, request: m.Terminate, state: State) -> m.Fate:
-        _remember(state.revoked, request.job_id, request.decided_s)
+        _remember(state.revoked, request.job_id, (request.decided_s, request.next_run))
         job = state.jobs.get(request.job_id)
         if job is None:
             state.launcher.release(request.job_id)
@@ -461,6 +461,12 @@ class Steps(GenServer[NodeEnvironment]):
     def _is_old(self, job_id: int, state: State) -> bool:
         marks = Path(state.settings.spool_dir).glob(f"job{job_id:05d}.*/{REPORTED}")
         return all(mark.stat().st_mtime < time.time() - FORGET_AFTER_S for mark in marks)
+
+
+def _revoked_s(job_id: int, restart_count: int, state: State) -> int:
+    """Launches of this run are void that were made until then. A later run is told by its number: clocks go back."""
+    decided_s, next_run = state.revoked.get(job_id, (0, None))
+    return 0 if next_run is not None and restart_count >= next_run else decided_s
 
 
 def _forget_namesake(key: StepKey, start_s: int, state: State) -> None:

@@ -87,6 +87,16 @@ def test_a_launch_that_is_not_younger_than_the_end_of_the_job_is_refused(cluster
     assert not (cluster.work / "proof").exists()
 
 
+@pytest.mark.parametrize(("state", "told"), [(JobState.PENDING, 1), (JobState.FAILED, 0)])
+def test_a_job_runs_again_after_the_clocks_were_set_back_and_its_last_run_does_not(cluster, state, told):
+    order = kill(7, state, ago_s=-3600)
+    order.has_slurm_cred, order.slurm_cred = 1, launch(7, "", "/", USER.pw_uid, USER.pw_gid, restarts=told).cred
+    cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, order)
+    assert cluster.launch(7, "exit 1") == Errno.ESLURMD_CREDENTIAL_REVOKED
+    assert cluster.launch(7, "exit 2", restarts=1) == 0
+    assert cluster.ended(7).job_rc == 2 << 8
+
+
 def test_a_job_that_is_over_is_said_to_be_gone(cluster):
     cluster.launch(7, "true")
     cluster.ended(7)
