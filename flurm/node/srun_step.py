@@ -52,7 +52,7 @@ class SrunStep(StepManager):
     def __init__(self, plan: dict[str, Any], directory: Path, channel: socket.socket | None) -> None:
         super().__init__(plan, directory, channel)
         self.srun = plan["srun"]
-        self.streams = Streams(self.loop, self._srun_is_lost, whole_lines=not self.srun["is_unbuffered"])
+        self.streams = Streams(self.loop, self._srun_is_lost, plan["uid"], whole_lines=not self.srun["is_unbuffered"])
         self.pmi = PmiServer(self.loop, self.srun["pmi"], self._give_up) if self.srun["pmi"] else None
         self.launch_rc = 0
         self.told: list[dict[str, Any]] = []

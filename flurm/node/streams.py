@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import os
 import select
+import sys
 from collections import deque
 from collections.abc import Callable
 from functools import partial
@@ -32,9 +33,10 @@ MOST_BEHIND = 1 << 23
 
 
 class Streams:
-    """The pipes of the tasks, and who reads and writes them. `lost` is called once srun is gone."""
+    """The pipes of a user's tasks, and who reads and writes them. `lost` is called once srun is gone."""
 
-    def __init__(self, loop: Loop, lost: Callable[[], None], *, whole_lines: bool = True) -> None:
+    def __init__(self, loop: Loop, lost: Callable[[], None], uid: int, *, whole_lines: bool = True) -> None:
+        self._uid = uid
         self.srun = Link(loop, self._take, self._watch)
         self._attached: list[Link] = []
         self._loop = loop
@@ -69,7 +71,7 @@ class Streams:
 
     def output(self, kind: PacketType, gtaskid: int, ltaskid: int) -> int:
         """A new pipe for what a task writes: its end of it, which this process closes once the task is there."""
-        reader, writer = os.pipe()
+        reader, writer = self._pipe()
         self.add_output(reader, kind, gtaskid, ltaskid)
         return writer
 
@@ -81,7 +83,7 @@ class Streams:
 
     def input(self, gtaskid: int) -> int:
         """A new pipe for what a task reads: its end of it."""
-        reader, writer = os.pipe()
+        reader, writer = self._pipe()
         self.add_input(writer, gtaskid)
         return reader
 
@@ -160,6 +162,13 @@ class Streams:
             self._close(handle, self._inputs)
         else:
             self._loop.watch(handle, select.POLLOUT if each.held else 0, partial(self._write, handle))
+
+    def _pipe(self) -> tuple[int, int]:
+        """One of the user's, or his tasks could not open /dev/stdin, /dev/stdout and /dev/stderr."""
+        reader, writer = os.pipe()
+        if os.getuid() == 0 and sys.platform == "linux":
+            os.fchown(reader, self._uid, -1)
+        return reader, writer
 
     def _read(self, handle: int, events: int) -> None:
         try:

@@ -65,6 +65,13 @@ def test_srun_hears_what_its_tasks_say_and_how_they_end(cluster, srun):
     assert (heard.step_id, heard.range_first, heard.range_last, heard.step_rc) == (srun.step, 0, 0, 3 << 8)
 
 
+def test_tasks_open_their_streams_by_name(cluster, srun):
+    assert ask(cluster, srun.request("sh", "-ec", ": < /dev/stdin; echo a > /dev/stdout; echo b > /dev/stderr")) == 0
+    srun.connect()
+    srun.launched()
+    assert srun.output() == {PacketType.STDOUT: b"a\na\n", PacketType.STDERR: b"b\nb\n"}
+
+
 def test_a_credential_that_no_controller_has_signed_starts_nothing(cluster, srun):
     """munged signs whatever a user gives it, in that user's name."""
     forged = srun.sign(Signer(cluster.signer.key, USER.pw_uid, USER.pw_gid), USER.pw_uid)
