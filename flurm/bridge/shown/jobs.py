@@ -286,6 +286,8 @@ def reason_number(job: Job, version: int) -> int:
 
 def _show_state(info: JobInfo, job: Job, version: int) -> None:
     info.job_state = int(job.state) | int(job.flags)
+    if job.pause.by_signal and job.state is JobState.RUNNING:
+        info.job_state |= int(JobStateFlag.STOPPED)
     info.state_reason = reason_number(job, version)
     info.state_desc = (
         None if job.reason is Reason.LIMIT and info.state_reason != REASONS[job.reason] else job.reason_text

@@ -26,6 +26,8 @@ from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import put
 
 SIGKILL = 9
+_STOPS = {19: True, 18: False}
+"""SIGSTOP and SIGCONT, by their numbers on the wire."""
 NICEST = 0x7FFFFFFD
 
 _PENDING_ONLY = frozenset(
@@ -327,6 +329,9 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         whole_job=command.whole_job,
         steps_only=command.steps_only,
     )
+    if command.signal in _STOPS and cluster.machine_version >= 2:
+        job = job.with_(pause=job.pause.with_(by_signal=_STOPS[command.signal]))
+        cluster = put(cluster, job).with_(jobs_changed_s=command.now_s)
     return Outcome(cluster, effects=(signal,))
 
 

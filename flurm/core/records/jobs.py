@@ -275,7 +275,7 @@ class Allocation(Record, frozen=True):
 
 
 class Pause(Record, frozen=True):
-    """Of a run that has been suspended (`flurm.core.jobs.suspension`)."""
+    """Of a run that has been suspended (`flurm.core.jobs.suspension`), or stopped."""
 
     since_s: int = 0
     """When it last stopped or went on."""
@@ -286,6 +286,8 @@ class Pause(Record, frozen=True):
     """How often it has stopped or gone on."""
     untold: tuple[str, ...] = ()
     """Nodes that may not know of the last time."""
+    by_signal: bool = False
+    """It has had a SIGSTOP and no SIGCONT since. For all but clients it runs."""
 
 
 NO_PAUSE = Pause()
