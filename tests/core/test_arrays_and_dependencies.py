@@ -13,7 +13,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.record import UNLIMITED
-from tests.core.world import World, code
+from tests.core.world import World, code, conditions_of
 
 
 def test_tasks_are_split_off_and_the_last_one_keeps_the_arrays_id():
@@ -311,3 +311,15 @@ def test_a_dependency_that_has_failed_does_not_come_true_once_the_job_is_forgott
     world.kill(world.submit(hold=True))
     assert world.job(waiting).reason is Reason.DEPENDENCY_NEVER_SATISFIED
     assert world.schedule() == []
+
+
+def test_one_question_mark_makes_any_of_all_conditions_enough():
+    assert conditions_of("afterok:1,afterok:2?singleton") == conditions_of("afterok:1?afterok:2?singleton") != ()
+
+
+def test_minutes_behind_another_kind_than_after_are_taken_and_delay_nothing():
+    world = World()
+    first = world.start()
+    second = world.submit(dependency=f"afterok:{first}+5")
+    world.end(first)
+    assert world.schedule() == [second]

@@ -32,7 +32,8 @@ _AS_SHOWN = re.compile(rf"\((?:{UNFULFILLED}|{FULFILLED}|{FAILED})\)")
 def parse(text: str) -> tuple[Dependency, ...] | None:
     """Read `afterok:1:2_3,after:4+5?singleton`, before there is a command; None where it is not one.
 
-    A job alone means afterany, and only such ones may follow it. What clients show may be given back as it is.
+    A job alone means afterany, and only such ones may follow it. One `?` makes all commas mean the same, and minutes
+    count for `after` alone, as in Slurm. What clients show may be given back as it is.
     """
     spelt = _task_by_task(_AS_SHOWN.sub("", text))
     return None if spelt is None else _parse(spelt)
@@ -52,8 +53,6 @@ def _task_by_task(text: str) -> str | None:
 
 def _parse(text: str) -> tuple[Dependency, ...] | None:
     any_of = "?" in text
-    if any_of and "," in text:
-        return None
     found: dict[Dependency, None] = {}
     alone = False
     for part in re.split(r"[,?]", text):
@@ -78,7 +77,7 @@ def _parse(text: str) -> tuple[Dependency, ...] | None:
 
 def _parse_job(kind: str, text: str, any_of: bool) -> Dependency | None:
     matched = _JOB.fullmatch(text)
-    if matched is None or (matched[3] and kind != "after"):
+    if matched is None:
         return None
     task = matched[2]
     return Dependency(
