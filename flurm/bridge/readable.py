@@ -4,8 +4,8 @@ The log, other controllers and every client hold Unicode only, and programs, pat
 A program in C reads no further than to the first one; so nothing else may either, or a hook would judge another name
 than the one that counts.
 
-Paths and arguments of a job have to come back byte for byte, UTF-8 or not: in them a character of Unicode's last
-private plane stands in for each stray byte, until `as_given` takes it back.
+A job's paths, arguments and name have to come back byte for byte, UTF-8 or not: a character of Unicode's last private
+plane stands in for each stray byte, until `as_given` takes it back.
 """
 
 from __future__ import annotations
@@ -16,7 +16,6 @@ from functools import cache
 from itertools import compress, repeat
 from typing import Any, TypeVar
 
-from protocol.messages import JobDescription
 from protocol.native import core
 from protocol.schema import Record
 
@@ -26,7 +25,6 @@ _Text = TypeVar("_Text", str, str | None)
 
 _KEPT_AS_BYTES = frozenset({"script", "environment"})
 """What these hold is the user's own and goes to his job byte for byte."""
-_PATHS = ("work_dir", "std_in", "std_out", "std_err", "container", "argv")
 _STAND_INS = {0xDC00 + byte: 0x10FE00 + byte for byte in range(0x80, 0x100)}
 _STRAY_BYTES = {stand_in: byte for byte, stand_in in _STAND_INS.items()}
 
@@ -34,12 +32,11 @@ _STRAY_BYTES = {stand_in: byte for byte, stand_in in _STAND_INS.items()}
 def make_readable(record: Record) -> None:
     """Replace what is no such text in a request."""
     if core is None or not core.is_plain(record, Record):
-        _keep_paths(record)
         change_texts(record, _text)
 
 
 def as_given(text: _Text) -> _Text:
-    """A path or an argument of a job with the bytes that it came with."""
+    """A text with the bytes that it came with."""
     return text if text is None or text.isascii() else text.translate(_STRAY_BYTES)
 
 
@@ -51,14 +48,6 @@ def change_texts(record: Record, change: Callable[[str], str]) -> None:
         found = change(value) if type(value) is str else _changed(value, change)
         if found is not value:
             setattr(record, name, found)
-
-
-def _keep_paths(record: Record) -> None:
-    """Of a job, or of the parts of one."""
-    for job in (record,) if isinstance(record, JobDescription) else getattr(record, "job_req_list", ()):
-        for name in _PATHS:
-            if value := getattr(job, name):
-                setattr(job, name, _changed(value, lambda text: text.translate(_STAND_INS)))
 
 
 def _changed(value: Any, change: Callable[[str], str]) -> Any:
@@ -83,4 +72,4 @@ def _no_numbers(kind: type[Record]) -> tuple[str, ...]:
 def _text(text: str) -> str:
     if "\0" in text:
         text = text[: text.index("\0")]
-    return text if text.isascii() else text.encode("utf-8", "surrogateescape").decode("utf-8", "replace")
+    return text if text.isascii() else text.translate(_STAND_INS)

@@ -11,6 +11,7 @@ from immutables import Map
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
+from flurm.bridge.readable import make_readable
 from flurm.bridge.shown import kept as kept_forms
 from flurm.bridge.shown import moulds
 from flurm.bridge.shown.jobs import in_listing_order, is_hidden, job_info
@@ -27,7 +28,7 @@ from flurm.core.records.ties import Tie
 from protocol.codec import pack
 from protocol.constants import MessageType, ShowFlag
 from protocol.errors import EncodeError
-from protocol.messages import JobInfoRequest, ReturnCode, UserJobsRequest
+from protocol.messages import JobDescription, JobInfoRequest, ReturnCode, UserJobsRequest
 from protocol.versions import NEWEST, Version
 from tests.bridge import sent, twin
 from tests.bridge.sent import ALICE, BOB, NOW_S, ROOT, ask
@@ -229,3 +230,10 @@ def test_a_client_hears_of_a_change_that_was_asked_for_before_its_listing_and_co
     count, told_s = struct.unpack_from(">Iq", body)
     assert count == 2
     assert ask(MessageType.REQUEST_JOB_INFO, JobInfoRequest(last_update=told_s), after)[1] == ReturnCode(1900)
+
+
+def test_a_name_and_a_folder_that_are_no_utf8_are_listed_as_they_came():
+    make_readable(record := JobDescription(name="caf\udce9", work_dir="/gr\udcfcn"))
+    job = Job(1, twin.SPEC, Script(name=record.name, work_dir=record.work_dir))
+    (form,) = moulds.Moulds(NEWEST, 0).forms(sent.cluster(), NAMES, [job])
+    assert b"caf\xe9\0" in form and b"/gr\xfcn\0" in form

@@ -93,7 +93,7 @@ def test_a_name_that_is_no_text_does_not_keep_the_command_out_of_the_log():
     record = description(name="b\udce4d", argv=["a", "\udcff"], comment="gr\u00fcn", work_dir="/\udcff")
     make_readable(record)
     script = decode(encode(submitted(record))).script
-    assert (script.name, script.argv, script.comment) == ("b\ufffdd", ("a", "\U0010feff"), "gr\u00fcn")
+    assert (script.name, script.argv, script.comment) == ("b\U0010fee4d", ("a", "\U0010feff"), "gr\u00fcn")
 
 
 def test_an_array_and_its_throttle_are_read_before_there_is_a_command():

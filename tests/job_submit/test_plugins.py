@@ -73,7 +73,7 @@ def test_what_a_lua_script_writes_can_go_into_the_log(tmp_path):
         job_desc.comment = "gr\\252n"
         return slurm.SUCCESS""")
     assert site.look(name="a").code == 0
-    assert site.record.comment == "gr\ufffdn"
+    assert site.record.comment == "gr\U0010fefcn"
 
 
 @pytest.mark.parametrize("body,code", [

@@ -208,7 +208,7 @@ def test_no_two_credentials_are_alike():
     assert len({munge.serial_of(munge.seal(KEY, b"", uid=0, gid=0, now_s=0)) for _ in range(100)}) == 100
 
 
-@pytest.mark.parametrize(("text", "readable"), [("a\0b", "a"), ("\udcff", "\ufffd"), ("é", "é")])
+@pytest.mark.parametrize(("text", "readable"), [("a\0b", "a"), ("\udcff", "\U0010feff"), ("é", "é")])
 def test_an_odd_text_is_noticed_at_any_depth(text, readable):
     assert core.is_plain(JobInfoResponse(jobs=[JobInfo(name="plain", gres_detail_str=["text"])]), Record)
     make_readable(listing := JobInfoResponse(jobs=[JobInfo(gres_detail_str=["plain", text])]))

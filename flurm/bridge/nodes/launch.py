@@ -230,10 +230,10 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
         ]
     given = {item.partition("=")[0] for item in items}
     if "SLURM_JOB_NAME" not in given:
-        items.append(f"SLURM_JOB_NAME={job.script.name}")
+        items.append(f"SLURM_JOB_NAME={as_given(job.script.name)}")
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
-    if job.spec.ntasks_per_node and job.spec.num_tasks and "SLURM_NTASKS" not in given:
+    if (job.spec.ntasks_per_node or job.parts) and job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={job.spec.num_tasks}", f"SLURM_NPROCS={job.spec.num_tasks}"]
     return items
 

@@ -12,6 +12,7 @@ from functools import cache
 from operator import attrgetter
 from typing import Any, TypeVar
 
+from flurm.bridge.readable import as_given
 from flurm.bridge.shown import jobs as plain
 from flurm.bridge.shown.jobs import Alike, UserName
 from flurm.core.jobs.dependencies import describe
@@ -130,7 +131,7 @@ class Moulds:
     def _press(self, cluster: Cluster, job: Job, mould: _Mould) -> Blank:
         script, _, texts, _ = mould.last
         if script != job.script:
-            texts = self._stencil.forms("script", plain.of_script(job.script, self._version))
+            texts = self._stencil.forms("script", _as_given(plain.of_script(job.script, self._version)))
         where = self._where(job) if job.allocation or job.node_names else job.planned_nodes
         place = self._places.get(where) or self._place(cluster, job, where)
         awaited = (TEXT[describe(job.dependencies)],) if job.dependencies else _NO_DEPENDENCY
@@ -158,6 +159,11 @@ class Moulds:
 def _stencil(version: int, *, is_federated: bool = False) -> Stencil:
     """Both have the same holes, so what one has cut fits the other."""
     return Stencil(JobInfo, version, _SETS, _NUMBERS, {"has_accrue_time": True, "has_fed_origin_str": is_federated})
+
+
+def _as_given(texts: tuple[str | None, ...]) -> tuple[str | None, ...]:
+    """Clients compare names and open paths byte for byte."""
+    return texts if "".join(filter(None, texts)).isascii() else tuple(map(as_given, texts))
 
 
 def _kept(table: dict[Any, T], key: object, value: T) -> T:

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any
 
+from flurm.bridge.readable import make_readable
 from flurm.bridge.task_lists import task_ids
 from flurm.core.records.bits import bits_of
 from flurm.net.persistent import TurnedDown
@@ -38,6 +39,7 @@ def _named(text: str) -> wire.SelectedStep:
 
 
 def _listed(answer: wire.JobInfoResponse, jobs: Iterable[wire.JobInfo]) -> Result:
+    make_readable(answer)  # documents hold Unicode only
     return {"jobs": jobs, "last_backfill": answer.last_backfill, "last_update": answer.last_update}
 
 
