@@ -90,7 +90,7 @@ def step_group(plan: Mapping[str, Any]) -> StepGroup | None:
     job.limit_memory(allowed_mib(plan, "job_memory_mib"), swap_percent)
     job.write("pids.max", str(_most_processes()))
     group.limit_memory(allowed_mib(plan, "memory_mib"), swap_percent)
-    if group.limits_memory:
+    if group.limits_memory and plan.get("environment", {}).get("SLURM_OOM_KILL_STEP") == "1":
         group.write("memory.oom.group", "1")
     if plan["cpu_ids"]:
         group.write("cpuset.cpus", ",".join(map(str, plan["cpu_ids"])))

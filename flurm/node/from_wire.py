@@ -47,6 +47,8 @@ def launch_spec(
     identity = credential.id
     uid, gid = owner_of(credential)
     environment = tuple(present(message.environment))
+    if message.cred_version >= Version.V24_11:
+        environment += (f"SLURM_OOM_KILL_STEP={message.oom_kill_step:d}",)
     return LaunchSpec(
         job_id=message.job_id or credential.step_id.job_id,
         uid=uid,

@@ -13,6 +13,7 @@ from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
 from flurm.core.records.resources import Resources
+from flurm.node.from_wire import launch_spec
 from protocol.codec import decode_body, encode_body
 from protocol.constants import EXTERN_STEP, MessageType
 from protocol.errno import Errno
@@ -152,6 +153,19 @@ def test_a_script_is_told_how_its_output_is_opened_where_its_client_did_not(open
     job = job_of("22.05", "sbatch-plain", theirs.cred.credential, blobs)
     ours = launched(job.with_(spec=job.spec.with_(open_mode=open_mode)), blobs, 0x2600)
     assert [item for item in ours.environment if item.startswith("SLURM_OPEN_MODE=")] == told
+
+
+@pytest.mark.parametrize(("asked", "told"), [(None, 0), (0, 0), (1, 1)])
+def test_a_script_is_told_whether_its_steps_are_killed_whole_for_their_memory(asked, told):
+    theirs, blobs = sent("24.11", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
+    job = job_of("24.11", "sbatch-wrap", theirs.cred.credential, blobs)
+    record = launched(job.with_(spec=job.spec.with_(oom_kill_step=asked)), blobs, Version.V24_11)
+    assert launch_spec(record).environment[-1] == f"SLURM_OOM_KILL_STEP={told}"
+
+
+def test_the_script_of_a_heterogeneous_job_is_told_the_tasks_of_its_own_part():
+    job = Job(7, JobSpec(num_tasks=2), parts=(7, 8))
+    assert {"SLURM_NTASKS=2", "SLURM_NPROCS=2"} < {*launch._environment(job, Blobs())}
 
 
 def test_a_job_that_nobody_knows_is_aborted():

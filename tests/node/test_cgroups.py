@@ -87,6 +87,12 @@ def test_a_step_gets_a_group_with_its_limits(mount):
     assert written == {"memory.max": str(100 << 20), "memory.swap.max": "0", "cpuset.cpus": "0,2"}
 
 
+@pytest.mark.parametrize("told", ["0", "1"])
+def test_a_step_is_killed_with_one_of_its_processes_only_where_that_is_asked_for(mount, told):
+    group = cgroups.step_group(plan(mount, environment={"SLURM_OOM_KILL_STEP": told}))
+    assert (group.path / "memory.oom.group").exists() == (told == "1")
+
+
 def test_a_step_without_a_memory_limit_gets_a_group_that_does_not_limit_it(mount):
     group = cgroups.step_group(plan(mount, memory_mib=0))
     assert not group.limits_memory

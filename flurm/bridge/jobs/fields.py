@@ -140,6 +140,7 @@ FIELDS = (
     Field("requeue", "requeue", "requeue"),
     Field("immediate", "immediate"),
     Field("kill_on_node_fail", "kill_on_node_fail"),
+    Field("oom_kill_step", "oom_kill_step", "oom_kill_step", NO_VAL16),
     Field("wait_all_nodes", "wait_all_nodes"),
     Field("delay_boot_s", "delay_boot", "delay_boot"),
     Field("warn_signal", "warn_signal"),

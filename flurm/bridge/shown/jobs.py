@@ -183,7 +183,6 @@ def _form_of(
         info.start_protocol_ver = spec.protocol_version or version
         info.cronspec = spec.cronspec
         info.has_accrue_time = True
-        info.oom_kill_step = NO_VAL16
         info.req_node_inx = _node_request(cluster, spec.required_nodes)
         info.exc_node_inx = _node_request(cluster, spec.excluded_nodes)
         _show_request(info, cluster, job, partition, alike.sizes)

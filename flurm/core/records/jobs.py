@@ -163,6 +163,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """What the directives in `burst_buffer` ask of a pool, which may be nothing; None: the job gets no buffer."""
     memory_is_default: bool = False
     """Its user has named none: it gets what is usual in the partition that it runs in."""
+    oom_kill_step: int | None = None
+    """1: all of a step is killed with a process that is killed for its memory."""
 
     @property
     def cpus(self) -> int:
