@@ -81,3 +81,11 @@ def test_an_allocation_is_given_up_by_its_owner_alone_before_it_has_begun_as_wel
 
     assert given_up(BOB) == Rejected(Refusal.USER_ID_MISSING)
     assert isinstance(given_up(ALICE).command, c.KillJob)
+
+
+@pytest.mark.parametrize(("fields", "memory"), [({}, 0), ({"pn_min_memory": 300}, 300)])
+def test_an_allocation_is_told_the_memory_that_was_asked_for(fields, memory):
+    world = World()
+    job = world.do(asked(**fields).command).job_id
+    world.schedule()
+    assert told(world, job)[1].pn_min_memory == memory

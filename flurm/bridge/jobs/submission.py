@@ -24,7 +24,7 @@ from flurm.core.jobs.targets import parse_array
 from flurm.core.outcome import is_operator
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
-from protocol.constants import NO_VAL, JobFlag
+from protocol.constants import NO_VAL, NO_VAL64, JobFlag
 from protocol.messages import JobDescription, JobDescriptionList
 
 __all__ = ["MAX_SCRIPT_BYTES", "command_of", "in_parts", "request_of", "submit", "submit_het_job", "without_script"]
@@ -153,13 +153,19 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         submit_host=host_of_client(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
         spank_environment=tuple(item for item in record.spank_job_env if item is not None),
-        bit_flags=record.bitflags | _STEPMGR if context.config.enable_stepmgr else record.bitflags,
+        bit_flags=_bit_flags(record, context),
         kill_invalid_dependency=_kill_invalid_dependency(record.bitflags),
         response_host=record.resp_host,
         response_port=record.alloc_resp_port,
         protocol_version=context.version,
     ).with_(**asked_for)
     return spec, Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
+
+
+def _bit_flags(record: JobDescription, context: Context) -> int:
+    """The client's, and those that the controller adds: an allocation is told of memory that was asked for."""
+    flags = record.bitflags | _STEPMGR if context.config.enable_stepmgr else record.bitflags
+    return flags if record.pn_min_memory == NO_VAL64 else flags | int(JobFlag.MEM_SET)
 
 
 def mail_address(user: object, uid: int, context: Context) -> str:
