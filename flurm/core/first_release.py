@@ -63,7 +63,7 @@ def _array(text: str) -> targets.ArrayRequest:
     body, throttled, limit = text.strip().partition("%")
     items = body.removeprefix("[").removesuffix("]").split(",")
     was_read = all(map(str.strip, items)) and (not throttled or limit.rstrip("]").isdigit())
-    return (targets.parse_array(text) if was_read else None) or targets.ArrayRequest()
+    return ((targets.parse_array(text) if was_read else None) or targets.ArrayRequest()).with_(step=0)
 
 
 def _read_dependency(command: dict[str, Any], text: str | None) -> None:

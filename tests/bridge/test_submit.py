@@ -98,7 +98,7 @@ def test_a_name_that_is_no_text_does_not_keep_the_command_out_of_the_log():
 
 def test_an_array_and_its_throttle_are_read_before_there_is_a_command():
     command = submitted(sent("22.05", "sbatch-array", "REQUEST_SUBMIT_BATCH_JOB"))
-    assert command.array == ArrayRequest(0b1111, 2)
+    assert command.array == ArrayRequest(0b1111, 2, 1)
     assert command.spec.partitions == ("long",)
 
 

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from flurm.core.jobs.arrays import new_array
 from flurm.core.jobs.targets import MOST_TASKS, ArrayRequest, Target, describe, parse_array, parse_target
 from flurm.core.records.bits import bits_of
 
@@ -21,6 +22,7 @@ from flurm.core.records.bits import bits_of
         ("0-3%", [0, 1, 2, 3], 0),
         ("0-3%x", [0, 1, 2, 3], 0),
         ("0-3%2x", [0, 1, 2, 3], 2),
+        ("1-3%2,5", [1, 2, 3, 5], 2),
         ("[0-3]%2", [0, 1, 2, 3], 2),
         (" 1,,2,", [1, 2], 0),
     ],
@@ -101,3 +103,8 @@ def test_tasks_are_told_in_ranges():
 
 def test_a_request_without_tasks_is_an_empty_one():
     assert ArrayRequest().tasks == 0
+
+
+@pytest.mark.parametrize(("text", "step"), [("2,4,8", 1), ("1-9:4", 4), ("3,4,9-13:2%5", 2)])
+def test_the_step_of_an_array_is_the_one_that_was_written(text, step):
+    assert new_array(1, parse_array(text)).step == step

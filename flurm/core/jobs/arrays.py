@@ -43,7 +43,7 @@ def new_array(job_id: int, request: ArrayRequest) -> ArrayTask:
         count=tasks.bit_count(),
         lowest=lowest,
         highest=tasks.bit_length() - 1,
-        step=_lowest(others) - lowest if others else 1,
+        step=request.step or (_lowest(others) - lowest if others else 1),
     )
 
 

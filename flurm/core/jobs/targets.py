@@ -17,7 +17,7 @@ _MOST_NAMED = 64_000_000
 """So many a list may name, counting what it names twice."""
 
 _PART = re.compile(r"([0-9]{1,10})(?:-([0-9]{1,10})(?::([0-9]{1,10}))?)?")
-_LIMIT = re.compile(r"[0-9]{1,10}")
+_LIMIT, _STEP, _THROTTLE = re.compile(r"%([0-9]{1,10})"), re.compile(r":([0-9]{1,10})"), re.compile(r"%[^,]*")
 _TARGET = re.compile(r"\+?([0-9]{1,40})(?:_(\*|[0-9\[][^*]*)|\+([0-9]{1,4}))?")
 _HIGHEST_JOB_ID = 0xFFFFFFFF
 
@@ -27,6 +27,8 @@ class ArrayRequest(Record, frozen=True):
 
     tasks: Mask = EMPTY
     max_running: int = 0
+    step: int = 0
+    """What stands behind its first colon, else 1; 0 where that is not known."""
 
     def __post_init__(self) -> None:
         if type(self.tasks) is not Mask:
@@ -66,13 +68,13 @@ def together(targets: Iterable[Target]) -> list[Target]:
 def parse_array(text: str, max_array_size: int = MOST_TASKS) -> ArrayRequest | None:
     """Read a --array text; None where it is not one or a task id is too large.
 
-    As in Slurm the limit is a number after `%`, where there is one (`--array=1-9%$LIMIT`), and list items may be empty.
+    As in Slurm the limit is a number after `%`, where there is one (`--array=1-9%$LIMIT`), behind whichever item of the
+    list, and items may be empty.
     """
-    body, _, limit = text.lstrip().partition("%")
-    listed = filter(None, body.removeprefix("[").removesuffix("]").split(","))
+    most, step = _LIMIT.search(text), _STEP.search(text)
+    listed = filter(None, _THROTTLE.sub("", text).lstrip().removeprefix("[").removesuffix("]").split(","))
     tasks = parse_tasks(",".join(listed), max_array_size)
-    most = _LIMIT.match(limit)
-    return ArrayRequest(tasks, int(most[0]) if most else 0) if tasks else None
+    return ArrayRequest(tasks, int(most[1]) if most else 0, int(step[1]) if step else 1) if tasks else None
 
 
 def parse_target(text: str, max_array_size: int = MOST_TASKS) -> Target | None:
