@@ -207,3 +207,7 @@ def test_heterogeneous_jobs_are_not_to_be_had():
     record = sent("22.05", "sbatch-het", "REQUEST_SUBMIT_BATCH_HET_JOB")
     answer = ask(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, record, context())
     assert answer == Rejected(Refusal.NOT_SUPPORTED)
+
+
+def test_an_empty_gres_of_a_newer_client_asks_for_none():
+    assert submitted(description(tres_per_node="gres/")).spec.tres_per_node is None

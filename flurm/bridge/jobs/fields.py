@@ -219,6 +219,8 @@ def given(record: JobDescription) -> Changes:
         found["partitions"] = tuple(part for part in record.partition.split(",") if part)
     if record.pn_min_memory != NO_VAL64:
         found |= _memory(record.pn_min_memory)
+    if found.get("tres_per_node") == "gres/":  # --gres= as clients from 23.11 on send it
+        found["tres_per_node"] = None
     if found.get("max_nodes") == 0:
         found["max_nodes"] = None
     return found
