@@ -6,6 +6,7 @@ import os
 import re
 import signal as signals
 import sys
+from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator
 
 import msgspec
@@ -16,7 +17,10 @@ from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import job_id_text, on_node, ranges, task_ids
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import Argument, flag, parse, takes
+from flurm.client.squeue.arrays import narrowed
+from flurm.core.jobs.targets import parse_target
+from flurm.core.records.bits import bits_of
 from protocol.constants import JOB_STATE_END, NO_VAL, JobState, KillFlag, MessageType, ShowFlag, SpecialStep
 from protocol.errno import Errno
 from protocol.hostlist import expand
@@ -34,30 +38,30 @@ from protocol.messages import (
 __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
-    takes("account", "A"),
-    flag("batch", "b"),
+    takes("account", "A", variable="SCANCEL_ACCOUNT"),
+    flag("batch", "b", variable="SCANCEL_BATCH"),
     flag("ctld", ""),
-    flag("cron", ""),
-    flag("full", "f"),
+    flag("cron", "", variable="SCANCEL_CRON"),
+    flag("full", "f", variable="SCANCEL_FULL"),
     flag("help", ""),
-    flag("hurry", "H"),
-    flag("interactive", "i"),
+    flag("hurry", "H", variable="SCANCEL_HURRY"),
+    flag("interactive", "i", variable="SCANCEL_INTERACTIVE"),
     takes("clusters", "M", "clusters"),
     flag("me", ""),
-    takes("name", "n", "jobname", "name"),
+    takes("name", "n", "jobname", "name", variable="SCANCEL_NAME"),
     takes("nodelist", "w"),
-    takes("partition", "p"),
-    takes("qos", "q"),
+    takes("partition", "p", variable="SCANCEL_PARTITION"),
+    takes("qos", "q", variable="SCANCEL_QOS"),
     flag("quiet", "Q"),
     takes("reservation", "R"),
     takes("sibling", ""),
     takes("signal", "s"),
-    takes("state", "t", "state"),
+    takes("state", "t", "state", variable="SCANCEL_STATE"),
     flag("usage", ""),
-    takes("user", "u"),
-    flag("verbose", "v"),
+    takes("user", "u", variable="SCANCEL_USER"),
+    flag("verbose", "v", variable="SCANCEL_VERBOSE"),
     flag("version", "V"),
-    takes("wckey", ""),
+    takes("wckey", "", variable="SCANCEL_WCKEY"),
 )
 _ID = re.compile(r"(\d+)(?:_(\*|\d+|\[[\d,:%-]+\])|\+(\d+))?(?:\.(\d+|batch|extern))?")
 _FILTERS = ("account", "me", "name", "nodelist", "partition", "qos", "reservation", "state", "user", "wckey")
@@ -128,7 +132,7 @@ def _jobs(request: Request, controller: Controller) -> int:
 def understand(argv: list[str]) -> Request:
     """Read the command line. Raises UsageError or CommandError."""
     given, operands = parse("scancel", OPTIONS, argv)
-    options = dict(given)
+    options = _from_environment() | dict(given)
     targets = [word for operand in operands for word in _split(operand)]
     for word in targets:
         if not _ID.fullmatch(word):
@@ -149,6 +153,16 @@ def understand(argv: list[str]) -> Request:
     if user := options.get("user"):
         options["user"] = str(_uid(user))
     return Request(options, targets, _signal(options.get("signal")), int(flags))
+
+
+def _from_environment() -> dict[str, str | None]:
+    """The options that variables stand for; one without an argument is off where its variable says so."""
+    told = ((each, os.environ.get(each.variable, "")) for each in OPTIONS)
+    return {
+        each.dest: value
+        for each, value in told
+        if value and (each.argument is Argument.REQUIRED or value.lower() not in ("0", "f", "false", "no"))
+    }
 
 
 def _split(operand: str) -> list[str]:
@@ -189,14 +203,22 @@ def _matching(request: Request, controller: Controller) -> list[JobInfo]:
         found = federation.jobs_of(members, lambda each: each.fetch(JobInfoResponse, kind, asked).jobs)
     except Refused as error:
         raise CommandError(f"scancel: error: slurm_load_jobs error: {error}") from error
-    named, nodes = set(request.targets), set(expand(request.options.get("nodelist") or ""))
-    return [
-        job
-        for job in found
-        if _fits(request.options, job)
-        and (not nodes or on_node(job.nodes, nodes))
-        and (not named or not named.isdisjoint(_names_of(job)))
-    ]
+    nodes = set(expand(request.options.get("nodelist") or ""))
+    found = [job for job in found if _fits(request.options, job) and (not nodes or on_node(job.nodes, nodes))]
+    return list(_named_in(found, request.targets)) if request.targets else found
+
+
+def _named_in(jobs: list[JobInfo], targets: list[str]) -> Iterator[JobInfo]:
+    """Those that are named; of an array's waiting tasks those that are."""
+    names, named_tasks = {each.removesuffix("_*") for each in targets}, defaultdict[int, set[int]](set)
+    for target in filter(None, map(parse_target, names)):
+        named_tasks[target.job_id].update(bits_of(target.tasks or 0))
+    for job in jobs:
+        tasks = named_tasks.get(job.array_job_id, set())
+        if not names.isdisjoint(_names_of(job)) or job.array_task_id in tasks:
+            yield job
+        elif not tasks.isdisjoint(task_ids(job.array_task_str or "")):
+            yield narrowed(job, tasks)
 
 
 def _fits(options: dict[str, str | None], job: JobInfo) -> bool:

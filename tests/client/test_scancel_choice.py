@@ -1,0 +1,39 @@
+"""Which jobs scancel takes to be meant."""
+
+import pytest
+
+from flurm.client.scancel import command as scancel
+from protocol.constants import NO_VAL, JobState
+from protocol.messages import JobInfo, JobInfoResponse
+from tests.client.test_sbatch import Submissions
+
+LISTED = [
+    JobInfo(job_id=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="0xFC", job_state=JobState.PENDING),
+    JobInfo(job_id=8, array_job_id=7, array_task_id=1, job_state=JobState.RUNNING),
+]
+
+
+class Listing(Submissions):
+    def fetch(self, expected, msg_type, record=None, version=0):
+        self.kept.append(record)
+        return JobInfoResponse(jobs=LISTED) if expected is JobInfoResponse else expected()
+
+
+def cancelled(*words):
+    controller = Listing()
+    assert scancel.run(list(words), lambda: controller) == 0
+    return controller.kept[-1].jobs_array
+
+
+@pytest.mark.parametrize(
+    ("state", "named", "meant"),
+    [("PD", "7_3", "7_3"), ("PD", "7_[1-4]", "7_[2-4]"), ("PD", "7_*", "7_[2-7]"), ("R", "7_[1-4]", "7_1")],
+)
+def test_tasks_are_named_beside_a_filter(state, named, meant):
+    assert cancelled("-t", state, named) == [meant]
+
+
+def test_variables_stand_for_options_that_are_not_typed(monkeypatch):
+    monkeypatch.setenv("SCANCEL_STATE", "PENDING")
+    monkeypatch.setenv("SCANCEL_INTERACTIVE", "false")
+    assert (cancelled("7"), cancelled("-t", "R", "7")) == (["7_[2-7]"], ["7_1"])
