@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import errno
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from protocol.errno import Errno, errno_text
 
-__all__ = ["STANDBY", "CommandError", "NotSetUp", "Refused"]
+__all__ = ["STANDBY", "CommandError", "NotSetUp", "Refused", "with_exit_variables"]
 
 STANDBY = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
 """Another controller is in charge, and nothing has come of the request."""
@@ -41,3 +44,17 @@ class CommandError(Exception):
 
 class NotSetUp(Exception):
     """Configuration or key is missing; the text says what to do about it."""
+
+
+@contextmanager
+def with_exit_variables() -> Iterator[None]:
+    """SLURM_EXIT_ERROR lets a caller tell a failure of the command from one of what it runs, and SLURM_EXIT_IMMEDIATE
+    one for want of room from both."""
+    try:
+        yield
+    except CommandError as error:
+        is_busy = isinstance(error.__cause__, Refused) and error.__cause__.number == Errno.ESLURM_NODES_BUSY
+        wanted = os.environ.get("SLURM_EXIT_IMMEDIATE" if is_busy else "SLURM_EXIT_ERROR", "")
+        if wanted.isdecimal() and 0 < int(wanted[:4]) < 256 and error.status in (1, 255):
+            error.status = int(wanted)
+        raise

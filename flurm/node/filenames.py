@@ -66,6 +66,8 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
         "t": task_id,
     }
     words = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}
+    if words["s"].isdecimal():
+        numbers["s"] = int(words.pop("s"))
     if spec.is_array_task:
         numbers["b"] = spec.array_task_id % 10
     if spec.step_id == BATCH_STEP:

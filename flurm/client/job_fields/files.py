@@ -42,7 +42,7 @@ def _put_streams(job: JobDescription, options: Options) -> None:
 
 
 def _path(given: str | None, work_dir: str | None) -> str | None:
-    if given == "none":
+    if given is not None and given.lower() == "none":
         return "/dev/null"
     return given if given is None or given.startswith("/") else f"{work_dir}/{given}"
 

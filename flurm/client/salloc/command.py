@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.options import flag, maybe, parse
 from flurm.client.sbatch.options import from_environment, settled
 from flurm.client.sbatch.request import Options
@@ -43,6 +43,7 @@ _FOR_NODES = ("SLURM_RLIMIT_", "SLURM_UMASK", "SLURM_PRIO_PROCESS")
 _NOT_FOUND = 1 << 8
 
 
+@with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the command."""
     given, command = parse("salloc", OPTIONS + plugins.present().options, argv, operands_end=True)

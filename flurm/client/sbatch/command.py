@@ -12,7 +12,7 @@ from pathlib import Path
 from flurm.bridge.users import entry_of
 from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
@@ -38,6 +38,7 @@ _OF_ALL_PARTS = ("account", "begin", "chdir", "comment", "job_name", "nice", "qo
 _SIZES = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_", "SLURM_GPUS", "SLURM_MEM_PER_GPU", "SLURM_DIST")
 
 
+@with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Submit and return the exit status."""
     parts, in_order, operands = [], [], [":", *argv]
@@ -105,7 +106,7 @@ def _script(typed: Mapping[str, str | None], operands: list[str]) -> Script:
     if not operands or operands[0] == "-":
         text = sys.stdin.buffer.read()
         return Script(_checked(text), "sbatch", ["/dev/stdin", *operands[1:]] if operands else [])
-    path = operands[0]
+    path = _script_path(operands[0])
     try:
         text = Path(path).read_bytes()
     except IsADirectoryError:
@@ -113,6 +114,13 @@ def _script(typed: Mapping[str, str | None], operands: list[str]) -> Script:
     except OSError:
         raise CommandError(f"sbatch: error: Unable to open file {path}") from None
     return Script(_checked(text), Path(path).name, [_full_path(str(Path.cwd()), path), *operands[1:]])
+
+
+def _script_path(given: str) -> str:
+    """A name without a folder that is not here is looked for in PATH."""
+    if "/" in given or Path(given).exists():
+        return given
+    return next((str(path) for each in os.get_exec_path() if os.access(path := Path(each, given), os.R_OK)), given)
 
 
 def _full_path(directory: str, path: str) -> str:

@@ -26,12 +26,14 @@ _FROM_OPTIONS = {
     "gpu_freq": "SLURM_GPU_FREQ",
     "open_mode": "SLURM_OPEN_MODE",
 }
+_WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
 _LOGIN = re.compile(r"\d*[LSls]?")
 
 
 def exported(environment: Mapping[str, str], export: str | None) -> dict[str, str]:
-    """The caller's variables that the job gets; `NAME=value` sets one. Slurm's own always come along."""
-    words = ("ALL" if export is None else export).split(",")
+    """The caller's variables that the job gets; `NAME=value` sets one, and a comma in quotes is part of it. Slurm's
+    own always come along."""
+    words = _WORD.findall("ALL" if export is None else export)
     if "ALL" in [word.upper() for word in words]:
         chosen = dict(environment)
     else:
@@ -85,7 +87,8 @@ def asked_variables(options: Mapping[str, str | None], job_name: str, tasks: int
         own["SLURM_JOB_NAME"] = job_name
     export = options.get("export")
     if export is not None and export != "ALL":
-        own["SLURM_GET_USER_ENV"] = "1"
+        if export.upper() != "NIL":
+            own["SLURM_GET_USER_ENV"] = "1"
         if "export_file" not in options:
             own["SLURM_EXPORT_ENV"] = export
     if "get_user_env" in options:

@@ -12,9 +12,9 @@ import subprocess
 from collections.abc import Callable
 from pathlib import Path
 
-from flurm.client import clusters, plugins
+from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
-from flurm.client.errors import CommandError, Refused
+from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.options import parse
 from flurm.client.sbatch.request import Options
 from flurm.client.sbcast.command import Copy
@@ -35,7 +35,7 @@ from flurm.node.filenames import names_in
 from flurm.node.launch_tasks import step_variables
 from flurm.threads import helper
 from protocol import messages as wire
-from protocol.constants import MessageType, OpenMode
+from protocol.constants import MessageType, OpenMode, ShowFlag
 from protocol.credential import io_key
 from protocol.errno import Errno
 from protocol.hostlist import expand
@@ -48,6 +48,7 @@ _OF_THE_JOB = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
 _OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
 
+@with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the tasks."""
     given, command = parse("srun", OPTIONS + plugins.present().options, argv, operands_end=True)
@@ -64,15 +65,28 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         voice.complain("Not using a pseudo-terminal, disregarding --pty option")
         options = {name: value for name, value in options.items() if name != "pty"}
     got = asked = None
-    if (job_id := number(options, "jobid", voice)) is not None:
+    if "jobid" in options:
         asked = clusters.of_the_allocation(dict(given), controller)
-        got = _job(job_id, asked, voice)
+        got = _job(_job_id(options, asked, voice), asked, voice)
         options = step.within(got, options, dict(given), voice)
     options = with_enough_tasks(options, voice)
-    job = described(options, Path(command[0]).name, argv, voice)
+    name = (got is None and os.environ.get("SLURM_JOB_NAME")) or Path(command[0]).name
+    job = described(options, name, argv, voice)
     asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), [job], controller)
     srun = _Srun(job, command, options, asked, voice)
     return ends.exit_status(srun.alone() if got is None else srun.within(got))
+
+
+def _job_id(options: Options, controller: Controller, voice: Voice) -> int:
+    """That of --jobid; `12_3` is the task of an array, as squeue shows it."""
+    array, _, task = (options["jobid"] or "").partition("_")
+    if not (array.isdecimal() and task.isdecimal()):
+        return number(options, "jobid", voice) or 0
+    try:
+        found = federation.job(int(array), controller, ShowFlag.ALL)
+        return next(job.job_id for job in found if job.array_task_id == int(task))
+    except (Refused, StopIteration):
+        raise voice.failure(f"Job {array}_{task} does not run") from None
 
 
 def _job(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:

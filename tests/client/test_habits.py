@@ -1,0 +1,58 @@
+"""What scripts that were written for Slurm's sbatch and srun count on."""
+
+import pytest
+
+from flurm.client.errors import CommandError, Refused
+from flurm.client.sbatch import command as sbatch
+from flurm.client.srun import command as srun
+from flurm.client.steps.voice import Voice
+from flurm.node.filenames import expand, names_in
+from protocol.errno import Errno
+from tests.client.test_sbatch import Submissions
+from tests.client.test_scancel_choice import Listing
+
+
+def submitted(*words):
+    controller = Submissions()
+    assert sbatch.run(["-Q", *words], lambda: controller) == 0
+    return controller.kept[0]
+
+
+def test_a_comma_in_quotes_is_part_of_an_exported_value():
+    assert {"A='1,2'", 'B="3,4"', "C=5"} < {*submitted("--export=A='1,2',B=\"3,4\",C=5", "--wrap=true").environment}
+
+
+@pytest.mark.parametrize(("export", "logs_in"), [("NONE", True), ("NIL", False)])
+def test_nil_exports_nothing_and_reads_no_profile(export, logs_in):
+    assert ("SLURM_GET_USER_ENV=1" in submitted(f"--export={export}", "--wrap=true").environment) == logs_in
+
+
+def test_none_is_nowhere_in_capitals_too():
+    assert submitted("-e", "NONE", "--wrap=true").std_err == "/dev/null"
+
+
+def test_a_script_is_looked_for_in_path(tmp_path, monkeypatch):
+    (tmp_path / "far-away").write_text("#!/bin/sh\n")
+    monkeypatch.setenv("PATH", f"/no/such/folder:{tmp_path}")
+    assert submitted("far-away", "x").argv == [f"{tmp_path}/far-away", "x"]
+
+
+@pytest.mark.parametrize(
+    ("number", "status"), [(Errno.ESLURM_INVALID_PARTITION_NAME, 63), (Errno.ESLURM_NODES_BUSY, 64)]
+)
+def test_variables_choose_the_exit_status_of_a_refusal(monkeypatch, number, status):
+    monkeypatch.setenv("SLURM_EXIT_ERROR", "63")
+    monkeypatch.setenv("SLURM_EXIT_IMMEDIATE", "64")
+    with pytest.raises(CommandError) as raised:
+        sbatch.run(["--wrap=true"], lambda: Submissions(Refused(number)))
+    assert raised.value.status == status
+
+
+def test_srun_joins_a_task_of_an_array_by_the_name_that_squeue_shows():
+    assert srun._job_id({"jobid": "7_1"}, Listing(), Voice("srun")) == 8
+    with pytest.raises(CommandError, match="7_2 does not run"):
+        srun._job_id({"jobid": "7_2"}, Listing(), Voice("srun"))
+
+
+def test_the_number_of_a_step_is_padded_in_file_names():
+    assert expand("%3s", names_in(7, 2, "ann", {}), "") == "002"
