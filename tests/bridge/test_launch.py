@@ -20,7 +20,7 @@ from protocol.errno import Errno
 from protocol.hostlist import expand
 from protocol.messages import AllocationInfoRequest, JobDescription, ReturnCode, ReturnCodeText, UserIdentity
 from protocol.versions import Version, by_name
-from tests.bridge.sent import ALICE, CONFIG, VERSIONS, Blobs, all_sent, ask, cluster, context, sent
+from tests.bridge.sent import ALICE, CONFIG, VERSIONS, Blobs, all_sent, ask, cluster, context, description, sent
 
 LAUNCH = MessageType.REQUEST_BATCH_JOB_LAUNCH
 CASES = [
@@ -166,6 +166,13 @@ def test_a_script_is_told_whether_its_steps_are_killed_whole_for_their_memory(as
 def test_the_script_of_a_heterogeneous_job_is_told_the_tasks_of_its_own_part():
     job = Job(7, JobSpec(num_tasks=2), parts=(7, 8))
     assert {"SLURM_NTASKS=2", "SLURM_NPROCS=2"} < {*launch._environment(job, Blobs())}
+
+
+def test_a_script_is_told_the_name_that_its_job_has_now_not_one_that_came_with_the_environment():
+    blobs = Blobs()
+    record = description(name="inner", environment=["SLURM_JOB_NAME=outer"])
+    command = ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, context(blobs=blobs)).command
+    assert launch._environment(Job(7, command.spec, command.script), blobs) == ["SLURM_JOB_NAME=inner"]
 
 
 def test_a_job_that_nobody_knows_is_aborted():

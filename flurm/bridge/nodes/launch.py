@@ -230,8 +230,11 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
             f"SLURM_ARRAY_TASK_STEP={job.array.step}",
         ]
     given = {item.partition("=")[0] for item in items}
-    if "SLURM_JOB_NAME" not in given:
-        items.append(f"SLURM_JOB_NAME={as_given(job.script.name)}")
+    named = f"SLURM_JOB_NAME={as_given(job.script.name)}"  # not as it was submitted, or as the job that did so
+    if "SLURM_JOB_NAME" in given:
+        items = [named if item.startswith("SLURM_JOB_NAME=") else item for item in items]
+    else:
+        items.append(named)
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
     if (job.spec.ntasks_per_node or job.parts) and job.spec.num_tasks and "SLURM_NTASKS" not in given:
