@@ -53,6 +53,7 @@ def test_whoever_asks_is_told_what_he_has_got_or_that_he_waits():
     [
         (Reason.PARTITION_CONFIG, Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE),
         (Reason.NODE_NOT_AVAIL, Errno.ESLURM_NODE_NOT_AVAIL),
+        (Reason.HELD_USER, Errno.ESLURM_JOB_HELD),
         (Reason.PRIORITY, 0),
     ],
 )
@@ -89,3 +90,8 @@ def test_an_allocation_is_told_the_memory_that_was_asked_for(fields, memory):
     job = world.do(asked(**fields).command).job_id
     world.schedule()
     assert told(world, job)[1].pn_min_memory == memory
+
+
+def test_an_allocation_is_no_batch_job_that_could_be_requeued():
+    world = World()
+    assert world.requeue(world.start(response_port=4001)) == Rejected(Refusal.BATCH_ONLY)

@@ -56,3 +56,15 @@ def test_srun_joins_a_task_of_an_array_by_the_name_that_squeue_shows():
 
 def test_the_number_of_a_step_is_padded_in_file_names():
     assert expand("%3s", names_in(7, 2, "ann", {}), "") == "002"
+
+
+def test_a_folder_that_was_removed_under_the_shell_is_named_as_the_cause(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    tmp_path.rmdir()
+    with pytest.raises(CommandError, match="getcwd failed"):
+        submitted("--wrap=true")
+
+
+def test_signal_0_warns_nobody_and_is_refused():
+    with pytest.raises(CommandError, match="Invalid --signal"):
+        submitted("--signal=0@5", "--wrap=true")

@@ -28,6 +28,8 @@ _WHY_NOT_YET = {
     Reason.PARTITION_NODE_LIMIT: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
     Reason.PARTITION_TIME_LIMIT: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
     Reason.NODE_NOT_AVAIL: Errno.ESLURM_NODE_NOT_AVAIL,
+    Reason.HELD_USER: Errno.ESLURM_JOB_HELD,
+    Reason.HELD_ADMIN: Errno.ESLURM_JOB_HELD,
 }
 """What whoever waits is told first; of all other reasons nothing."""
 

@@ -30,7 +30,7 @@ def _put_signal(job: JobDescription, options: Options) -> None:
         return
     match = re.fullmatch(r"(?:([RB]+):)?(\w+)(?:@(\d+))?", given)
     number = _signal_number(match[2]) if match else None
-    if match is None or number is None or int(match[3] or 0) > 0xFFFF:
+    if match is None or not number or int(match[3] or 0) > 0xFFFF:
         raise ValueError(given)
     scope = match[1] or ""
     job.warn_flags = (_WARN_BATCH if "B" in scope else 0) | (_WARN_RESERVATION if "R" in scope else 0)

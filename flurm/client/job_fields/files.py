@@ -31,7 +31,11 @@ def _open_mode(given: str, now_s: float) -> int:
 
 def _put_work_dir(job: JobDescription, options: Options) -> None:
     given = options.get("chdir")
-    job.work_dir = str(Path.cwd()) if not given else given if given.startswith("/") else f"{Path.cwd()}/{given}"
+    try:
+        here = str(Path.cwd())
+    except OSError as error:
+        raise CommandError(f"sbatch: error: getcwd failed: {error.strerror}", 255) from None
+    job.work_dir = here if not given else given if given.startswith("/") else f"{here}/{given}"
 
 
 def _put_streams(job: JobDescription, options: Options) -> None:

@@ -367,7 +367,7 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
     if not may_touch(cluster, job, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if not job.may_begin_anew:
-        return rejected(cluster, Refusal.DISABLED)
+        return rejected(cluster, Refusal.BATCH_ONLY if job.is_awaited else Refusal.DISABLED)
     if command.incomplete and job.state.is_finished:
         return Outcome(cluster)
     if job.flags & JobFlag.COMPLETING:
