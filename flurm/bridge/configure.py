@@ -98,6 +98,7 @@ def _settings(config: Config) -> Settings:
         enforce_part_limits=config.enforce_part_limits,
         job_requeue=config.job_requeue,
         max_launch_failures=config.max_batch_requeue,
+        requeue_delay_s=1 + (config.cred_expire if config.requeue_delay is None else config.requeue_delay),
         requeue_exit=config.requeue_exit,
         requeue_exit_hold=config.requeue_exit_hold,
         default_memory_per_cpu_mib=config.def_mem_per_cpu,

@@ -137,6 +137,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
 
     allow_user_triggers: bool = False
     config_overrides: bool = False
+    cred_expire: int = 120
     enable_configless: bool = False
     enable_ipv6: bool = False
     enable_stepmgr: bool = False
@@ -150,6 +151,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     nohold_on_prolog_fail: bool = False
     over_memory_kill: bool = False
     reboot_from_controller: bool = False
+    requeue_delay: int | None = None
     requeue_setup_env_fail: bool = False
     shutdown_on_reboot: bool = False
 
