@@ -149,6 +149,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     no_env_cache: bool = False
     no_in_addr_any: bool = False
     nohold_on_prolog_fail: bool = False
+    oom_kill_step: bool = False
     over_memory_kill: bool = False
     reboot_from_controller: bool = False
     requeue_delay: int | None = None

@@ -21,6 +21,7 @@ from protocol.hostlist import expand
 from protocol.messages import AllocationInfoRequest, JobDescription, ReturnCode, ReturnCodeText, UserIdentity
 from protocol.versions import Version, by_name
 from tests.bridge.sent import ALICE, CONFIG, VERSIONS, Blobs, all_sent, ask, cluster, context, description, sent
+from tests.core.site import configured
 
 LAUNCH = MessageType.REQUEST_BATCH_JOB_LAUNCH
 CASES = [
@@ -155,11 +156,17 @@ def test_a_script_is_told_how_its_output_is_opened_where_its_client_did_not(open
     assert [item for item in ours.environment if item.startswith("SLURM_OPEN_MODE=")] == told
 
 
-@pytest.mark.parametrize(("asked", "told"), [(None, 0), (0, 0), (1, 1)])
-def test_a_script_is_told_whether_its_steps_are_killed_whole_for_their_memory(asked, told):
+@pytest.mark.keys("TaskPluginParam", "TaskPluginParam.OOMKillStep")
+@pytest.mark.parametrize(
+    ("site", "asked", "told"), [("None", None, 0), ("None", 1, 1), ("OOMKillStep", None, 1), ("OOMKillStep", 0, 0)]
+)
+def test_a_script_is_told_whether_its_steps_are_killed_whole_for_their_memory(site, asked, told):
     theirs, blobs = sent("24.11", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
-    job = job_of("24.11", "sbatch-wrap", theirs.cred.credential, blobs)
-    record = launched(job.with_(spec=job.spec.with_(oom_kill_step=asked)), blobs, Version.V24_11)
+    job, config = job_of("24.11", "sbatch-wrap", theirs.cred.credential, blobs), configured(f"TaskPluginParam={site}")
+    job = job.with_(spec=job.spec.with_(oom_kill_step=asked))
+    record = launch.batch_launch(
+        job, cluster(), version=Version.V24_11, blobs=blobs, config=config, signer=None, now_s=0
+    )
     assert launch_spec(record).environment[-1] == f"SLURM_OOM_KILL_STEP={told}"
 
 

@@ -120,7 +120,7 @@ def batch_launch(
         job_mem=memory,
         open_mode=spec.open_mode,
         overcommit=int(spec.overcommit),
-        oom_kill_step=bool(spec.oom_kill_step),
+        oom_kill_step=config.oom_kill_step if spec.oom_kill_step is None else bool(spec.oom_kill_step),
         array_job_id=array.job_id if array else 0,
         array_task_id=array.task_id if array and array.task_id is not None else NO_VAL,
         acctg_freq=spec.acctg_freq,

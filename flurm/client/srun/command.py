@@ -200,6 +200,7 @@ class _Srun:
         request.resp_port, request.io_port = [self._inbox.port], [streams.port]
         request.ifname, request.ofname, request.efname = (each.told for each in files)
         request.cred_version, request.mpi_plugin_id = nodes.version, mpi.plugin_id(self._mpi, nodes.version)
+        request.oom_kill_step = os.environ.get("SLURM_OOM_KILL_STEP", f"{self._config.oom_kill_step:d}") == "1"
         request.cpu_bind_type, request.cpu_bind = self._cpu_bind
         with terminal.raw("pty" in self._options):
             helper("launches tasks", lambda: self._ask_nodes(request, nodes)).start()

@@ -86,7 +86,6 @@ def launch_request(
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
         tres_bind=job.tres_bind or _implied_binding(options),
-        oom_kill_step=os.environ.get("SLURM_OOM_KILL_STEP") == "1",
         switch_job=made.switch_step, select_jobinfo=made.select_jobinfo,
         **{name: getattr(job, name) for name in _AS_THE_JOBS},
     )  # fmt: skip

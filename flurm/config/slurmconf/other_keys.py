@@ -42,6 +42,7 @@ DIFFERING = (
     *block(
         State.ACTS, "see resources.md",
         Key("JobAcctGatherParams", TEXT, "job_acct_gather_params"),
+        Key("TaskPluginParam", TASK_OPTIONS, "task_plugin_param", ""),
         Key("AccountingStorageTRES", TEXT, default="cpu,mem,energy,node,billing,fs/disk,vmem,pages",
             sets="accounting_storage_tres"),
         Key("AllowSpecResourcesUsage", YES_NO, sets="allow_spec_resources_usage"),
@@ -131,7 +132,6 @@ TAKEN = (
         Key("PropagatePrioProcess", U16, "propagate_prio_process", 0),
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
         Key("SlurmdSyslogDebug", LEVEL, "slurmd_syslog_debug", 10, told=NEVER),
-        Key("TaskPluginParam", TASK_OPTIONS, "task_plugin_param", ""),
         Key("TmpFS", TEXT, "tmp_fs", "/tmp"),  # noqa: S108 TmpFS as Slurm has it
         Key("UsePam", YES_NO),
         Key("VSizeFactor", U16, "vsize_factor", 0),

@@ -128,6 +128,9 @@ PARAMETERS = (
     Parameter("SlurmctldParameters", "reboot_from_controller", FLAG, "reboot_from_controller"),
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
+    Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
+    *_all("TaskPluginParam", "Autobind Cores None SlurmdOffSpec SlurmdSpecOverride Sockets Threads Verbose",
+          State.ACCEPTED, "of the node daemon: real slurmd reads it from its own file"),
 )  # fmt: skip
 KEYS = frozenset(each.key for each in PARAMETERS)
 """The keys whose words are looked at."""
