@@ -300,3 +300,14 @@ def test_a_step_that_launches_for_others_takes_nothing_from_them():
     request = wire.StepInfoRequest(step_id=wire.StepId(job_id=job_id, step_id=1))
     (shown,) = ask(MessageType.REQUEST_JOB_STEP_INFO, request, context(cluster))[1].job_steps
     assert (shown.num_cpus, shown.tres_fmt_alloc_str, shown.nodes) == (0, None, "n[1-2]")
+
+
+@pytest.mark.parametrize(
+    ("version", "task", "meant"), [(Version.V24_11, 0, 0), (Version.V24_11, NO_VAL, 1), (Version.V22_05, 0, 1)]
+)
+def test_a_step_is_made_in_the_task_that_is_named_also_in_task_0(version, task, meant):
+    world = World()
+    array = world.submit(array="0-1")
+    world.schedule()
+    record = wire.StepCreateRequest(step_id=wire.StepId(job_id=array), array_task_id=task)
+    assert steps._job_of(record, world.cluster, version).array.task_id == meant

@@ -40,7 +40,7 @@ _LISTED = 128 * 1024
 
 def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     """REQUEST_JOB_STEP_CREATE: srun in a job."""
-    job = _job_of(record, context.cluster)
+    job = _job_of(record, context.cluster, context.version)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     if record.num_tasks == record.cpu_count == NO_VAL:
@@ -102,10 +102,10 @@ def _interactive(asked: StepSpec, job: Job) -> StepSpec:
     )  # fmt: skip
 
 
-def _job_of(record: wire.StepCreateRequest, cluster: Cluster) -> Job | None:
+def _job_of(record: wire.StepCreateRequest, cluster: Cluster, version: int) -> Job | None:
     """The job that is meant, which from 23.02 on may be named as the task of an array."""
     job_id, task_id = record.step_id.job_id, record.array_task_id
-    if task_id not in (0, NO_VAL):
+    if version >= Version.V23_02 and task_id != NO_VAL and (task_id or job_id in cluster.arrays):
         jobs = (cluster.jobs[each] for each in cluster.arrays.get(job_id, ()))
         return next((job for job in jobs if job.array is not None and job.array.task_id == task_id), None)
     return cluster.jobs.get(job_id)
