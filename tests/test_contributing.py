@@ -1,7 +1,9 @@
 """docs/contributing.md shows today's code, names tests that there are, and rules that hold."""
 
 import graphlib
+import pkgutil
 import re
+import tomllib
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -38,6 +40,12 @@ def test_the_tests_named_are_there():
 def test_the_files_named_are_there():
     named = set(re.findall(r"`((?:flurm|protocol|actors|supervisors|tests)/[\w/.]+)`", PAGE))
     assert {name for name in named if not (ROOT / name).exists()} == set()
+
+
+def test_every_part_of_the_package_stands_in_a_layer():
+    (contract,) = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    placed = set(re.findall(r"flurm\.(\w+)", " ".join(contract["layers"])))
+    assert {each.name for each in pkgutil.iter_modules([str(ROOT / "flurm")])} == placed
 
 
 def test_no_files_import_each_other_in_a_circle():
