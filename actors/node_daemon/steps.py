@@ -425,7 +425,7 @@ class Steps(GenServer[NodeEnvironment]):
             if nothing_left and not job.ending:
                 self._forget(key.job_id, state)
             if key.job_id in state.jobs:
-                (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
+                _mark_as_reported(key, state)
                 self._forget_step(key, state)
 
     def _forget_step(self, key: StepKey, state: State) -> None:
@@ -467,6 +467,14 @@ def _revoked_s(job_id: int, restart_count: int, state: State) -> int:
     """Launches of this run are void that were made until then. A later run is told by its number: clocks go back."""
     decided_s, next_run = state.revoked.get(job_id, (0, None))
     return 0 if next_run is not None and restart_count >= next_run else decided_s
+
+
+def _mark_as_reported(key: StepKey, state: State) -> None:
+    """Without the mark the next daemon reports the step's end once more, which does no harm."""
+    try:
+        (Path(state.settings.spool_dir) / key.name / REPORTED).touch()
+    except OSError as error:
+        log.warning("report not noted in the spool", step=key.name, reason=str(error))
 
 
 def _forget_namesake(key: StepKey, start_s: int, state: State) -> None:

@@ -8,11 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from structlog.testing import capture_logs
 
+from actors.node_daemon import messages as m
 from actors.node_daemon.application import NodeDaemon
 from actors.node_daemon.controllers import retry_delay_s
 from flurm.cli.daemons import serving
 from flurm.config import load
 from flurm.net import rpc
+from flurm.node.spec import StepKey
 from protocol.constants import MessageType
 from protocol.messages.nodes import PingResponse
 from tests.node_daemon.conftest import Cluster
@@ -85,6 +87,18 @@ def test_a_running_job_is_reported_whichever_process_crashes_meanwhile(cluster, 
 def test_requests_are_served_again_after_the_pool_of_handlers_was_killed(cluster):
     assert cluster.daemon.system.kill("flurmd_handler_pool")
     assert isinstance(cluster.ping(), PingResponse)
+
+
+def test_a_spool_that_takes_no_mark_of_a_report_ends_no_process(cluster):
+    go, system = cluster.fifo("go"), cluster.daemon.system
+    cluster.launch(7, "cat go")
+    (cluster.place / "spool" / StepKey(7).name / "reported").symlink_to("nowhere/reported")
+    before = system.whereis(m.STEPS)
+    go.write_text("on\n")
+    cluster.ended(7)
+    system.cast(m.STEPS, m.Acknowledged(StepKey(7)))  # as the reporter does, sooner or later
+    assert system.call(m.STEPS, m.ListSteps(), PATIENCE_S) == ()
+    assert system.whereis(m.STEPS) == before
 
 
 def test_controllers_may_stay_away_for_days():
