@@ -48,10 +48,9 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     hide_tables()
     application = Application(config, config_path or find_file())
     try:
-        application.start()
+        serving.start_controller(application, log_file)
     except (StorageError, StartFailed, ConfigError, StartError) as error:
         raise click.ClickException(str(error)) from error
-    serving.obey_signals(application, log_file)
     name, address = config.cluster_name, serving.address_of(application)
     if awaited := serving.announce(application, state_dir=config.state_dir):
         said = f"FLURM is up on {address}, and waits for cluster {name}: {awaited}"

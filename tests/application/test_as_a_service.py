@@ -2,10 +2,14 @@
 
 import os
 import pwd
+import signal
+from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
+from flurm.cli.daemons import serving
 from flurm.cli.main import group
 from flurm.console.backups import Backups
 from flurm.storage import backup
@@ -41,3 +45,16 @@ def test_root_starts_no_controller_on_the_state_of_slurm_user(command, tmp_path)
     done = flurm(command, "--config", write_config(tmp_path, slurm_user="nobody"))
     assert (done.exit_code, "start the controller as nobody" in done.output) == (1, True)
     assert [each.name for each in (tmp_path / "state").rglob("*")] == ["raft"] and not (tmp_path / "log").exists()
+
+
+def test_a_sighup_during_the_start_is_obeyed_after_it(monkeypatch):
+    actions, done, sighups = {}, [], []
+    monkeypatch.setattr(serving, "on_signals", actions.update)
+
+    def start():
+        sighups.append(thread.submit(actions[signal.SIGHUP]))
+        done.append("started")
+
+    with ThreadPoolExecutor(1) as thread:
+        serving.start_controller(SimpleNamespace(start=start, reconfigure=lambda: done.append("reconfigured")), None)
+    assert (done, sighups[0].exception()) == (["started", "reconfigured"], None)

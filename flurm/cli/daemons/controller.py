@@ -133,10 +133,9 @@ def _serve(
     hide_tables()
     application = Application(config, read_config=read_config, user=user)
     try:
-        application.start()
+        serving.start_controller(application, log_file)
     except (StartFailed, StartError) as error:
         raise DaemonError(str(error)) from error
-    serving.obey_signals(application, log_file)
     serving.announce(application, slurm_conf=config.slurm_conf)
     served()
     reason = application.wait()

@@ -17,7 +17,7 @@ if TYPE_CHECKING:  # neither daemon loads the other's code
     from actors.node_daemon.application import NodeDaemon
     from flurm.application import Application
 
-__all__ = ["address_of", "announce", "obey_signals", "serve_node"]
+__all__ = ["address_of", "announce", "serve_node", "start_controller"]
 
 log = structlog.get_logger(__name__)
 
@@ -48,18 +48,25 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
         daemon.stop()
 
 
-def obey_signals(application: Application, log_file: logs.LogFile | None) -> None:
-    """For a controller that has started."""
+def start_controller(application: Application, log_file: logs.LogFile | None) -> None:
+    """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises."""
+    started = threading.Event()
+
+    def reconfigure() -> None:
+        started.wait()
+        application.reconfigure()
 
     def reopen_logs() -> None:
         logs.reopen(log_file)
         application.reopen_node_log()
 
+    on_signals({signal.SIGHUP: reconfigure})
+    application.start()
+    started.set()
     on_signals(
         {
             signal.SIGTERM: lambda: application.request_stop("SIGTERM"),
             signal.SIGINT: lambda: application.request_stop("SIGINT"),
-            signal.SIGHUP: application.reconfigure,
             signal.SIGUSR2: reopen_logs,
         }
     )
