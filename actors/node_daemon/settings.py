@@ -180,6 +180,6 @@ def _joining(own: SlurmdConfig, dynamic: DynamicNode, overrides: bool) -> Slurmd
 
 def _uid_of(user: str) -> tuple[int, ...]:
     try:
-        return (int(user) if user.isdigit() else pwd.getpwnam(user).pw_uid,)
+        return (int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid,)
     except KeyError:
         return ()

@@ -74,7 +74,7 @@ def fetch(servers: str, directory: Path, *, patience_s: float = PATIENCE_S) -> P
 def _address(text: str) -> tuple[str, int]:
     has_port = text.count(":") == 1 or (text.startswith("[") and not text.endswith("]"))  # else an IPv6 address alone
     host, _, port = text.rpartition(":") if has_port else (text, "", "")
-    if port and not port.isdigit():
+    if port and not port.isdecimal():
         raise DaemonError(f"expected HOST[:PORT] after --conf-server, found {text!r}")
     return host.strip("[]"), int(port or PORT)
 

@@ -23,7 +23,7 @@ class Address(click.ParamType):
     def convert(self, value: object, param: click.Parameter | None, ctx: click.Context | None) -> tuple[str, int]:
         """Host and port."""
         host, _, port = str(value).rpartition(":")
-        if not port.isdigit() or int(port) > 0xFFFF:
+        if not port.isdecimal() or int(port) > 0xFFFF:
             self.fail(f"{value!r} is no address; expected HOST:PORT", param, ctx)
         return host.strip("[]") or "127.0.0.1", int(port)
 

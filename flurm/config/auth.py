@@ -142,6 +142,6 @@ def _key_of(path: str, name: str, *, may_create: bool) -> TokenKey:
 
 def _uid_of(user: str) -> int:
     try:
-        return int(user) if user.isdigit() else pwd.getpwnam(user).pw_uid
+        return int(user) if user.isdecimal() else pwd.getpwnam(user).pw_uid
     except KeyError:
         return _UNKNOWN_UID

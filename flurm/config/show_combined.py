@@ -103,7 +103,7 @@ def memory_limit(per_cpu: int | None, per_node: int | None) -> int:
 def _job_defaults(raw: Mapping[str, str]) -> list[dict[str, int]] | None:
     """What jobs get for each GPU where they do not say."""
     kinds = {"DefCpuPerGPU": 1, "DefMemPerGPU": 2}
-    found = [{"type": kind, "value": int(raw[key])} for key, kind in kinds.items() if raw.get(key, "").isdigit()]
+    found = [{"type": kind, "value": int(raw[key])} for key, kind in kinds.items() if raw.get(key, "").isdecimal()]
     return found or None
 
 
@@ -153,7 +153,7 @@ def _range(text: str | None) -> tuple[int, int]:
 
 def user_id(user: str) -> int:
     """Return the uid of a user given by name or number; NO_VAL where this host does not know it."""
-    if user.isdigit():
+    if user.isdecimal():
         return int(user)
     try:
         return pwd.getpwnam(user).pw_uid

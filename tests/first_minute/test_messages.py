@@ -77,6 +77,14 @@ def test_what_the_controller_refuses_is_told_without_pythons_names(flurm, served
     assert not PYTHONS.search(line), line
 
 
+@pytest.mark.parametrize(
+    "typed", ["squeue --iterate=²", "scancel -s ² 1", "sbatch --signal=² --wrap=true", "scontrol setdebug ²"]
+)
+def test_a_digit_that_is_no_number_is_refused_as_any_other_word(flurm, served, typed):
+    done, letter = (flurm("--config", served, *each.split()) for each in (typed, typed.replace("²", "ä")))
+    assert done.status and (done.status, done.err.replace("²", "ä")) == (letter.status, letter.err)
+
+
 def test_status_tells_whether_there_is_a_native_core(flurm, served):
     assert f"\nnative core {native.state()}\n" in flurm("--config", served, "status").out
 

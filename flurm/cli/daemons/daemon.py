@@ -57,7 +57,7 @@ class User:
     def __init__(self, name: str, key: str) -> None:
         self.name, self.key = name, key
         try:
-            entry = pwd.getpwuid(int(name)) if name.isdigit() else pwd.getpwnam(name)
+            entry = pwd.getpwuid(int(name)) if name.isdecimal() else pwd.getpwnam(name)
         except KeyError:
             raise DaemonError(f"{key}={name}: there is no such user on this host; create it, or name another") from None
         self.uid, self.gid = entry.pw_uid, entry.pw_gid

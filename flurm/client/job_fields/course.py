@@ -38,7 +38,7 @@ def _put_signal(job: JobDescription, options: Options) -> None:
 
 
 def _signal_number(word: str) -> int | None:
-    if word.isdigit():
+    if word.isdecimal():
         return int(word)
     try:
         return int(signals.Signals[f"SIG{word.upper().removeprefix('SIG')}"])

@@ -93,7 +93,7 @@ def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
             job.user_id, job.group_id = user.pw_uid, user.pw_gid
         option = "--gid"
         if gid is not None:
-            job.group_id = (grp.getgrgid(int(gid)) if gid.isdigit() else grp.getgrnam(gid)).gr_gid
+            job.group_id = (grp.getgrgid(int(gid)) if gid.isdecimal() else grp.getgrnam(gid)).gr_gid
     except KeyError:
         raise CommandError(f"sbatch: error: Invalid {option} specification", 255) from None
 

@@ -62,12 +62,12 @@ _EACH_NODE = {"gpus": "gpus_per_node", "mem": "mem", "ncpus": "mincpus"}
 def _nodes(text: str) -> Given:
     """`2:ppn=4`, or the names of nodes, `n1+n2`."""
     first, *others = text.split(":")
-    named = [] if first.isdigit() else first.split("+")
+    named = [] if first.isdecimal() else first.split("+")
     count = len(named) or int(first)
     given: Given = [("nodes", str(count)), *([("nodelist", ",".join(named))] if named else [])]
     for item in others:
         key, _, value = item.partition("=")
-        if key == "ppn" and value.isdigit():
+        if key == "ppn" and value.isdecimal():
             given.append(("ntasks", str(count * int(value))))
         elif key in _EACH_NODE:
             given.append((_EACH_NODE[key], value))

@@ -186,7 +186,7 @@ def _uid(word: str) -> int:
 def _signal(word: str | None) -> int:
     if word is None:
         return int(signals.SIGKILL)
-    if word.isdigit():
+    if word.isdecimal():
         return int(word)
     name = word.upper().removeprefix("SIG")
     try:

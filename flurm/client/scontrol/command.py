@@ -147,9 +147,9 @@ def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
     if not words:
         raise CommandError("too few arguments for keyword:setdebug")
     word = words[0].lower()
-    if word not in _LEVELS and not (word.isdigit() and int(word) < len(_LEVELS)):
+    if word not in _LEVELS and not (word.isdecimal() and int(word) < len(_LEVELS)):
         raise CommandError(f"invalid debug level: {words[0]}")
-    level = int(word) if word.isdigit() else _LEVELS.index(word)
+    level = int(word) if word.isdecimal() else _LEVELS.index(word)
     record = SetDebugLevel(debug_level=level)
     return _simple(controller(), MessageType.REQUEST_SET_DEBUG_LEVEL, record, "slurm_set_debug_level error")
 

@@ -209,7 +209,7 @@ def _top(words: list[str], controller: Controller) -> int:
 
 def _job_number(word: str) -> int:
     digits = word.rpartition("=")[2]
-    if not digits.isdigit():
+    if not digits.isdecimal():
         raise CommandError(f"Invalid job_id {word}")
     return int(digits)
 

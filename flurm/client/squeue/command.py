@@ -148,7 +148,7 @@ def understand(argv: list[str]) -> Request:
             given.append((name, operands.pop(0)))
     if operands:
         raise CommandError(f"squeue: error: Unrecognized option: {operands[0]}")
-    if (period := dict(given).get("iterate")) is not None and not (period.isdigit() and int(period)):
+    if (period := dict(given).get("iterate")) is not None and not (period.isdecimal() and int(period)):
         raise CommandError(f"squeue: error: --iterate={period}")
     options: dict[str, str | None] = {
         dest: os.environ[name] for name, dest in _ENVIRONMENT.items() if name in os.environ

@@ -89,7 +89,7 @@ class Row(msgspec.Struct, frozen=True):
 
 def find_subject(name: str) -> Subject:
     """The message or record of that name or number; case does not matter. Raises UnknownSubject."""
-    if name.isdigit():
+    if name.isdecimal():
         number = int(name)
         if message_name(number) == name and number not in BODIES:
             raise UnknownSubject(name, [])

@@ -87,7 +87,7 @@ def _bits(words: f.Bits) -> Callable[[str], int]:
 
 def _chosen(words: f.Choice) -> Callable[[str], int]:
     by_lower = {word.lower(): number for word, number in words.words.items()}
-    return lambda text: int(text) if text.isdigit() else by_lower.get(text.lower(), 0)
+    return lambda text: int(text) if text.isdecimal() else by_lower.get(text.lower(), 0)
 
 
 def _flags(name: str, words: f.Bits, *also: str) -> Kind:
@@ -114,7 +114,7 @@ def _words(name: str, words: f.Bits) -> Kind:
 
 def _level(text: str) -> int:
     by_lower = dict(f.LEVELS.words)
-    if text.isdigit() and int(text) < len(by_lower):
+    if text.isdecimal() and int(text) < len(by_lower):
         return int(text)
     if text.lower() not in by_lower:
         raise ValueError(f"expected one of {v.listing(by_lower)}, or its number")
