@@ -9,10 +9,11 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.around.mail import MailType as M
 from flurm.core.around.mail import words_for
-from flurm.core.around.programs import MAIL, MOST_MAILS_OF_ONE_USER, TRIGGER, decide
+from flurm.core.around.programs import MAIL, MOST_MAILS_OF_ONE_USER, TRIGGER, decide, forget
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.jobs import Job
+from tests.core.test_many_jobs import calls_of
 from tests.core.world import World, asked
 
 ALL = int(M.BEGIN | M.END | M.FAIL | M.REQUEUE | M.STAGE_OUT | M.INVALID_DEPEND)
@@ -234,3 +235,5 @@ def test_the_mails_of_one_user_take_nobody_elses_nor_any_trigger():
     cluster = decide(cluster, TRIGGER, ("/bin/tell",), 0)
     waiting = Counter((run.kind, run.job and run.job.id) for run in cluster.programs.values())
     assert waiting == {(MAIL, 1): MOST_MAILS_OF_ONE_USER, (MAIL, 2): 1, (TRIGGER, None): 1}
+    assert calls_of(lambda: decide(cluster, MAIL, ("/bin/mail",), 0, job=jobs[1])) < 50
+    assert len(decide(forget(cluster, 1), MAIL, ("/bin/mail",), 0, job=jobs[1]).programs) == len(cluster.programs)

@@ -7,6 +7,7 @@ import pytest
 from immutables import Map
 
 from flurm.core import commands, machine, snapshot
+from flurm.core.around.programs import MAIL, decide
 from flurm.core.records.cluster import Accounting, Cluster
 from flurm.core.records.encoding import encoder
 from flurm.core.records.record import is_index
@@ -39,6 +40,7 @@ def test_every_index_is_made_anew():
     world.submit(dependency=f"afterany:{world.start()}")
     world.submit(array="0-3", begin_s=world.now_s + 9)
     world.do(commands.RebootNodes(now_s=world.now_s, user_id=0, names="n1"))
+    world.cluster = decide(world.cluster, MAIL, ("/bin/mail",), world.now_s, job=world.job(1))
     again = load(dump(world.cluster))
     passing = {"stirred", "touched", "moved_parts", "moved_buffers"}
     indexes = {field.name for field in msgspec.structs.fields(Cluster) if is_index(field.type)} - passing

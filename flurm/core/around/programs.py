@@ -14,6 +14,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.statuses import exit_parts
+from flurm.core.records.tables import with_mail
 
 PROLOG, EPILOG, MAIL, TRIGGER, REBOOT = "prolog", "epilog", "mail", "trigger", "reboot"
 RESERVATION = "reservation"
@@ -36,21 +37,16 @@ def decide(cluster: Cluster, kind: str, programs: tuple[str, ...], now_s: int, *
     number = cluster.next_program
     run = ProgramRun(id=number, kind=kind, programs=programs, decided_s=now_s).with_(**about)
     cluster = cluster.with_(next_program=number + 1)
-    return cluster if _is_one_too_many(cluster, run) else cluster.with_(programs=cluster.programs.set(number, run))
-
-
-def _is_one_too_many(cluster: Cluster, run: ProgramRun) -> bool:
-    """Whether a mail is beyond what one user may have waiting."""
-    if run.kind != MAIL or run.job is None or len(cluster.programs) < MOST_MAILS_OF_ONE_USER:
-        return False
-    user_id = run.job.spec.user_id
-    mails = (other.job for other in cluster.programs.values() if other.kind == MAIL and other.job is not None)
-    return sum(job.spec.user_id == user_id for job in mails) >= MOST_MAILS_OF_ONE_USER
+    if kind == MAIL and run.job is not None and cluster.mails.get(run.job.spec.user_id, 0) >= MOST_MAILS_OF_ONE_USER:
+        return cluster
+    return cluster.with_(programs=cluster.programs.set(number, run), mails=with_mail(cluster.mails, run, 1))
 
 
 def forget(cluster: Cluster, number: int) -> Cluster:
     """The cluster without this program: where it runs, it is killed."""
-    return cluster.with_(programs=cluster.programs.delete(number)) if number in cluster.programs else cluster
+    if (run := cluster.programs.get(number)) is None:
+        return cluster
+    return cluster.with_(programs=cluster.programs.delete(number), mails=with_mail(cluster.mails, run, -1))
 
 
 def before_start(cluster: Cluster, job: Job, now_s: int) -> tuple[Cluster, Job]:

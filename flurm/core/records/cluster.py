@@ -206,6 +206,8 @@ class Cluster(Record, frozen=True):
     """By uid (flurm.core.logins)."""
     programs: Map[int, ProgramRun] = Map()
     """Programs that the leader is to run, or runs (flurm.core.around.programs)."""
+    mails: Index[Map[int, int]] = Map()
+    """How many of them are mails, by the uid of their jobs."""
     next_program: int = 1
     triggers: Map[int, Trigger] = Map()
     next_trigger: int = 1

@@ -17,7 +17,7 @@ from flurm.core.records.awaiting import stirred_by, with_job
 from flurm.core.records.bulk import counted
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.members import NO_MEMBERS, Members
 from flurm.core.records.nodes import Node
 from flurm.core.records.scheduling import Payer, payer_of
@@ -97,6 +97,8 @@ def put_all(cluster: Cluster, jobs: Iterable[Job]) -> Cluster:
 def reindexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
     """A cluster that was read, whose indexes are all empty, with its jobs and the indexes that its tables make."""
     rebooting = {name: 1 for name, node in cluster.nodes.items() if node.reboot is not None}
+    for run in cluster.programs.values():
+        cluster = cluster.with_(mails=with_mail(cluster.mails, run, 1))
     jobs = sorted(jobs, key=_ID)
     return _indexed(cluster.with_(jobs=Map(zip(map(_ID, jobs), jobs, strict=True)), rebooting=Map(rebooting)), jobs)
 
@@ -129,6 +131,14 @@ def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
         tasks_without_record=cluster.tasks_without_record + more,
         **{name: getattr(cluster, name).update(found) for name, found in zip(INDEXES, places, strict=True)},
     )
+
+
+def with_mail(mails: Map[int, int], run: ProgramRun, sign: int) -> Map[int, int]:
+    """`Cluster.mails` when a program comes (1) or goes (-1)."""
+    if run.kind != "mail" or run.job is None:
+        return mails
+    user_id = run.job.spec.user_id
+    return _member(mails, user_id, mails.get(user_id, 0) + sign or None)
 
 
 def recounted(cluster: Cluster) -> Cluster:
