@@ -55,8 +55,9 @@ def configure(cluster: Cluster, command: Configure) -> Outcome:
         cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
     if fresh or cluster.machine_version >= 2:
         cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
+    indexes = {name: index for index, name in enumerate(cluster.node_order)}
     for node in command.nodes:
-        cluster = _put_configured(cluster, node, changed)
+        cluster = _put_configured(cluster, node, indexes[node.name], changed)
     cluster = _with_partitions(cluster, command.partitions, stay=not changed or command.settings.keeps_partitions)
     if command.scheduling.priorities.weights is not None:  # a job may come and start before the next reckoning
         cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
@@ -137,8 +138,7 @@ def _failed_while_waiting(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     return lifecycle.cancel_pending(put(cluster, failed), failed, now_s, event="lose node")
 
 
-def _put_configured(cluster: Cluster, node: Node, changed: bool) -> Cluster:
-    index = cluster.node_order.index(node.name)
+def _put_configured(cluster: Cluster, node: Node, index: int, changed: bool) -> Cluster:
     known = cluster.nodes.get(node.name)
     if known is None:
         return cluster.with_(nodes=cluster.nodes.set(node.name, node.with_(index=index)))

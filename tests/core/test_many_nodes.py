@@ -39,3 +39,20 @@ def test_a_node_that_joins_is_news_for_the_history():
     command = c.RegisterNode("d1", NodeFacts(cpus=4, real_memory_mib=1), joins=joins, now_s=1)
     (kind, told), *_ = chronicle.of(watched(Site("MaxNodeCount=3").cluster, command))
     assert (kind, told.cluster_nodes, told.tres_str.partition(",")[0]) == (Dbd.DBD_CLUSTER_TRES, "n[1-2],d1", "1=8")
+
+
+def test_a_configuration_finds_each_nodes_place_without_a_look_at_those_before_it():
+    compared = []
+
+    class Name(str):
+        __hash__ = str.__hash__
+
+        def __eq__(self, other):
+            compared.append(other)
+            return str.__eq__(self, other)
+
+    nodes = tuple(Node(Name(f"n{number}"), 0) for number in range(200))
+    world = World()
+    world.do(c.Configure(now_s=world.now_s, settings=world.cluster.settings, nodes=nodes, partitions=()))
+    assert len(compared) < 10 * len(nodes)
+    assert [world.cluster.nodes[node.name].index for node in nodes] == list(range(200))
