@@ -78,6 +78,7 @@ class Post:
         self._under_way: set[asyncio.Task[None]] = set()
         self._found: dict[str, tuple[str, float]] = {}
         """Host -> the address that took a connection, and until when that counts."""
+        self._prune_s = 0.0
         helper(purpose, self._run).start()
 
     def send(
@@ -153,6 +154,9 @@ class Post:
             known, until_s = host, now_s + FOUND_S
         reader, writer = await asyncio.open_connection(known, port)
         self._found[host] = writer.get_extra_info("peername")[0], until_s
+        if now_s >= self._prune_s:  # nodes of a cloud come and go, each time with other names
+            self._found = {name: found for name, found in self._found.items() if found[1] >= now_s}
+            self._prune_s = now_s + FOUND_S
         return reader, writer
 
     def _run(self) -> None:

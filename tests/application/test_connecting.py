@@ -14,6 +14,7 @@ from actors.net.agents import Agents
 from flurm.config import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
+from flurm.net import post
 from protocol.auth import Authority, MungeKey, Signer
 from tests.application.controllers import free_ports
 from tests.surroundings import surroundings
@@ -77,3 +78,16 @@ def test_nodes_that_take_no_connection_or_give_no_answer_keep_no_other_waiting(a
         made.start(agent.Task(agent.Kind.NOTIFY, "n100", text="x"), 1, cluster, told.put)
         sent = told.get(timeout=10)
     assert (sent.task.node, "refused" in sent.error) == ("n100", True)
+
+
+def test_hosts_that_are_asked_no_more_are_forgotten(monkeypatch):
+    monkeypatch.setattr(post, "FOUND_S", 0.0)
+    came = queue.SimpleQueue()
+    with contextlib.closing(post.Post("asks")) as asking:
+        for host in ("127.0.0.1", "127.0.0.2", "127.0.0.3"):
+            with socket.create_server((host, 0)) as node:
+                asking.send(node.getsockname(), b"", came.put, timeout_s=60)
+                node.settimeout(60)
+                node.accept()[0].close()
+                assert came.get(timeout=60) is None
+        assert list(asking._found) == ["127.0.0.3"]
