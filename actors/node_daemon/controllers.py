@@ -17,6 +17,7 @@ from flurm.net import rpc
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.exchange import make_request
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
 
@@ -70,8 +71,24 @@ class Controllers:
 
     def call(self, msg_type: int, record: Record | None, version: int = 0) -> rpc.Answer:
         """Ask the controllers in turn until one answers. Raises Unreachable; NoAnswer when one took the request but
-        closed without a word, as they do with messages that want no answer."""
-        return self._in_turn(lambda address: self._ask(address, msg_type, record, version or self.version_of(address)))
+        closed without a word, as they do with messages that want no answer.
+
+        One that hangs may read it minutes later, when the job that it is about runs again. So the next gets the same
+        frame: by its credential the cluster knows that it has heard this (`flurm.core.answers`).
+        """
+        unanswered: dict[int, bytes] = {}
+
+        def ask(address: Address) -> rpc.Answer:
+            spoken = version or self.version_of(address)
+            request = unanswered.get(spoken) or make_request(msg_type, record, spoken, self._signer, time.time())
+            try:
+                return self._send(address, request)
+            except rpc.Unreachable as error:
+                if not isinstance(error, rpc.NotConnected):
+                    unanswered[spoken] = request
+                raise
+
+        return self._in_turn(ask)
 
     def register(self, make: Callable[[int], Record]) -> rpc.Answer:
         """As `call`, finding out which version each controller takes; `make(version)` gives the registration."""
@@ -97,10 +114,10 @@ class Controllers:
         raise rpc.Unreachable("; ".join(map(str, failures)) or "no controller is configured")
 
     def _negotiate(self, address: Address, make: Callable[[int], Record]) -> rpc.Answer:
-        known = self._versions.get(address)
+        known, msg_type = self._versions.get(address), MessageType.MESSAGE_NODE_REGISTRATION_STATUS
         for version in (known,) if known else VERSIONS:
             try:
-                answer = self._ask(address, MessageType.MESSAGE_NODE_REGISTRATION_STATUS, make(version), version)
+                answer = self._send(address, make_request(msg_type, make(version), version, self._signer, time.time()))
             except rpc.NoAnswer:
                 log.debug("controller refuses this version", address=address, version=version)
                 continue
@@ -111,16 +128,8 @@ class Controllers:
         self._versions.pop(address, None)
         raise rpc.Unreachable(f"{address[0]}:{address[1]} takes no version that is spoken here")
 
-    def _ask(self, address: Address, msg_type: int, record: Record | None, version: int) -> rpc.Answer:
-        return rpc.call(
-            address,
-            msg_type,
-            record,
-            version=version,
-            signer=self._signer,
-            timeout_s=self.timeout_s,
-            connect_s=self._connect_s,
-        )
+    def _send(self, address: Address, request: bytes) -> rpc.Answer:
+        return rpc.send(address, request, timeout_s=self.timeout_s, connect_s=self._connect_s)
 
     def _prefer(self, address: Address) -> None:
         with self._lock:

@@ -1,0 +1,24 @@
+"""What a node daemon sends to one controller after the other."""
+
+import pytest
+
+from actors.node_daemon.controllers import Controllers
+from flurm.net import rpc
+from protocol.auth import MungeKey, Signer
+from protocol.constants import MessageType
+from protocol.messages import BatchComplete
+
+
+@pytest.mark.parametrize(("failure", "different"), [(rpc.Unreachable, 1), (rpc.NotConnected, 3)])
+def test_a_report_that_a_controller_may_yet_read_goes_on_under_its_name(monkeypatch, failure, different):
+    sent = []
+
+    def send(address, request, **times):
+        sent.append(request)
+        raise failure
+
+    monkeypatch.setattr(rpc, "send", send)
+    controllers = Controllers([("c1", 1), ("c2", 1), ("c3", 1)], Signer(MungeKey(bytes(64)), 0, 0))
+    with pytest.raises(rpc.Unreachable):
+        controllers.call(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, BatchComplete(job_id=7))
+    assert (len(sent), len(set(sent))) == (3, different)
