@@ -63,5 +63,5 @@ def connected(file: Path | None) -> Connection:
         _kept.clear()
     connection = _kept[key] = Connection(file)
     if before is not None and before.addresses == connection.addresses:
-        connection.version = before.version
+        connection.version, connection.failed = before.version, before.failed
     return connection

@@ -54,7 +54,8 @@ def asking(controller: Controller, job: object = None) -> Iterator[None]:
     except client.Refused as error:
         if error.passes:
             where = ", ".join(f"{host}:{port}" for host, port in controller.addresses)
-            raise Unreachable(f"cluster {controller.cluster} at {where}: {error}") from None
+            more = f"; {error.message}" if error.message else ""
+            raise Unreachable(f"cluster {controller.cluster} at {where}: {error}{more}") from None
         if error.number == Errno.ESLURM_INVALID_JOB_ID and job is not None:
             text = f"cluster {controller.cluster} knows no job {job}, or no longer"
             raise NoSuchJob(text, error.number) from None

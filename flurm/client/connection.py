@@ -1,7 +1,7 @@
 """Requests to the controller: which address, in whose name, and what an answer means.
 
 The configuration is that of the nearest cluster (`flurm.config.nearby`). Every controller serves every request, so the
-first one that answers will do.
+first one that answers will do. One that has failed is asked last from then on: it may hang.
 
 One that took a request and gave no answer may have carried it out. So the next gets the very same frame, and the
 cluster knows it by its MUNGE credential (`flurm.core.answers`). Other credentials name no request: with them a
@@ -60,6 +60,8 @@ class Controller:
         self._made_with = made_with
         self.is_silent = False
         """Whether nobody has answered the last request."""
+        self.failed: set[tuple[str, int]] = set()
+        """Those that have not answered when they were asked last."""
         self.is_remote = False
         """Whether it is another cluster than the one that `config` describes."""
         self.federation = ""
@@ -95,7 +97,8 @@ class Controller:
         """
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         request = unanswered = b""
-        for each in [address] if address else self.addresses:
+        order = [address] if address else sorted(self.addresses, key=self.failed.__contains__)
+        for each in order:
             try:
                 request = unanswered or make_request(msg_type, record, version, self.signer, time.time())
                 answer = send(each, request, timeout_s=self.timeout_s)
@@ -103,16 +106,18 @@ class Controller:
                 raise CommandError(f"error: {error.field.replace('_', ' ')} is out of range") from None
             except (Unreachable, ProtocolError) as error:
                 self.is_silent = True
+                self.failed.add(each)
                 self._has_failed(each, error)
                 if not isinstance(error, NotConnected):
+                    unanswered = request
                     if msg_type in _SUBMISSIONS and not isinstance(self.signer, Signer):
                         break
-                    unanswered = request
                 continue
             self.is_silent = False
+            self.failed.discard(each)
             if isinstance(answer.body, ReturnCode | ReturnCodeText):
                 number = _signed(answer.body.return_code) if answer.msg_type in _PLAIN_ANSWERS else 0
-                if number in STANDBY and each != self.addresses[-1] and address is None:
+                if number in STANDBY and (unanswered or each != order[-1]):
                     continue
                 if number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                     self._tell_of_the_key(each)
@@ -121,7 +126,8 @@ class Controller:
             if answer.body is not None:
                 return answer.body
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+        doubt = _MAY_BE_THERE if unanswered and msg_type in _SUBMISSIONS else None
+        raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, doubt)
 
     def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
         """Of one controller, before the next is asked."""
@@ -156,6 +162,7 @@ _SUBMISSIONS = (
     MessageType.REQUEST_RESOURCE_ALLOCATION,
     MessageType.REQUEST_HET_JOB_ALLOCATION,
 )
+_MAY_BE_THERE = "a controller took the job and gave no answer: look for it before you submit it again"
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 
 

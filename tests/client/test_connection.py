@@ -12,6 +12,7 @@ from flurm.client import connection
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.client.steps import allocation
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.auth.authority import NoneSigner
@@ -79,3 +80,41 @@ def test_a_submission_that_may_have_been_seen_goes_on_only_under_its_name(
             MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription()
         )
     assert (len(sent), len(set(sent))) == (requests, different)
+
+
+def answering(monkeypatch, **how):
+    """Hosts fail as `how` says, or answer with that number; whom it was sent to."""
+    asked = []
+
+    def send(address, request, timeout_s):
+        asked.append(address[0])
+        if not isinstance(number := how[address[0]], int):
+            raise number
+        return rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(number))
+
+    monkeypatch.setattr(connection, "send", send)
+    return Controller([(name, 1) for name in how], SIGNER), asked
+
+
+def test_a_controller_that_hangs_is_waited_for_once(monkeypatch):
+    controller, asked = answering(monkeypatch, c1=rpc.Unreachable, c2=0)
+    for _ in range(3):
+        controller.ask(MessageType.REQUEST_PING)
+    assert asked == ["c1", "c2", "c2", "c2"]
+
+
+@pytest.mark.parametrize("second", [rpc.NotConnected, Errno.ESLURM_IN_STANDBY_USE_BACKUP])
+@pytest.mark.parametrize(("first", "may_be_there"), [(rpc.NoAnswer, True), (rpc.NotConnected, False)])
+def test_who_submits_is_told_where_his_job_may_be_there(monkeypatch, first, second, may_be_there):
+    controller, _ = answering(monkeypatch, c1=first, c2=second)
+    with pytest.raises(Refused) as refused:
+        controller.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, JobDescription())
+    assert ("look for it" in (refused.value.message or "")) == may_be_there
+
+
+def test_a_job_whose_nodes_boot_is_not_given_up_while_the_controllers_are_away(monkeypatch):
+    controller, _ = answering(monkeypatch, c1=rpc.NotConnected)
+    assert not allocation._is_ready(7, controller)
+    controller, _ = answering(monkeypatch, c1=Errno.ESLURM_ALREADY_DONE)
+    with pytest.raises(Refused):
+        allocation._is_ready(7, controller)

@@ -141,7 +141,7 @@ def _is_ready(job_id: int, controller: Controller) -> bool:
     try:
         look_up(job_id, controller)
     except Refused as error:
-        if error.number != Errno.ESLURM_JOB_PENDING:  # as a controller may still say that follows
+        if not (error.passes or error.number == Errno.ESLURM_JOB_PENDING):  # as one that follows may still say
             raise
     return False
 
