@@ -26,7 +26,7 @@ from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival
 from actors.net.reception import SERVE, Reception
 from actors.net.serving import CALL_TIMEOUT_S, NotInCharge, Service
-from actors.net.sockets import send_all
+from actors.net.sockets import has_hung_up, send_all
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (
     CallTimeout,
@@ -173,6 +173,8 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
                 admit(arrival, form, self.system)
                 return
             exchange = desk.service.open(arrival.data, arrival.peer, arrival.forwarded)
+            if arrival.forwarded is None and desk.service.may_be_outdated(exchange) and has_hung_up(connection):
+                raise Refusal("given_up", f"{exchange.name} has waited here until its sender gave up")
             reply = yield from self._answer(exchange, desk)
             self.ensure_alive()
             if reply is not None:

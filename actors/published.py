@@ -87,6 +87,8 @@ class Published:
     """The member that leads, as far as consensus here knows."""
     is_alone: bool = False
     """Whether this controller has reached no majority for a while, and so sends clients elsewhere."""
+    recent_until_s: float = float("inf")
+    """Until when, on the monotonic clock, `cluster` is no more than a moment old (`actors.net.lateness`)."""
     members: Configuration = Configuration()
     """The cluster of controllers, of consensus."""
     consensus: Status | None = None

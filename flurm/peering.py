@@ -18,6 +18,7 @@ from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
 from actors.net.gate import Gate
 from actors.net.introductions import Introductions
+from actors.net.lateness import Lateness
 from actors.net.listener import Listener
 from actors.net.members import Members
 from actors.net.peers import Answer, Peers
@@ -79,11 +80,13 @@ class Peering:
         system, published = self._system, self._system.env.published
         gate = Gate(self._config.member_name, self._listener, self.peers, published)
         others = Introductions(self.peers, published, lambda told: system.cast("flurm_consensus", told))
+        lateness = Lateness(published)
         gate.look()
-        helper("looks whether clients are served", lambda: self._watch(gate, others)).start()
+        helper("looks whether clients are served", lambda: self._watch(lateness, gate, others)).start()
 
-    def _watch(self, gate: Gate, others: Introductions) -> None:
+    def _watch(self, lateness: Lateness, gate: Gate, others: Introductions) -> None:
         while not self._closed.wait(WATCH_S if self._listener.is_open else OPEN_S):
+            lateness.look()
             gate.look()
             others.look()
 

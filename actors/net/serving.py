@@ -11,6 +11,7 @@ client is told to come again.
 from __future__ import annotations
 
 import errno
+from typing import Any
 
 import msgspec
 import structlog
@@ -40,6 +41,7 @@ from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
 from flurm.bridge.requests import By, Refused, Request, find, refusal
 from flurm.bridge.shown.nodes import Load
+from flurm.core.answers import remembered
 from flurm.core.commands import Ordered
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
 from flurm.otp import Overloaded, SystemPort
@@ -163,7 +165,18 @@ class Service:
         """Whether this controller answers: the one in charge answers everything, the others what they know as well."""
         if self._forwarder is None or self.published.in_charge:
             return True
-        return routing.is_known_here(exchange.frame.msg_type, self.published.cluster)
+        return routing.is_known_here(exchange.frame.msg_type, self._by_whom(exchange), self.published.cluster)
+
+    def _by_whom(self, exchange: Exchange) -> By:
+        cluster = self.published.cluster
+        return routing.by_whom(exchange.frame.msg_type, exchange.record, cluster, is_late=self._is_late())
+
+    def _is_late(self) -> bool:
+        return self._clock.monotonic() >= self.published.recent_until_s
+
+    def may_be_outdated(self, exchange: Exchange) -> bool:
+        """Whether this is a change that may have waited while this controller stood still, and the others went on."""
+        return self._is_late() and find(exchange.frame.msg_type).by is By.IN_CHARGE
 
     def _forward(self, exchange: Exchange, forwarder: Forwarder, system: SystemPort, begun: bool) -> Answer | None:
         """The answer of the controller in charge; None where this one has come to be it.
@@ -188,7 +201,7 @@ class Service:
     def _confirm(self, exchange: Exchange, system: SystemPort) -> Asking[None]:
         """Before a read that must be current: make sure that this controller still leads, and has applied all that was
         committed when it was asked. Raises LeadershipLost, Overloaded, OtpError."""
-        if self._forwarder is None or find(exchange.frame.msg_type).by is not By.SURE:
+        if self._forwarder is None or self._by_whom(exchange) is not By.SURE:
             return
         with self.pool.waiting(system):
             sure = yield from ask(CONFIRMS, m.Confirm(), system, self._clock)
@@ -206,6 +219,8 @@ class Service:
         if not request.is_brief:
             step_aside()
         context = self._context(exchange)
+        if isinstance(made := remembered(context.cluster, exchange.request_id), Submitted | StepCreated):
+            return (yield from self._told(made, exchange, context, system))  # a limit may be reached by that very job
         call = self._objection(exchange, context, system) or self._mapped(exchange, request, context, system)
         if isinstance(call, _SETTLED):
             return self._framer.reply(frame, *replies.to_wire(request.form, call, context))
@@ -274,23 +289,28 @@ class Service:
             if reply.reason is RejectReason.BUSY:
                 raise Overloaded(call.manager, len(self.door))
             return self._framer.return_code(frame, _errno_of(reply))
+        return (yield from self._told(reply, exchange, context, system))
+
+    def _told(self, reply: Any, exchange: Exchange, context: Context, system: SystemPort) -> Asking[Reply]:
+        """What a client hears of the reply to his command."""
+        frame, request = exchange.frame, find(exchange.frame.msg_type)
         if isinstance(reply, Submitted):
             exchange.job_id = reply.job_id
         if isinstance(reply, StepCreated):  # its place stands in the state as it is now
             return self._framer.reply(frame, *steps.created(reply, self._context(exchange), exchange.record))
         if isinstance(reply, Submitted) and request.form is Form.ALLOCATION:
-            return (yield from self._allocation(call.manager, exchange, system))
+            return (yield from self._allocation(exchange, system))
         if isinstance(reply, Submitted) and exchange.message:
             reply = Submitted(reply.job_id, exchange.message)
         return self._framer.reply(frame, *replies.to_wire(request.form, reply, context))
 
-    def _allocation(self, manager: str, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
+    def _allocation(self, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
         """What srun and salloc hear of a job that they have just submitted."""
         self._await_decision(exchange.job_id, system)
         context = self._context(exchange)
         if (withdrawn := allocations.withdrawal(exchange.job_id, context)) is not None:
             with self.pool.waiting(system):
-                yield from ask(manager, m.Request(withdrawn), system, self._clock)
+                yield from ask(calls.JOB_MANAGER, m.Request(withdrawn), system, self._clock)
             return self._framer.return_code(exchange.frame, Errno.ESLURM_NODES_BUSY)
         return self._framer.reply(exchange.frame, *allocations.answer(exchange.job_id, context, exchange.message))
 
