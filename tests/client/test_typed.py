@@ -20,6 +20,7 @@ DIFFERENT = {
     "sbatch --priority=x": "and not left out",
     "sbatch --nodelist=n[1": "a list without its end is refused",
     "sbatch --share": NEWER,
+    "sbatch --export=NIL": NEWER,
     "sbatch --extra=words": NEWER,
     "sbatch --tres-per-task=cpu:2": NEWER,
     "sbatch --uid=nobody": "the job has a group of its user's",

@@ -94,6 +94,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     changes = asked(record, context)
     if isinstance(changes, Rejected):
         return changes
+    changes.pop("oom_kill_step", None)  # scontrol has no key for it, and sends 0
     if changes.get("mail_user"):
         changes["mail_user"] = mail_address(changes["mail_user"], context.uid, context)
     jobs = records_named(context.cluster, target)
