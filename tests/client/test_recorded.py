@@ -11,6 +11,7 @@ from importlib import import_module
 
 import pytest
 
+from flurm.bridge import users
 from flurm.client import texts
 from flurm.client.steps.nodes import Nodes
 from tests.client.recorded import USERS, PlayedBack, Recording, recordings
@@ -34,6 +35,7 @@ def the_recorded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pwd, "getpwuid", by_uid)
     monkeypatch.setattr(pwd, "getpwnam", lambda name: by_uid(uids[name]))
     monkeypatch.setattr(grp, "getgrgid", by_gid)
+    monkeypatch.setattr(users, "_kept", {})
     texts.user_name.cache_clear()
     texts.group_name.cache_clear()
     yield

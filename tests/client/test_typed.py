@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 
 import pytest
 
@@ -41,15 +42,21 @@ def difference(theirs: Submitted, ours: Submitted) -> str:
     return "; ".join(f"{name}: {theirs.sent[name]!r} / {ours.sent[name]!r}" for name in fields)
 
 
+def tried(submitter: Submitter, line: str) -> str:
+    """The difference. `now` is the same for both within one second, and the kernel's clock for C may lag a tick."""
+    for _ in range(20):
+        began_s = int(time.time() - 0.02)
+        told = difference(submitter.theirs(read(line)), submitter.ours(read(line)))
+        if not told or "now" not in line or int(time.time()) == began_s:
+            break
+    return told
+
+
 @pytest.mark.slurm
 @pytest.mark.skipif(shutil.which("sbatch") is None, reason="sbatch is not installed")
 def test_the_same_request_is_sent_or_the_same_refusal_comes(tmp_path):
     assert len(LINES) > 400
     with Submitter(tmp_path) as submitter:
-        found = {
-            line: told
-            for line in LINES
-            if (told := difference(submitter.theirs(read(line)), submitter.ours(read(line))))
-        }
+        found = {line: told for line in LINES if (told := tried(submitter, line))}
     assert {line: told for line, told in found.items() if line not in DIFFERENT} == {}
     assert found.keys() == DIFFERENT.keys(), "what is the same by now needs no reason"
