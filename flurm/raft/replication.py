@@ -140,6 +140,8 @@ def append_reply(me: Member, reply: AppendReply) -> None:
     progress = me.progress.get(reply.sender)
     if me.role is not Role.LEADER or progress is None:
         return
+    if not reply.accepted and reply.round > progress.round and reply.index < progress.match_index:
+        progress.match_index = 0  # no late answer, so it has lost its disk: else it would never be sent anything again
     progress.heard_ms = me.now_ms
     progress.round = max(progress.round, reply.round)
     progress.machines = reply.machines

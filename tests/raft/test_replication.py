@@ -295,3 +295,13 @@ def test_a_machine_version_is_carried_like_a_command():
     cluster.tell("a", Propose(b"2", "t", EntryKind.MACHINE_VERSION))
     cluster.run(100)
     assert cluster.hosts["c"].applied[-1] == Entry(2, 1, EntryKind.MACHINE_VERSION, b"2")
+
+
+def test_a_member_that_comes_back_with_an_empty_disk_gets_the_log_again():
+    cluster = leader()
+    cluster.propose("a", b"x", b"y")
+    cluster.run(100)
+    cluster.hosts["c"].disk, cluster.hosts["c"].hard_state = [], HardState()
+    cluster.restart("c")
+    cluster.run(200)
+    assert (cluster.leaders, cluster["a"].term, cluster.hosts["c"].commands) == (["a"], 1, [b"x", b"y"])
