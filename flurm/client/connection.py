@@ -127,7 +127,9 @@ class Controller:
                 return answer.body
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
         doubt = _MAY_BE_THERE if unanswered and msg_type in _SUBMISSIONS else None
-        raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, doubt)
+        silence = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, doubt)
+        silence.may_be_done = bool(unanswered)
+        raise silence
 
     def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
         """Of one controller, before the next is asked."""

@@ -21,6 +21,8 @@ class Refused(Exception):
     def __init__(self, number: int, text: str | None = None) -> None:
         self.number = number
         self.message = text
+        self.may_be_done = False
+        """Whether a controller took the request and gave no answer."""
         super().__init__(errno_text(number))
 
     @property

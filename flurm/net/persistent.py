@@ -113,7 +113,8 @@ def connect(
 ) -> Connection:
     """To the first keeper of accounts that answers, in the newest release that it speaks; from the host `source` where
     that can be. Raises as Connection does."""
-    init, failure = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD), Unreachable("nobody is named")
+    init = PersistInit(cluster_name=cluster, persist_type=PersistType.DBD)
+    failures: dict[tuple[str, int], Unreachable] = {}
     for address in addresses:
         for version in sorted((each for each in Version if each <= newest), reverse=True):
             try:
@@ -122,7 +123,8 @@ def connect(
                 if refusal.number in _FINAL or version == OLDEST:
                     raise
             except Unreachable as error:
-                failure = error
+                failures[address] = error
                 if not isinstance(error.__cause__, ConnectionResetError | DecodeError):
                     break
-    raise failure
+    cause = next((each.__cause__ for each in reversed(failures.values())), None)
+    raise Unreachable("; ".join(map(str, failures.values())) or "nobody is named") from cause

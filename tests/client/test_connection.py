@@ -5,20 +5,23 @@ from __future__ import annotations
 import contextlib
 import os
 import socket
+from types import SimpleNamespace
 
 import pytest
 
 from flurm.client import connection
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller
-from flurm.client.errors import Refused
+from flurm.client.errors import CommandError, Refused
+from flurm.client.srun import step
 from flurm.client.steps import allocation
-from flurm.net import rpc
+from flurm.client.steps.voice import Voice
+from flurm.net import persistent, rpc
 from protocol.auth import MungeKey, Signer
 from protocol.auth.authority import NoneSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import JobDescription, ReturnCode
+from protocol.messages import Allocation, JobDescription, ReturnCode, StepCreateRequest, StepCreateResponse
 from tests.node_daemon.controller import FakeController
 
 SIGNER = Signer(MungeKey(bytes(64)), os.getuid(), os.getgid())
@@ -118,3 +121,35 @@ def test_a_job_whose_nodes_boot_is_not_given_up_while_the_controllers_are_away(m
     controller, _ = answering(monkeypatch, c1=Errno.ESLURM_ALREADY_DONE)
     with pytest.raises(Refused):
         allocation._is_ready(7, controller)
+
+
+def test_a_job_finds_its_allocation_and_gets_its_step_when_controllers_are_back(monkeypatch):
+    script = []
+
+    def send(address, request, timeout_s):
+        if isinstance(came := script.pop(0), type):
+            raise came
+        return rpc.Answer(None, 0, came)
+
+    def create():
+        inbox = SimpleNamespace(port=1, next=lambda until_s: None)
+        return step.create(StepCreateRequest(), connection.VERSION, controller, inbox, voice, None)
+
+    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(allocation.time, "sleep", lambda seconds: None)
+    controller, voice = Controller([("c1", 1)], SIGNER), Voice("srun", is_quiet=True)
+    script[:] = rpc.NotConnected, rpc.NoAnswer, Allocation(job_id=7)
+    assert allocation.confirm(7, controller, voice).job_id == 7
+    script[:] = rpc.NotConnected, rpc.NotConnected, StepCreateResponse()
+    assert create() == StepCreateResponse()
+    script[:] = rpc.NoAnswer, StepCreateResponse()
+    with pytest.raises(CommandError, match="Unable to create step"):  # the first may be there, and hold the CPUs
+        create()
+
+
+def test_where_no_keeper_of_accounts_answers_all_are_named():
+    with socket.socket() as one, socket.socket() as two:
+        for each in (one, two):
+            each.bind(("127.0.0.1", 0))
+        with pytest.raises(rpc.Unreachable, match=f":{one.getsockname()[1]}: .*:{two.getsockname()[1]}: "):
+            persistent.connect([one.getsockname(), two.getsockname()], "test", SIGNER)

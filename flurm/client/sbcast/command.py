@@ -11,7 +11,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.options import UsageError, flag, parse, takes
 from flurm.client.sbatch.options import from_environment
-from flurm.client.steps.allocation import look_up
+from flurm.client.steps.allocation import confirm
 from flurm.client.steps.asking import number
 from flurm.client.steps.names import name_of, step_named
 from flurm.client.steps.nodes import Nodes
@@ -60,7 +60,7 @@ class Copy:
     ) -> None:
         self._voice, self._block, self._timeout_s = voice, block, timeout_s
         try:
-            self._nodes = Nodes(controller, expand(look_up(step.job_id, controller).node_list))
+            self._nodes = Nodes(controller, expand(confirm(step.job_id, controller, voice).node_list))
             asked = wire.SelectedStep(step, NO_VAL, NO_VAL)
             allowed = controller.fetch(
                 wire.JobSbcastCred, MessageType.REQUEST_JOB_SBCAST_CRED, asked, self._nodes.version

@@ -91,7 +91,7 @@ def _job_id(options: Options, controller: Controller, voice: Voice) -> int:
 
 def _job(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:
     try:
-        return allocation.look_up(job_id, controller)
+        return allocation.confirm(job_id, controller, voice)
     except Refused as error:
         is_over = error.number == Errno.ESLURM_ALREADY_DONE
         what = (

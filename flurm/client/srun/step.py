@@ -11,7 +11,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_fields.layout import is_arbitrary
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.allocation import ENDING
+from flurm.client.steps.allocation import AWAY_S, ENDING
 from flurm.client.steps.asking import number
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import step_id
@@ -112,11 +112,14 @@ def create(
     """Ask for the step, again and again while its job has no room, for so long at most. Raises CommandError."""
     job_id, until_s, has_waited = asked.step_id.job_id, time.monotonic() + (patience_s or float("inf")), False
     asked.port, asked.immediate = inbox.port, int(patience_s == 1)
+    back_s, was_busy = time.monotonic() + AWAY_S, False
     while True:
         try:
             made = controller.fetch(wire.StepCreateResponse, MessageType.REQUEST_JOB_STEP_CREATE, asked, version)
         except Refused as error:
-            may_come = error.number in _PASSING or (error.passes and has_waited)
+            was_busy = was_busy or error.number in _PASSING
+            is_away = error.passes and (was_busy or (not error.may_be_done and time.monotonic() < back_s))
+            may_come = error.number in _PASSING or is_away
             if not may_come or asked.immediate or time.monotonic() >= until_s:
                 raise voice.failure(f"Unable to create step for job {job_id}: {error}") from error
             voice.tell(None if has_waited else f"Job {job_id} step creation temporarily disabled, retrying ({error})")
@@ -124,5 +127,5 @@ def create(
             voice.tell(f"Step created for job {job_id}" if has_waited else None)
             return made
         has_waited = True
-        if (heard := inbox.next(min(until_s, time.monotonic() + ASK_AGAIN_S))) in ENDING:
+        if (heard := inbox.next(min(until_s, time.monotonic() + (ASK_AGAIN_S if was_busy else 1)))) in ENDING:
             raise CommandError(f"srun: Cancelled pending job step with signal {int(heard)}", 128 + heard)

@@ -21,12 +21,13 @@ from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit
 from protocol.errno import Errno, errno_text
 
-__all__ = ["ENDING", "cpus_of", "give_back", "look_up", "obtain", "variables_of"]
+__all__ = ["AWAY_S", "ENDING", "confirm", "cpus_of", "give_back", "look_up", "obtain", "variables_of"]
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 LOOK_AGAIN_S = 10.0
 """Whoever waits is called; he asks as well, since a call may be lost."""
-GIVE_BACK_S = 60.0
+AWAY_S = 60.0
+"""So long whoever has a job waits for controllers that are away: they may be restarting."""
 _READY = ReadyBit.JOB_STATE | ReadyBit.NODE_STATE | ReadyBit.PROLOG_STATE
 
 
@@ -70,9 +71,23 @@ def look_up(job_id: int, controller: Controller) -> wire.Allocation:
     return _follow(controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, asked), controller)
 
 
+def confirm(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:
+    """As `look_up`; controllers that are away are waited for, or the job would fail for it."""
+    until_s, has_waited = time.monotonic() + AWAY_S, False
+    while True:
+        try:
+            return look_up(job_id, controller)
+        except Refused as error:
+            if not error.passes or time.monotonic() >= until_s:
+                raise
+            voice.tell(None if has_waited else f"Job {job_id} cannot be confirmed yet, retrying ({error})")
+        has_waited = True
+        time.sleep(1)
+
+
 def give_back(job_id: int, wait_status: int, controller: Controller, voice: Voice) -> None:
     """End a job as its command has ended, NO_VAL where there was none; a controller that is away is waited for."""
-    until_s = time.monotonic() + GIVE_BACK_S
+    until_s = time.monotonic() + AWAY_S
     while time.monotonic() < until_s:
         try:
             controller.ask(
