@@ -13,7 +13,7 @@ import structlog
 
 from actors.accounting import embedded
 from actors.environment import ControllerSystem
-from actors.net import blob_exchange, configurations, forwarding, introductions, members
+from actors.net import blob_exchange, configurations, forwarding, introductions, members, proposals
 from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
 from actors.net.gate import Gate
@@ -117,6 +117,8 @@ class Peering:
                 introductions.serve(self._system.env.published, answer)
             case members.CALL:
                 Members(self._system).serve(payload, answer)
+            case proposals.CALL:
+                proposals.serve(self._system, payload, answer)
             case configurations.FINGERPRINT_CALL | configurations.RECONFIGURE_CALL:
                 Configurations(self._system.env).serve(kind, answer)
             case _ if kind in embedded.CALLS and isinstance(keeper := self._system.env.accounts, embedded.Embedded):

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import time
-import uuid
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -17,7 +16,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 import structlog
 
-from actors import messages as m
+from actors.net import proposals
 from actors.net.peers import Answer, PeerError
 from flurm.accounting import chronicle, reports
 from flurm.accounting.books import Books
@@ -27,7 +26,7 @@ from flurm.config import Config
 from flurm.core import commands
 from flurm.core.effects import Done
 from flurm.core.records.registry import Registry, Row
-from flurm.otp import OtpError, SystemPort
+from flurm.otp import SystemPort
 from flurm.threads import helper
 from protocol.auth import CredentialError
 from protocol.errors import DecodeError
@@ -38,11 +37,9 @@ if TYPE_CHECKING:
 
 __all__ = ["CALLS", "UNSENT", "Embedded"]
 
-PROPOSE, COPY, SPEND, UNSENT = CALLS = "accounts", "history", "opening", "unsent"
+COPY, SPEND, UNSENT = CALLS = "history", "opening", "unsent"
 """The kinds of its calls on the peers' wire."""
-TRY_S, COMMIT_S, COPY_S, POLL_S = 3.0, 15.0, 60.0, 0.01
-MOST_COMMIT = 12 << 20
-_TAKEN, _REFUSED, _UNKNOWN = b"taken", b"refused", b""
+TRY_S, COPY_S, POLL_S = 3.0, 60.0, 0.01
 
 log = structlog.get_logger(__name__)
 
@@ -80,28 +77,10 @@ class Embedded(Keeper):
 
     def _propose(self, command: commands.AnyCommand) -> bool:
         """To whoever leads, also to the next one; whether it was carried out."""
-        payload = commands.encode(command.with_(request_id=uuid.uuid4().hex))
-        if len(payload) > MOST_COMMIT:
-            raise Away(f"a change has at most {MOST_COMMIT >> 20} MiB; make it in parts")
-        deadline_s, answer = time.monotonic() + COMMIT_S, _UNKNOWN
-        while time.monotonic() < deadline_s and not self.books.is_closed:
-            leader = self._env.published.leader
-            with contextlib.suppress(PeerError):
-                if leader in self._others():
-                    answer = self._env.peers.call(leader, PROPOSE, payload, TRY_S)
-                else:
-                    answer = self._propose_here(payload)
-            if answer != _UNKNOWN:
-                return answer == _TAKEN
-            time.sleep(10 * POLL_S)
-        raise Away("no controller has confirmed the change; look whether it was made")
-
-    def _propose_here(self, payload: bytes) -> bytes:
         try:
-            reply = self._system.call("flurm_job_manager", m.Request(commands.decode(payload)), TRY_S)
-        except OtpError:
-            return _UNKNOWN
-        return _UNKNOWN if isinstance(reply, m.Unavailable) else _TAKEN if reply == Done() else _REFUSED
+            return proposals.propose(self._system, command, lambda: self.books.is_closed) == Done()
+        except proposals.Unconfirmed as error:
+            raise Away(str(error)) from None
 
     def _others(self) -> list[str]:
         return sorted(self._env.published.members.members - {self.config.member_name}) if self._env.peers else []
@@ -174,7 +153,7 @@ class Embedded(Keeper):
     def serve(self, kind: str, payload: bytes, answer: Answer) -> None:
         """Another controller asks; it is answered from a thread that may wait."""
 
-        served = {PROPOSE: self._propose_here, COPY: self._page, SPEND: self._spend, UNSENT: self._unsent}
+        served = {COPY: self._page, SPEND: self._spend, UNSENT: self._unsent}
 
         def work() -> None:
             try:

@@ -155,6 +155,8 @@ class Members:
                 raise Refused(outcome.error)
             if not outcome.again:
                 return outcome
+            if self._published.is_alone:  # or it would be done when the others are back, and nobody waits for it
+                raise Refused(self._why_not())
             time.sleep(POLL_S)
         raise Refused(outcome.error or self._why_not())
 

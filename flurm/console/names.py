@@ -17,7 +17,7 @@ from typing import Any
 
 from actors import messages as m
 from actors.environment import ControllerSystem
-from actors.net import agent
+from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import __version__, nesting
 from flurm.console.accounting import Accounting
@@ -96,11 +96,13 @@ class _Part:
         return self._system.env.published.cluster
 
     def _carry_out(self, command: c.AnyCommand) -> Any:
-        reply = self._system.call("flurm_job_manager", m.Request(command), CALL_S)
+        published = self._system.env.published
+        try:
+            reply = proposals.propose(self._system, command, lambda: published.is_alone)
+        except proposals.Unconfirmed as error:
+            raise Refused(str(error)) from None
         if isinstance(reply, Rejected):
             raise Refused(reply.text or reply.code.value)
-        if isinstance(reply, m.Unavailable):
-            raise Refused(reply.detail or reply.reason.value)
         return reply
 
     def _now_s(self) -> int:
@@ -155,6 +157,8 @@ class Scheduler(_Part):
 
     def run_cycle(self) -> dict[str, Any]:
         """Plan now, whether anything changed or not."""
+        if not (published := self._system.env.published).in_charge:
+            raise Refused(f"this controller does not lead: do it on {published.leader or 'the leader'}")
         return plain(self._system.call("flurm_scheduler_engine", m.RunCycle(), CYCLE_S))
 
     def timetable(self, days: float = 1) -> dict[str, Any]:

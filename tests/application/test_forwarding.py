@@ -7,15 +7,21 @@ from types import SimpleNamespace
 
 import pytest
 
+from actors.net import proposals
 from actors.net.forwarding import Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.peers import FrameError
 from actors.published import Published
+from flurm.cli.doctor import cluster as doctor
+from flurm.cli.doctor.place import Place
 from flurm.client.connection import Controller
+from flurm.console.names import namespace
+from flurm.console.refused import Refused as ConsoleRefused
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest
+from tests.application.controllers import until
 from tests.application.three import KEY, Three
 from tests.faults.daemons import Client, Refused, description
 from tests.thorough import thorough_only
@@ -92,3 +98,25 @@ def test_nobody_waits_for_a_leader_where_no_majority_is_within_reach():
     with pytest.raises(NobodyInCharge) as caught:
         asked(is_alone=True)
     assert not caught.value.begun and time.monotonic() - began_s < 1
+
+
+@thorough_only
+def test_the_console_of_any_controller_drains_and_without_a_majority_says_so_at_once(tmp_path):
+    with Three(tmp_path, raft_election_timeout=[1000, 2000]) as cluster:
+        system = cluster.controllers["c2"].system
+        console, leader = namespace(system), cluster.controllers["c1"].system.env.published
+        console["drain"]("backup")
+        assert leader.cluster.closed.startswith("backup")
+        console["resume"]()
+        assert leader.cluster.closed is None
+        with pytest.raises(ConsoleRefused, match="do it on c1"):
+            console["scheduler"].run_cycle()
+        cluster.controllers["c2"].peering.peers.close()
+        until(lambda: system.env.published.is_alone)
+        began_s = time.monotonic()
+        for call in (console["drain"], lambda: console["consensus"].remove_member("c3")):
+            with pytest.raises(ConsoleRefused, match="there is no leader"):
+                call()
+        assert time.monotonic() - began_s < proposals.PATIENCE_S
+        place = Place(cluster.controllers["c2"].config_path)
+        assert any("waits for a majority" in str(finding) for finding in doctor.check(place))

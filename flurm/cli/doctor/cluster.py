@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
 from flurm.cli.doctor.place import Answer, Place
+from flurm.cli.waiting import what_for
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.nodes import load_nodes
@@ -35,7 +36,13 @@ def check(place: Place) -> Iterator[Finding]:
             return
     if not place.answers:
         yield warning("no controller was asked: this user has no credential", "`flurm sinfo` tells where it looks")
-    yield from (_controller(each, place.is_served) for each in place.answers)
+    awaited = what_for(place.status, place.config) if place.status is not None else ""
+    own = f"{place.config.slurmctld_host}:{place.config.slurmctld_port}"
+    if awaited:
+        yield (warning if place.is_served else failure)(
+            "this controller runs and serves no clients", f"it waits {awaited}"
+        )
+    yield from (_controller(each, place.is_served) for each in place.answers if not (awaited and each.where == own))
     if place.status is not None and place.status["status"] != "healthy":
         yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
     if place.controller is not None and place.is_served:
