@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
+import zlib
 from typing import Any
 
 import msgspec
@@ -78,9 +79,11 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
 
 def _fingerprint(settings: Settings, config: Config) -> str:
     """Three words between slashes: a hash of all that the command is made from, the time aside; one of what else the
-    controllers of a cluster have in common; the release, another one of which may hash otherwise."""
+    controllers of a cluster have in common; the release, another one of which may hash otherwise. One that knows other
+    settings is another, whatever its number."""
     data = msgspec.json.encode((settings, config.nodes, config.partitions), order="deterministic")
-    return f"{hashlib.sha256(data).hexdigest()}/{shared_digest(config)}/{__version__}"
+    known = zlib.crc32(" ".join((*Settings.__struct_fields__, *Config.__struct_fields__)).encode())
+    return f"{hashlib.sha256(data).hexdigest()}/{shared_digest(config)}/{__version__}+{known:x}"
 
 
 def _settings(config: Config) -> Settings:

@@ -105,5 +105,9 @@ def test_three_controllers_go_on_with_theirs():
         assert three.command("squeue -h -t all -n running -o %j") == "running"  # its time limit has long been reached
         assert three.command("sinfo -h -n n2 -o %E") == "broken fan"
         assert "MaxTime=01:17:00" in three.command("scontrol show partition debug")
+        three.await_that(
+            "their configuration is the cluster's",
+            lambda: {each["configuration"] for each in three.status("c1").get("members", ())} == {"same"},
+        )
         three.kill(three.await_leader())
         assert three.command("cd /tmp; sbatch --parsable -H --wrap true") == "26"
