@@ -38,8 +38,8 @@ log = structlog.get_logger(__name__)
 
 class HealthChecker(GenServer[ControllerEnvironment]):
     """Healthy: every needed process is there and this controller knows a leader. One that is overloaded is named, as is
-    the failure of a snapshot, a checkpoint or a scheduler plugin, and other work that is left out because it fails time
-    and again: no reason to take the controller for ill, it works.
+    the failure of the log, a snapshot, a checkpoint or a scheduler plugin, and other work that is left out because it
+    fails time and again: no reason to take the controller for ill, it answers.
     """
 
     vsn = 1
@@ -71,6 +71,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
             state["missing"] = missing
         if too_long := overloaded(self.system.processes()):
             state["overloaded"] = too_long
+        if failure := self.system.env.published.written.failure:
+            state["log_failure"] = failure
         if failure := self.system.env.published.snapshots.failure:
             state["snapshot_failure"] = failure
         if failure := self.system.env.published.checkpoints.failure:

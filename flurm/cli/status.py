@@ -43,6 +43,8 @@ def command(config_path: Path | None, as_json: bool) -> None:
             click.echo(f"page        {where}")
         if awaited := what_for(status, config):
             click.echo(f"waits       {awaited}")
+        if failure := status.get("log_failure"):
+            click.echo(f"disk        takes no commands, so this controller keeps nothing new: {failure}")
         if failure := status.get("snapshot_failure"):
             click.echo(f"snapshots   fail, so the log grows and starts take longer: {failure}")
         if failure := status.get("checkpoint_failure"):

@@ -51,6 +51,8 @@ class Counters(msgspec.Struct):
     bytes: int = 0
     failures: int = 0
     largest_group: int = 0
+    failure: str | None = None
+    """Why the last entries were refused; None once others were written."""
 
 
 class _Compact(msgspec.Struct, frozen=True):
@@ -189,6 +191,7 @@ class LogWriter:
     def _refuse(self, error: StorageError) -> None:
         self.refused_epoch = self._epoch
         self.counters.failures += 1
+        self.counters.failure = str(error)
         kind = _failure_kind(error)
         log.error("append refused", reason=str(error), kind=kind.value, last_index=self._segments.last_index)
         self._notify(AppendFailed(self._segments.last_index, kind, str(error), self._epoch))
@@ -225,6 +228,7 @@ class LogWriter:
             log.warning("log not compacted", upto=upto, reason=str(error))
 
     def _count(self, entries: list[Entry]) -> None:
+        self.counters.failure = None if entries else self.counters.failure
         self.counters.syncs += 1
         self.counters.entries += len(entries)
         self.counters.bytes += sum(len(entry.payload) for entry in entries)

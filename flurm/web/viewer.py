@@ -41,6 +41,7 @@ _FIGURES = ("plugin", "queue", "started")
 """What a span says of no user, job or node."""
 _OF_NODES = ("nodes", "unconfined")
 _FAILURES = {
+    "log_failure": "commands cannot be written to disk; flurm status and the log say why",
     "snapshot_failure": "the last snapshot failed; flurm status and the log say why",
     "scheduler_failure": "the scheduler plugin fails; flurm status and the log say why",
     "checkpoint_failure": "the last checkpoint failed; flurm status and the log say why",

@@ -137,6 +137,7 @@ def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is
         told = cluster.run("sbatch", "--wrap", "true")
         assert told.returncode == 1
         assert told.stderr == "sbatch: error: Batch job submission failed: No space left on device\n"
+        assert "log_failure" in cluster.ask_http("/health")
         gate.touch()
         assert cluster.client.jobs().keys() == held | {running}
 
@@ -145,6 +146,7 @@ def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is
         jobs = cluster.await_end({running, later})
         assert jobs[running].exit_code == 9 << 8, "it ended while its end could not be written down"
         assert jobs[later].exit_code == 4 << 8
+        assert "log_failure" not in cluster.ask_http("/health")
 
         cluster.kill_controller()
         cluster.start()
