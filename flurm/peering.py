@@ -119,7 +119,7 @@ class Peering:
                 Members(self._system).serve(payload, answer)
             case proposals.CALL:
                 proposals.serve(self._system, payload, answer)
-            case configurations.FINGERPRINT_CALL | configurations.RECONFIGURE_CALL:
+            case _ if kind in configurations.CALLS:
                 Configurations(self._system.env).serve(kind, answer)
             case _ if kind in embedded.CALLS and isinstance(keeper := self._system.env.accounts, embedded.Embedded):
                 keeper.serve(kind, payload, answer)

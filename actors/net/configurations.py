@@ -7,6 +7,8 @@ says so, and does not impose its file when it comes into charge (`is_stale`).
 
 from __future__ import annotations
 
+import contextlib
+import hmac
 from collections.abc import Callable
 
 import structlog
@@ -18,9 +20,9 @@ from flurm.core.effects import Done, Rejected, Reply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.threads import helper
+from protocol.auth import NoneSigner, Signer
 
-FINGERPRINT_CALL = "configuration"
-RECONFIGURE_CALL = "reconfigure"
+CALLS = FINGERPRINT_CALL, KEYS_CALL, RECONFIGURE_CALL = "configuration", "keys", "reconfigure"
 """Kinds of calls on the peers' wire."""
 ASK_S = 0.5
 RECONFIGURE_S = 60.0
@@ -68,6 +70,23 @@ class Configurations:
         reading = self._env.reading
         return reading.fingerprint if reading is not None else ""
 
+    def with_other_keys(self, members: tuple[str, ...]) -> list[str]:
+        """Those that sign with another key than this controller, as far as they say."""
+        own, found = self._keys(), []
+        for name in members:
+            with contextlib.suppress(PeerError):
+                if self._peers and name != self._member and self._peers.call(name, KEYS_CALL, b"", ASK_S) != own:
+                    found.append(name)
+        return found
+
+    def _keys(self) -> bytes:
+        """What tells nothing of the key but whether it is the same."""
+        signer = self._env.authority.signer
+        if isinstance(signer, NoneSigner):
+            return b""
+        secret = signer.key.mac_key if isinstance(signer, Signer) else signer.key.secret
+        return hmac.digest(secret, b"whether controllers have the same key", "sha256")
+
     def reconfigure_cluster(self) -> Reply:
         """Have the controller in charge read its files, and all the others with it."""
         leader = self._env.published.leader
@@ -81,8 +100,8 @@ class Configurations:
 
     def serve(self, kind: str, answer: Callable[[bytes], None]) -> None:
         """Another controller asks; what takes time is done in a thread of its own."""
-        if kind == FINGERPRINT_CALL:
-            answer(self._own().encode())
+        if kind != RECONFIGURE_CALL:
+            answer(self._keys() if kind == KEYS_CALL else self._own().encode())
             return
 
         def reconfigure() -> None:

@@ -36,8 +36,14 @@ class Consensus:
         status = self._members.status()
         leads = status.leader == status.member
         names = tuple(sorted(status.configuration.members))
-        configured = Configurations(self._system.env).of(names)
+        files = Configurations(self._system.env)
+        configured = files.of(names)
         differing = [name for name, found in configured.items() if found == "DIFFERS"]
+        strangers = files.with_other_keys(tuple(name for name in names if configured[name] != "unknown"))
+        configured |= dict.fromkeys(strangers, "OTHER KEY")
+        warnings = [
+            text.format(", ".join(who)) for text, who in ((_OTHER_KEY, strangers), (_DIFFERING, differing)) if who
+        ]
         cluster = self._system.env.published.known_cluster
         about = self._fleet.about_all(names)
         return {
@@ -45,7 +51,7 @@ class Consensus:
             "term": status.term,
             "asked": status.member,
             "commit_index": status.commit_index,
-            **({"warning": _DIFFERING.format(", ".join(differing))} if differing else {}),
+            **({"warning": "; ".join(warnings)} if warnings else {}),
             "machine_version": cluster.machine_version if cluster is not None else 0,
             "members": [
                 _member_row(name, status) | _about(about[name]) | {"configuration": configured[name]} for name in names
@@ -84,6 +90,10 @@ class Consensus:
             raise Refused(str(error)) from None
 
 
+_OTHER_KEY = (
+    "the key of {} is not this controller's, and nodes and clients refuse a leader that has not theirs: give all the "
+    "same, and restart those that had another"
+)
 _DIFFERING = (
     "the configuration files of {} are not what the cluster runs: make them what the others have, then "
     "`scontrol reconfigure`"

@@ -11,9 +11,11 @@ from actors.net import proposals
 from actors.net.forwarding import Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.peers import FrameError
 from actors.published import Published
+from flurm.application import Application
 from flurm.cli.doctor import cluster as doctor
 from flurm.cli.doctor.place import Place
 from flurm.client.connection import Controller
+from flurm.config import load
 from flurm.console.names import namespace
 from flurm.console.refused import Refused as ConsoleRefused
 from flurm.net import rpc
@@ -120,3 +122,17 @@ def test_the_console_of_any_controller_drains_and_without_a_majority_says_so_at_
         assert time.monotonic() - began_s < proposals.PATIENCE_S
         place = Place(cluster.controllers["c2"].config_path)
         assert any("waits for a majority" in str(finding) for finding in doctor.check(place))
+
+
+@thorough_only
+def test_a_controller_with_another_key_is_named_before_it_leads(tmp_path):
+    cluster, key = Three(tmp_path, raft_election_timeout=[1000, 2000]), tmp_path / "other.key"
+    key.touch(0o600)
+    key.write_bytes(KEY[::-1])
+    path = cluster.controllers["c3"].config_path
+    path.write_text(path.read_text().replace("/munge.key", "/other.key"))
+    cluster.controllers["c3"] = Application(load(path), path)
+    with cluster:
+        status = namespace(cluster.controllers["c1"].system)["consensus"].cluster_status
+        until(lambda: [each["configuration"] for each in status()["members"]] == ["same", "same", "OTHER KEY"])
+        until(lambda: "the key of c3 is not this controller's" in status().get("warning", ""))
