@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import pickle
 import threading
 from collections import deque
@@ -29,18 +30,23 @@ class Call:
         return self.future.running() or self.future.set_running_or_notify_cancel()
 
     def settle(self, value: memoryview, traceback: memoryview, where: str) -> None:
-        """Give the future what a worker has answered."""
+        """Give the future what a worker has answered, whatever comes of unpickling that."""
         told = bytes(traceback).decode().rstrip()
         try:
             outcome = pickle.loads(value)  # noqa: S301 sealed by the user's own worker
-        except Exception as error:
-            self.future.set_exception(Error(f"{where} the call has raised:\n{told}") if told else error)
-            return
-        if told:
-            outcome.add_note(f"\nRaised {where}:\n{told}")
+        except BaseException as error:
+            if not told:
+                self.future.set_exception(error)
+                return
+            outcome = None
+        if not told:
+            self.future.set_result(outcome)
+        elif isinstance(outcome, BaseException):
+            with contextlib.suppress(Exception):  # a frozen one takes no note
+                outcome.add_note(f"\nRaised {where}:\n{told}")
             self.future.set_exception(outcome)
         else:
-            self.future.set_result(outcome)
+            self.future.set_exception(Error(f"{where} the call has raised:\n{told}"))
 
 
 class Backlog:

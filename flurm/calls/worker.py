@@ -11,6 +11,7 @@ Calls run in a child. Its parent replaces one that a call has killed, and kills 
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import json
 import os
@@ -106,7 +107,7 @@ def _watched(line: Line) -> int:
 
 def _serve(line: Line) -> NoReturn:
     """Ends as a program does, so that what calls have left open is flushed and closed."""
-    packed, function = memoryview(b""), None
+    packed, function, pid = memoryview(b""), None, os.getpid()
     try:
         while True:
             if new := line.receive():
@@ -117,10 +118,17 @@ def _serve(line: Line) -> NoReturn:
                 args, kwargs = pickle.loads(arguments)  # noqa: S301
                 answer = cloudpickle.dumps(function(*args, **kwargs)), b""
             except BaseException as error:
+                if os.getpid() != pid:
+                    raise  # a fork of the call's own ends as it would in any program
                 answer = _raised(error)
-            sys.stdout.flush()
+            if os.getpid() != pid:
+                sys.exit(0)
+            with contextlib.suppress(Exception):  # the call has closed it, or the disk is full: the result counts
+                sys.stdout.flush()
             line.send(*answer)
     except OSError:
+        if os.getpid() != pid:
+            raise
         sys.exit(0)
 
 

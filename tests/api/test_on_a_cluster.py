@@ -390,3 +390,38 @@ def test_a_wait_outlasts_a_controller_that_does_not_answer(tmp_path, monkeypatch
             controller.resume()
         Path("go").touch()
         assert job.wait() == 0
+
+
+@thorough_only
+def test_a_call_has_its_outcome_whatever_unpickling_makes_of_it(cluster):
+    class Frozen(Exception):
+        def __setattr__(self, name, value):
+            raise AttributeError(name)
+
+    class NoneAtAll(Exception):
+        def __reduce__(self):
+            return str, ()
+
+    class Exits:
+        def __reduce__(self):
+            return sys.exit, (3,)
+
+    def throw(kind):
+        raise kind
+
+    with flurm.Executor(1) as executor:
+        futures = [executor.submit(throw, Frozen), executor.submit(throw, NoneAtAll), executor.submit(Exits)]
+        assert [type(each.exception(PATIENCE_S)) for each in futures] == [Frozen, flurm.Error, SystemExit]
+
+
+@thorough_only
+def test_a_result_outlasts_the_output_and_a_fork_of_the_call_does_not_answer(cluster):
+    def forks(then):
+        return os.waitstatus_to_exitcode(os.wait()[1]) if os.fork() else then()
+
+    with flurm.Executor(1, retries=0, output="/dev/full") as executor:
+        ends = [lambda: sys.exit(3), lambda: os.stat("nothing"), lambda: "of the fork"]
+        assert list(executor.map(forks, ends)) == [3, 1, 0]
+        assert executor.submit(print, "finds no room").result() is None
+        assert executor.submit(lambda: sys.stdout.close()).exception().strerror == "No space left on device"
+        assert executor.submit(abs, -1).result() == 1
