@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import secrets
 import socket
 import threading
 import time
+import weakref
 from collections.abc import Callable, Sequence
 from functools import partial
 
@@ -21,6 +23,8 @@ __all__ = ["Door"]
 STRANGERS = 64
 """So many at a time may be about to prove that they know the secret."""
 _LOOPBACK = "127.0.0.1"
+_sockets: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+"""Those of all doors. A fork lets go of them, or workers would not miss a program that it outlives."""
 
 
 class Door:
@@ -32,6 +36,7 @@ class Door:
         is_local = address is None and bool(nodes) and all(each == "localhost" or is_loopback(each) for each in nodes)
         is_local = is_local and all(_is_this_host(host) for host, _ in controller.addresses)
         self._listener = bound(controller.config, _LOOPBACK if is_local else "")
+        _sockets.add(self._listener)
         self._serve, self._patience_s = serve, controller.timeout_s
         self._places, self._is_open = threading.Semaphore(STRANGERS), True
         self.secret = secrets.token_bytes(32)
@@ -59,12 +64,21 @@ class Door:
                 time.sleep(0.1 * self._is_open)
 
     def _one(self, connection: socket.socket) -> None:
+        _sockets.add(connection)
         with connection, contextlib.suppress(OSError):  # a stranger, or a worker that has gone
             try:
                 line = Line(connection, self.secret, is_worker=False, patience_s=self._patience_s)
             finally:
                 self._places.release()
             self._serve(line)
+
+
+def _let_go() -> None:
+    for each in list(_sockets):
+        each.close()
+
+
+os.register_at_fork(after_in_child=_let_go)
 
 
 def _is_this_host(name: str) -> bool:

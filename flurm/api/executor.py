@@ -5,6 +5,7 @@ from __future__ import annotations
 import concurrent.futures
 import itertools
 import json
+import os
 import shlex
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -69,6 +70,7 @@ class Executor(concurrent.futures.Executor):
         options = {name: value for name, value in options.items() if value is not None}
         is_one_job = any(name in options for name in _TOGETHER)
         _check(max_workers, retries, options, is_one_job)
+        self._pid = os.getpid()
         self._controller = controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
@@ -98,6 +100,8 @@ class Executor(concurrent.futures.Executor):
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
         """Have a call made. Function and arguments are pickled at once; what cannot be is raised here."""
+        if os.getpid() != self._pid:
+            raise RuntimeError("an executor serves the process that has made it: a fork needs one of its own")
         call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), cloudpickle.dumps((args, kwargs)))
         self._crew.add(call)
         return call.future
@@ -119,6 +123,8 @@ class Executor(concurrent.futures.Executor):
 
     def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
         """Take no more calls; the jobs end when those that there are have been made."""
+        if os.getpid() != self._pid:
+            return
         self._crew.end(wait=False)
         if cancel_futures:
             self._crew.backlog.cancel()
@@ -126,6 +132,8 @@ class Executor(concurrent.futures.Executor):
 
     def abort(self) -> None:
         """Cancel all calls, also those that run, and the jobs."""
+        if os.getpid() != self._pid:
+            return
         self.shutdown(wait=False, cancel_futures=True)
         self._crew.backlog.give_up(CancelledError("the executor was aborted"))
         self._crew.end(wait=True)

@@ -60,6 +60,7 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
     if unknown := shape.keys() - USUAL.keys():
         raise TypeError(f"a cluster has no {', '.join(sorted(unknown))}; it has {', '.join(USUAL)}")
     argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(USUAL | shape)]
+    pid = os.getpid()
     with subprocess.Popen(
         argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_without_others(), start_new_session=True, bufsize=0
     ) as keeper:
@@ -70,9 +71,10 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
                 raise Error(f"the cluster did not start: {said['error']}")
             yield Path(said["config"])
         finally:
-            with suppress(OSError):
-                keeper.stdin.write(b"\n")  # the pipe may be open in forks of this process
-            keeper.wait()
+            if os.getpid() == pid:  # a fork that leaves the block leaves the cluster alone
+                with suppress(OSError):
+                    keeper.stdin.write(b"\n")  # the pipe may be open in forks of this process
+                keeper.wait()
 
 
 @contextmanager

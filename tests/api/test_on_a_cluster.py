@@ -425,3 +425,25 @@ def test_a_result_outlasts_the_output_and_a_fork_of_the_call_does_not_answer(clu
         assert executor.submit(print, "finds no room").result() is None
         assert executor.submit(lambda: sys.stdout.close()).exception().strerror == "No space left on device"
         assert executor.submit(abs, -1).result() == 1
+
+
+@thorough_only
+def test_a_fork_of_the_program_is_refused_calls_and_keeps_no_worker_alive(cluster):
+    source = """if True:
+        import flurm, os, sys, time
+        with flurm.Executor(1) as executor:
+            executor.submit(int).result()
+            executor.submit(time.sleep, 1000)
+            if os.fork():
+                time.sleep(1000)
+            try:
+                executor.submit(int)
+            except RuntimeError as error:
+                print(executor.jobs[0], error, flush=True)
+        sys.stdin.read()
+    """
+    with subprocess.Popen([sys.executable, "-c", source], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as program:
+        job, said = program.stdout.readline().decode().split(" ", 1)
+        program.kill()
+        assert "a fork needs one of its own" in said
+        assert flurm.job(job).wait(PATIENCE_S) == 0
