@@ -47,8 +47,16 @@ def this_machine() -> Machine:
         tmp_disk_mib=shutil.disk_usage("/tmp").total >> 20,  # noqa: S108 TmpFS as Slurm has it
         user=_user_name(uid),
         is_root=uid == 0,
-        state_home=os.environ.get("XDG_STATE_HOME") or str(Path("~/.local/state").expanduser()),
+        state_home=os.environ.get("XDG_STATE_HOME") or f"{_home().rstrip('/')}/.local/state",
     )
+
+
+def _home() -> str:
+    """A container may run as a number that has no entry and no $HOME."""
+    try:
+        return str(Path.home())
+    except RuntimeError:
+        return "/"
 
 
 def _user_name(uid: int) -> str:

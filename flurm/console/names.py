@@ -130,7 +130,10 @@ class ClusterCalls(_Part):
 
     def drain(self, reason: str = "drained") -> str:
         """Take no new jobs; those that wait or run go on. `resume()` ends it."""
-        by = f"{reason} (by {getpass.getuser()})"
+        try:
+            by = f"{reason} (by {getpass.getuser()})"
+        except (KeyError, OSError):  # no name
+            by = f"{reason} (by uid {os.getuid()})"
         self._carry_out(c.CloseQueue(now_s=self._now_s(), user_id=0, reason=by))
         return f"no new jobs are taken: {by}"
 

@@ -134,6 +134,9 @@ def complete_user(spec: _S) -> _S:
     except KeyError:
         if spec.user_name and spec.gids:
             return spec
+        if own != 0:  # a container may run as a number without an entry; this daemon has nobody else to become
+            name, gids = spec.user_name or str(own), spec.gids or (spec.gid,)
+            return msgspec.structs.replace(spec, user_name=name, gids=gids)
         raise LaunchRefusedError(f"job {spec.job_id}: uid {spec.uid} is unknown on this node") from None
     gids = spec.gids or tuple(os.getgrouplist(entry.pw_name, entry.pw_gid))
     return msgspec.structs.replace(

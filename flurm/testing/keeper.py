@@ -23,7 +23,8 @@ from typing import Any
 
 from flurm.api import Cluster, Error
 from flurm.config import ConfigError, load
-from flurm.config.nearby import CLIENT_CONF
+from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
+from flurm.portable.sockets import LONGEST_PATH
 
 __all__ = ["emptied"]
 
@@ -32,6 +33,7 @@ TRIES = 5
 """A port that was free may be taken before a daemon has it."""
 _PORTS = range(10_000, 20_000)
 """Below those that the kernel gives to connections."""
+_SHORT = Path("/tmp")  # noqa: S108 a directory of its own is made there
 _TOML = """\
 [flurm]
 cluster_name = "test"
@@ -66,7 +68,7 @@ def main() -> None:
     for tries_left in reversed(range(TRIES)):
         with contextlib.ExitStack() as ending:
             try:
-                home = Path(ending.enter_context(tempfile.TemporaryDirectory(prefix="flurm-"))).resolve()
+                home = Path(ending.enter_context(tempfile.TemporaryDirectory(prefix="flurm-", dir=_place())))
                 config = _start(home, ending, shape)
             except (Error, ConfigError, OSError) as error:
                 if isinstance(error, _PortTaken) and tries_left:
@@ -87,6 +89,13 @@ def emptied(cluster: Cluster) -> bool:
         return not left
 
     return _until(is_empty, END_S)
+
+
+def _place() -> Path:
+    """The directory for temporary files, unless sockets below it would have too long a path."""
+    usual = Path(tempfile.gettempdir()).resolve()
+    fits = len(os.fsencode(usual / "flurm-12345678" / "state" / CONTROL_SOCKET)) <= LONGEST_PATH
+    return usual if fits or not os.access(_SHORT, os.W_OK) else _SHORT.resolve()
 
 
 def _start(home: Path, ending: contextlib.ExitStack, shape: dict[str, Any]) -> Path:

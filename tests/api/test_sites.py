@@ -117,6 +117,21 @@ def test_on_nodes_that_share_no_files_with_the_program():
         assert site.run([sys.executable, "-c", program], "alice", timeout_s=300) == Outcome("0 n2\n ['n1']\n", "", 0)
 
 
+def test_a_cluster_for_tests_needs_no_name_no_home_and_no_short_path():
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    line = 'id -u; echo echo shell | "$0" -m flurm.cli.main salloc -Q; "$0" -m flurm.cli.main drain'
+    program = (
+        "import flurm, os, sys\nos.setgid(54321); os.setuid(54321); os.environ.clear()\n"
+        "os.environ['TMPDIR'] = long = '/tmp/' + 'too long ' * 15; os.mkdir(long); os.chdir(long)\n"
+        f"with flurm.testing.cluster(): print(*flurm.submit(['sh', '-c', {line!r}, sys.executable]).follow(), sep='')"
+    )
+    with Sandbox(munged=False) as box:
+        box.open_to_others(*PYTHON)
+        done = box.run([sys.executable, "-c", program], "root", timeout_s=300)
+    assert done == Outcome("54321\nshell\nno new jobs are taken: drained (by uid 54321)\n\n", "", 0)
+
+
 def test_a_cluster_for_tests_needs_neither_root_nor_munge():
     if reason := why_not("22.05"):
         pytest.skip(reason)

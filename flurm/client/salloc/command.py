@@ -145,6 +145,9 @@ def _signal_at_end(options: Options, voice: Voice) -> int:
 def _shell(config: Config) -> list[str]:
     """The user's shell: here, or on the job's first node where the site wants that."""
     if "use_interactive_step" not in (config.launch_parameters or "").lower():
-        return [os.environ.get("SHELL") or pwd.getpwuid(os.getuid()).pw_shell]
+        try:
+            return [os.environ.get("SHELL") or pwd.getpwuid(os.getuid()).pw_shell]
+        except KeyError:
+            return ["/bin/sh"]
     line = f'exec "$0" -P -m flurm.client.main srun {config.interactive_step_options}'
     return ["/bin/sh", "-c", line, sys.executable]
