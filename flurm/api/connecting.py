@@ -11,7 +11,8 @@ from flurm.api.errors import Error, Unreachable
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import VERSION, configured
 from flurm.client.errors import NotSetUp
-from flurm.config import ConfigError, load
+from flurm.config import Config, ConfigError, load
+from flurm.config.nearby import CLIENT_CONF
 from protocol.constants import MessageType
 from protocol.schema import Record
 
@@ -32,13 +33,13 @@ class Connection(AnyRelease):
     def __init__(self, file: Path | None) -> None:
         self.file, self.made_s = file, time.monotonic()
         is_toml = file is not None and file.suffix == ".toml"
-        self.variables = {"FLURM_CONF" if is_toml else "SLURM_CONF": str(file)} if file else {}
-        """What has commands within a job mean the same cluster."""
         try:
             config = load(file) if is_toml else load(None, overrides={"slurm_conf": str(file)}) if file else None
             super().__init__(configured(config))
         except (NotSetUp, ConfigError) as error:
             raise Unreachable(str(error)) from None
+        self.variables = _naming(file, self.config) if file else {}
+        """What has commands within a job mean the same cluster."""
 
     def __reduce__(self) -> tuple[Any, ...]:
         """No key and no token gets into a pickle: who loads it asks in his own name."""
@@ -51,6 +52,15 @@ class Connection(AnyRelease):
         if not isinstance(body := self.ask(msg_type, record, version=version), expected):
             raise Error(f"the controller has answered {msg_type.name} with something else")
         return body
+
+
+def _naming(file: Path, config: Config) -> dict[str, str]:
+    """The variable for this kind of file; the other one too where it is set, for it may name another cluster."""
+    if file.suffix != ".toml":
+        return {"SLURM_CONF": str(file)} | ({"FLURM_CONF": str(file)} if "FLURM_CONF" in os.environ else {})
+    for_slurms = config.slurm_conf or f"{config.state_dir}/{CLIENT_CONF}"
+    is_replaced = "SLURM_CONF" in os.environ and os.access(for_slurms, os.R_OK)
+    return {"FLURM_CONF": str(file)} | ({"SLURM_CONF": for_slurms} if is_replaced else {})
 
 
 def connected(file: Path | None) -> Connection:

@@ -14,13 +14,13 @@ import msgspec
 
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
 from flurm.api.records import JobInfo, job_infos
-from flurm.client import following, jobs, submitting
+from flurm.client import federation, following, jobs, submitting
 from flurm.client.connection import Controller
 from protocol import messages as wire
 from protocol.constants import JobState, KillFlag
 from protocol.errno import Errno
 
-__all__ = ["Job", "Lines", "Stream", "Waiting", "last_words", "submitted"]
+__all__ = ["Job", "Lines", "Stream", "Waiting", "check_cluster", "last_words", "submitted"]
 
 Stream = Literal["stdout", "stderr"]
 LAST_LINES, LAST_BYTES = 10, 2000
@@ -122,6 +122,11 @@ class Job:
     def signal(self, number: int) -> None:
         """Send a signal to the script, what it has started, and the job's steps."""
         self._kill(signals.Signals(number), KillFlag.FULL_JOB)
+
+    def _is_of(self, controller: Controller) -> bool:
+        """Whether its number means it there too. A host may have several names, and a federation shares its numbers."""
+        own, theirs = ((each.cluster, {port for _, port in each.addresses}) for each in (self._controller, controller))
+        return federation.is_federated(self.id) or (own[0] == theirs[0] and bool(own[1] & theirs[1]))
 
     def _kill(self, number: int, flags: int) -> None:
         with asking(self._controller, self):
@@ -226,6 +231,12 @@ def submitted(job: wire.JobDescription, controller: Controller) -> Job:
     for line in said:
         log.warning("job %d: %s", job_id, line)
     return Job(controller, job_id)
+
+
+def check_cluster(named: object, controller: Controller) -> None:
+    """Raises ValueError for a job of another cluster, whose number means another job here."""
+    if isinstance(job := getattr(named, "blocking", named), Job) and not job._is_of(controller):
+        raise ValueError(f"{job!r} is of another cluster than the one that is submitted to")
 
 
 def last_words(job: Job) -> str:

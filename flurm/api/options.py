@@ -10,6 +10,7 @@ from datetime import datetime, timedelta
 from pathlib import Path
 
 from flurm.api.errors import plain
+from flurm.api.handle import check_cluster
 from flurm.api.names import Named, number_of, several
 from flurm.client import submitting
 from flurm.client.connection import Controller
@@ -46,7 +47,9 @@ def described(
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ValueError(f"env: {name!r} and {value!r} are not the name and the text of a variable")
-    if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in several(after)]:
+    for each in (earlier := list(several(after))):
+        check_cluster(each, controller)
+    if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in earlier]:
         also = [_text("dependency", more)] if (more := options.get("dependency")) else []
         options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *before]), *also]}
     script, typed = _script(command), given(options)

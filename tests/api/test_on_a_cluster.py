@@ -447,3 +447,23 @@ def test_a_fork_of_the_program_is_refused_calls_and_keeps_no_worker_alive(cluste
         program.kill()
         assert "a fork needs one of its own" in said
         assert flurm.job(job).wait(PATIENCE_S) == 0
+
+
+@thorough_only
+def test_two_clusters_are_kept_apart_and_a_fork_ends_none(cluster):
+    source = """if True:
+        import flurm, os, sys
+        first = flurm.Cluster(os.environ["FLURM_CONF"])
+        by_slurm_conf = flurm.Cluster(os.environ["SLURM_CONF"])
+        with flurm.testing.cluster():
+            if not os.fork():
+                sys.exit(0)
+            os.wait()
+            job = first.submit("echo $FLURM_CONF $SLURM_CONF")
+            print(*job.follow(), *by_slurm_conf.submit("echo $FLURM_CONF $SLURM_CONF", after=job).follow())
+            assert flurm.submit("true").wait(120) == 0
+            flurm.submit("true", after=job)
+    """
+    done = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True)
+    assert done.stdout.split() == [os.environ["FLURM_CONF"], *3 * [os.environ["SLURM_CONF"]]]
+    assert "is of another cluster" in done.stderr.splitlines()[-1]
