@@ -51,6 +51,8 @@ __all__ = [
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
 WAITS_S = 1.0
 """Why a job waits is said after so long."""
+OVERLAP = 256
+"""So many bytes of a file are read again with each piece, to notice that it was begun anew."""
 STREAMS = ("stdout", "stderr")
 
 
@@ -133,12 +135,15 @@ def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
 
 
 class Output:
-    """The files of a job, and how far each was read. A job that is run again is read from its beginning."""
+    """The files of a job, and how far each was read. A job that is run again is read from its beginning, and so is a
+    file that was cut off, as `echo > /dev/stderr` does."""
 
     def __init__(self, controller: Controller) -> None:
         self._controller = controller
         self._run: int | None = None
-        self._read = dict.fromkeys(STREAMS, 0)
+        self._read = dict.fromkeys(STREAMS, (0, b""))
+        """Where the last bytes that were read begin, and these."""
+        self._node_gives = False
         self._nodes = Nodes(controller, [])
 
     def news(self, job: wire.JobInfo, stream: str, *, must: bool) -> Iterator[bytes]:
@@ -155,33 +160,42 @@ class Output:
                 )
             return
         if self._run != job.restart_cnt:
-            self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, 0)
+            self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
             self._nodes = Nodes(self._sibling(job) or self._controller, [job.batch_host])
-        while piece := self._next(job, stream, must):
-            self._read[stream] += len(piece)
-            yield piece
+        while True:
+            offset, last = self._read[stream]
+            piece, is_sure = self._piece(job, stream, offset, must)
+            if is_sure and not piece.startswith(last):
+                self._read[stream] = 0, b""
+            elif len(piece) > len(last):
+                self._read[stream] = offset + max(0, len(piece) - OVERLAP), piece[-OVERLAP:]
+                yield piece[len(last) :]
+            else:
+                return
 
     def _sibling(self, job: wire.JobInfo) -> Controller | None:
         return federation.member(job.cluster, self._controller) if federation.is_federated(job.job_id) else None
 
-    def _next(self, job: wire.JobInfo, stream: str, must: bool) -> bytes:
+    def _piece(self, job: wire.JobInfo, stream: str, offset: int, must: bool) -> tuple[bytes, bool]:
+        """And whether that is how the file is now: what is seen of it here may lag behind what the node has given."""
         (node,) = self._nodes.names
-        asked = wire.ForwardData(OutputPiece(job.job_id, stream, self._read[stream]).address)
+        asked = wire.ForwardData(OutputPiece(job.job_id, stream, offset).address)
         answer = self._nodes.ask(node, MessageType.REQUEST_FORWARD_DATA, asked)
         if isinstance(answer, wire.ForwardData):
-            return answer.data
+            self._node_gives = True
+            return answer.data, True
         path = _path(job, stream)
         if isinstance(answer, Refused) and answer.number in (errno.ESPIPE, *(() if must else _NOT_YET)):
-            return b""
+            return b"", False
         try:
             with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
-                return os.pread(file.fileno(), PIECE, self._read[stream])
+                return os.pread(file.fileno(), PIECE, offset), not self._node_gives
         except OSError as error:
             if must:
                 raise CommandError(
                     f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})"
                 ) from error
-        return b""
+        return b"", False
 
 
 def _path(job: wire.JobInfo, stream: str) -> Path:

@@ -467,3 +467,12 @@ def test_two_clusters_are_kept_apart_and_a_fork_ends_none(cluster):
     done = subprocess.run([sys.executable, "-c", source], capture_output=True, text=True)
     assert done.stdout.split() == [os.environ["FLURM_CONF"], *3 * [os.environ["SLURM_CONF"]]]
     assert "is of another cluster" in done.stderr.splitlines()[-1]
+
+
+@thorough_only
+@pytest.mark.parametrize("after", ["b", "two", "longer than before"])
+def test_output_that_the_job_has_cut_off_is_followed_from_its_beginning(cluster, after):
+    lines = flurm.submit(f"echo one; {UNTIL_GO}; echo {after} > /dev/stderr").follow()
+    assert next(lines) == "one\n"
+    Path("go").touch()
+    assert list(lines) == [f"{after}\n"]
