@@ -22,7 +22,7 @@ from pathlib import Path
 
 from flurm.api.backlog import Backlog, Call
 from flurm.api.errors import Error, NoSuchJob, Refused, Unreachable, WorkerLost, asking
-from flurm.api.handle import Job, last_words
+from flurm.api.handle import Job, last_words, log
 from flurm.api.records import JobInfo, job_infos
 from flurm.calls.line import Line
 from flurm.client import following
@@ -65,6 +65,7 @@ class Crew:
         self._hired: dict[int, _Hired] = {}
         self._numbers = itertools.count()
         self._news = threading.Event()
+        self._told: set[str] = set()
         self._foreman: threading.Thread | None = None
 
     @property
@@ -222,6 +223,9 @@ class Crew:
             elif hired.dismissed_s is not None and self._is_to_be_cancelled(hired, hired.dismissed_s, info):
                 with contextlib.suppress(Refused):
                     hired.job.cancel()
+            elif info.reason and info.reason.startswith("Partition") and info.reason not in self._told:
+                self._told.add(info.reason)
+                log.warning("job %s for workers waits until its partition is changed: %s", hired.job, info.reason)
 
     def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
         if hired.busy:

@@ -20,7 +20,7 @@ from protocol import messages as wire
 from protocol.constants import JobState, KillFlag
 from protocol.errno import Errno
 
-__all__ = ["Job", "Lines", "Stream", "Waiting", "check_cluster", "last_words", "submitted"]
+__all__ = ["Job", "Lines", "Stream", "Waiting", "check_cluster", "last_words", "log", "submitted"]
 
 Stream = Literal["stdout", "stderr"]
 LAST_LINES, LAST_BYTES = 10, 2000
@@ -243,6 +243,8 @@ def last_words(job: Job) -> str:
     """The end of a job's errors, as lines to put behind a message; nothing where there are none to be had."""
     try:
         record, tail = job._with_a_script(), b""
+        if why := following.unopened(record):
+            return f"; {why}"
         stream: Stream = "stdout" if record.std_err in (None, record.std_out) else "stderr"
         for piece in job._news(following.Output(job._controller), stream, record):
             tail = (tail + piece)[-LAST_BYTES:]

@@ -46,6 +46,7 @@ __all__ = [
     "show_output",
     "status_of",
     "summary",
+    "unopened",
 ]
 
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.02, 1.0
@@ -107,6 +108,16 @@ def summary(job: wire.JobInfo) -> str:
     return f"{jobs.job_id_text(job)} {states.job_state(job.job_state)} {status_of(job)}"
 
 
+def unopened(job: wire.JobInfo) -> str:
+    """What to say of a job whose script never ran, because its node could not open its files; else nothing."""
+    if job.exit_code != Errno.ESLURMD_IO_ERROR or not jobs.is_over(job):
+        return ""
+    streams = STREAMS[: 1 if job.std_err in (None, job.std_out) else 2]
+    files = [f"write {path}" for path in dict.fromkeys(_path(job, stream) for stream in streams)]
+    files += [f"read {job.std_in}"] if job.std_in not in (None, os.devnull) else []
+    return f"its script has not run: {job.batch_host} could not {' or '.join(files)}"
+
+
 def show_output(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> wire.JobInfo:
     """Write what a job has written, or all until it is over; the job as it was last. Raises Refused, CommandError."""
     output, said, began_s = Output(controller), "", time.monotonic()
@@ -159,6 +170,8 @@ class Output:
                     f"cluster {job.cluster} does not tell where job {job.job_id} has run: see {_path(job, stream)}"
                 )
             return
+        if why := unopened(job):
+            raise CommandError(f"job {jobs.job_id_text(job)}: {why}")
         if self._run != job.restart_cnt:
             self._run, self._read = job.restart_cnt, dict.fromkeys(STREAMS, (0, b""))
             self._nodes = Nodes(self._sibling(job) or self._controller, [job.batch_host])

@@ -476,3 +476,21 @@ def test_output_that_the_job_has_cut_off_is_followed_from_its_beginning(cluster,
     assert next(lines) == "one\n"
     Path("go").touch()
     assert list(lines) == [f"{after}\n"]
+
+
+@thorough_only
+def test_a_job_that_cannot_open_its_files_says_which(cluster):
+    with pytest.raises(flurm.JobFailed, match=r"has not run: n1 could not write /\S+out or read /proc/none$"):
+        flurm.submit("true", input="/proc/none").wait(check=True)
+    with pytest.raises(flurm.Error, match=r"has not run: n1 could not write /proc/slurm-\d+.out$"):
+        list(flurm.submit("true", chdir="/proc").follow())
+    with pytest.raises(flurm.WorkerLost, match="has not run: n1 could not write /proc/slurm-"):
+        flurm.map(abs, [1], chdir="/proc")
+
+
+@thorough_only
+def test_workers_that_no_node_is_large_enough_for_are_told_of(cluster, caplog):
+    with flurm.Executor(cpus=64) as executor:
+        future = executor.submit(int)
+        until(lambda: "until its partition is changed: PartitionConfig" in caplog.text)
+        assert future.cancel()
