@@ -20,7 +20,8 @@ from protocol.constants import JobState
 def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     """Submit COMMAND, show its output as it comes, and end with its exit status. Ctrl-C cancels it.
 
-    Takes --cpus, --mem, and sbatch's other options about a job. The job outlives this terminal.
+    Takes --cpus, --mem, and sbatch's other options about a job. The job outlives this terminal, and reads nothing
+    from it or from a pipe: give it --input FILE, or use `flurm srun`.
     """
     with everyday.cluster(config_path) as controller:
         name = str(everyday.submitted(words, controller, may_be_array=False))

@@ -12,12 +12,14 @@ from flurm.cli.main import config_option
 
 @click.command("submit", context_settings=everyday.PASSES_ON)
 @config_option
+@click.option("--parsable", is_flag=True, help="Print the id alone. Comes before the options about the job.")
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
-def command(config_path: Path | None, words: tuple[str, ...]) -> int:
+def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) -> int:
     """Submit COMMAND as a batch job: flurm submit --cpus 2 --mem 4GB "python train.py"
 
     Takes sbatch's other options about a job too.
     """
     with everyday.cluster(config_path) as controller:
-        click.echo(f"Submitted job {everyday.submitted(words, controller, may_be_array=True)}")
+        job_id = everyday.submitted(words, controller, may_be_array=True)
+    click.echo(job_id if parsable else f"Submitted job {job_id}")
     return 0

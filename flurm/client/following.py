@@ -224,7 +224,7 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
     """The records of this name. A later source is asked where they are missing, or may be: tasks of an array that is
     over have ended one by one."""
     if not (named := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?", name)):
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name!r}: expected one such as 12 or 12_3")
     found: dict[int, wire.JobInfo] = {}
     for source in sources:
         for job in source(int(named[1])):
@@ -234,7 +234,7 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
         if found and not (is_array and all(map(jobs.is_over, found.values()))):
             break
     if not found:
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name}: no such job is known, or no longer")
     return list(found.values())
 
 

@@ -35,6 +35,13 @@ def test_a_job_from_submit_to_cancel(site):
     assert site.tries(f"flurm cancel {job}; flurm wait {job}") == Outcome(f"{job} CANCELLED 1\n", "", 1)
 
 
+@thorough_only
+def test_the_short_commands_in_a_pipeline(site):
+    assert site.does("flurm wait $(flurm submit --parsable -c 1 true)").endswith(" COMPLETED 0\n")
+    assert site.does("echo file > in; echo pipe | flurm run --input in cat; echo pipe | flurm run cat") == "file\n"
+    assert site.tries("flurm run 'echo unseen; exit 3' >&- 2>&-") == Outcome("", "", 3)
+
+
 def test_an_array_is_waited_for_whole_and_read_by_task(site):
     job = batch(site, "-a 0-2%1 --wrap 'echo task $SLURM_ARRAY_TASK_ID; exit $SLURM_ARRAY_TASK_ID'")
     assert site.does(f"flurm logs -f {job}_2") == "task 2\n"
@@ -67,8 +74,8 @@ def test_our_srun_makes_the_folder_of_its_output(site):
         ("run -a 1-2 true", 2, "flurm submit"),
         ("submit --mem lots true", 1, "Error: Invalid --mem specification"),
         ("submit -p nowhere true", 1, "invalid partition specified: nowhere"),
-        ("logs 99999", 1, "Invalid job id"),
-        ("wait x", 1, "Invalid job id"),
+        ("logs 99999", 1, "Invalid job id 99999: no such job"),
+        ("wait x", 1, "Invalid job id 'x': expected"),
         ("run 'scancel $SLURM_JOB_ID; sleep 60'", 143, "CANCELLED"),
         ("srun -n x true", 1, 'srun: error: Invalid numeric value "x" for --ntasks.'),
         ("srun --cpu-bind=odd true", 1, 'unrecognized --cpu-bind argument "odd"'),
