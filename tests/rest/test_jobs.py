@@ -189,3 +189,12 @@ from doors import Door
 path, body = sys.argv[1:]
 print(Door(Path("{CLUSTER_DIR}/flurm/{USERS_SOCKET}")).ask("POST" if body else "GET", path, body.encode()).status)
 """
+
+
+def test_a_generic_resource_without_its_prefix_is_asked_for_all_the_same(served):
+    def errors(**asked):
+        return served.door(USER).ask("POST", f"{SLURM}/job/submit", submission(hold=True, **asked)).json["errors"]
+
+    for key in ("tres_per_job", "tres_per_node"):
+        assert "generic resource" in errors(**{key: "card:a100:2"})[0]["error"]
+    assert errors(tres_per_task="cpu=1", tres_per_node="") == []

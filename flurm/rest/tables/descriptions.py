@@ -41,6 +41,10 @@ _RLIMITS = ("cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "
 _MOST_NICE = NICE_OFFSET - 3
 _PACKING = {"": 0, "PACK": TaskDistributionFlag.PACK_NODES, "NOPACK": TaskDistributionFlag.NO_PACK_NODES}
 
+_BARE = re.compile(r"(?<![^,])(?!(?:gres|cpu|mem|node|license|none)(?![\w-]))(?=[\w-]+(?:[:=,]|$))", re.IGNORECASE)
+_RESOURCES = TEXT._replace(read=lambda given, scene: _BARE.sub("gres/", TEXT.read(given, scene)))
+"""`gpu:1`, as sbatch's --gres takes it, is `gres/gpu:1`: the controller would pass it over."""
+
 
 def _environment(given: Any, scene: Scene) -> list[str]:
     """A list of `NAME=value`, or an object as versions before v0.0.39 had it."""
@@ -156,7 +160,7 @@ DESCRIPTION = Shape(
     Row("cpu_binding", TEXT, "cpu_bind"),
     Row("cpu_binding_flags", words.CPU_BIND, "cpu_bind_type"),
     Row("cpu_frequency", TEXT, put=_put_frequency),
-    Row("cpus_per_tres", TEXT),
+    Row("cpus_per_tres", _RESOURCES),
     Row("crontab", NOTHING._replace(read=lambda given, _: given), put=_no_crontab),
     Row("deadline", SECONDS),
     Row("delay_boot", U32),
@@ -178,7 +182,7 @@ DESCRIPTION = Shape(
     Row("mcs_label", TEXT),
     Row("memory_binding", TEXT, "mem_bind"),
     Row("memory_binding_type", words.MEMORY_BIND, "mem_bind_type"),
-    Row("memory_per_tres", TEXT, "mem_per_tres"),
+    Row("memory_per_tres", _RESOURCES, "mem_per_tres"),
     Row("memory_update_margin", U16, "mem_update_margin", since=45),
     Row("memory_update_delay", U16, "mem_update_delay", since=45),
     Row("name", TEXT),
@@ -215,10 +219,10 @@ DESCRIPTION = Shape(
     Row("time_minimum", LIMIT32, "time_min"),
     Row("tres_bind", TEXT),
     Row("tres_freq", TEXT),
-    Row("tres_per_job", TEXT),
-    Row("tres_per_node", TEXT),
-    Row("tres_per_socket", TEXT),
-    Row("tres_per_task", TEXT),
+    Row("tres_per_job", _RESOURCES),
+    Row("tres_per_node", _RESOURCES),
+    Row("tres_per_socket", _RESOURCES),
+    Row("tres_per_task", _RESOURCES),
     Row("user_id", USER),
     Row("wait_all_nodes", BOOL),
     Row("kill_warning_flags", words.KILL, "warn_flags"),
