@@ -419,9 +419,9 @@ def test_a_result_outlasts_the_output_and_a_fork_of_the_call_does_not_answer(clu
     def forks(then):
         return os.waitstatus_to_exitcode(os.wait()[1]) if os.fork() else then()
 
-    with flurm.Executor(1, retries=0, output="/dev/full") as executor:
-        ends = [lambda: sys.exit(3), lambda: os.stat("nothing"), lambda: "of the fork"]
-        assert list(executor.map(forks, ends)) == [3, 1, 0]
+    ends = [lambda: sys.exit(3), Path("nothing").stat, lambda: "of the fork"]
+    assert flurm.map(forks, ends, max_workers=1, retries=0) == [3, 1, 0]
+    with flurm.Executor(1, retries=0, output="/dev/full", env={"PYTHONUNBUFFERED": ""}) as executor:
         assert executor.submit(print, "finds no room").result() is None
         assert executor.submit(lambda: sys.stdout.close()).exception().strerror == "No space left on device"
         assert executor.submit(abs, -1).result() == 1
