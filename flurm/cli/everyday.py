@@ -15,9 +15,9 @@ from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import CommandError, NotSetUp, Refused
 from flurm.client.main import run
-from flurm.client.options import UsageError, parse
+from flurm.client.options import Given, UsageError, flag, parse
 
-__all__ = ["PASSES_ON", "as_slurms", "cluster", "say", "submitted"]
+__all__ = ["PASSES_ON", "as_slurms", "cluster", "say", "submitted", "wants_parsable"]
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
@@ -50,7 +50,7 @@ def say(text: str) -> None:
 
 def submitted(words: Sequence[str], controller: Controller, *, may_be_array: bool) -> int:
     """The id of a new batch job: options, then its command. A command of one word is a line for the shell."""
-    given, command = parse("flurm", submitting.OPTIONS, words, operands_end=True)
+    given, command = _parsed(words)
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
     submit_line = f"{click.get_current_context().command_path} {shlex.join(words)}"
@@ -62,6 +62,15 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
     for each in said:
         say(each)
     return job_id
+
+
+def wants_parsable(words: Sequence[str]) -> bool:
+    """Whether --parsable is among the options: click sees none behind the first value that it does not know."""
+    return "parsable" in dict(_parsed(words)[0])
+
+
+def _parsed(words: Sequence[str]) -> tuple[Given, list[str]]:
+    return parse("flurm", (*submitting.OPTIONS, flag("parsable")), words, operands_end=True)
 
 
 def _choose(config_path: Path | None) -> None:

@@ -12,7 +12,7 @@ from flurm.cli.main import config_option
 
 @click.command("submit", context_settings=everyday.PASSES_ON)
 @config_option
-@click.option("--parsable", is_flag=True, help="Print the id alone. Comes before the options about the job.")
+@click.option("--parsable", is_flag=True, help="Print the id alone.")
 @click.argument("words", metavar="COMMAND...", nargs=-1, type=click.UNPROCESSED)
 def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) -> int:
     """Submit COMMAND as a batch job: flurm submit --cpus 2 --mem 4GB "python train.py"
@@ -21,5 +21,5 @@ def command(config_path: Path | None, parsable: bool, words: tuple[str, ...]) ->
     """
     with everyday.cluster(config_path) as controller:
         job_id = everyday.submitted(words, controller, may_be_array=True)
-    click.echo(job_id if parsable else f"Submitted job {job_id}")
+    click.echo(job_id if parsable or everyday.wants_parsable(words) else f"Submitted job {job_id}")
     return 0

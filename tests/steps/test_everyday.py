@@ -37,7 +37,8 @@ def test_a_job_from_submit_to_cancel(site):
 
 @thorough_only
 def test_the_short_commands_in_a_pipeline(site):
-    assert site.does("flurm wait $(flurm submit --parsable -c 1 true)").endswith(" COMPLETED 0\n")
+    ids = "$(flurm submit --parsable true) $(flurm submit -c 1 --parsable true)"
+    assert site.does(f"flurm wait {ids}").count(" COMPLETED 0\n") == 2
     assert site.does("echo file > in; echo pipe | flurm run --input in cat; echo pipe | flurm run cat") == "file\n"
     assert site.tries("flurm run 'echo unseen; exit 3' >&- 2>&-") == Outcome("", "", 3)
 
