@@ -20,6 +20,7 @@ import structlog
 from actors.accounting.session import admit
 from actors.environment import ControllerEnvironment
 from actors.federation.door import is_of_a_sibling, welcome
+from actors.names import CONSENSUS
 from actors.net.asking_managers import Ask, Asking
 from actors.net.exchange import Exchange, Refusal, Reply
 from actors.net.forwarding import ForwardedConnection
@@ -49,7 +50,6 @@ from flurm.threads import step_aside
 from protocol.errors import DecodeError
 from protocol.persist import Form, form_of
 
-CONSENSUS = "flurm_consensus"
 SPANS_AT_ONCE = 64
 TELL_S = 0.5
 """Fewer spans go to the tracer when nothing has come for so long."""

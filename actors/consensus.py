@@ -22,6 +22,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.names import STATE_MANAGER
 from actors.net import bulk
 from actors.net.introductions import Introduction
 from flurm.config import Config
@@ -33,7 +34,6 @@ from flurm.raft.server import Limits, RaftServer, Timing
 from flurm.storage.layout import Store
 from flurm.storage.writer import LogWriter
 
-STATE_MANAGER = "flurm_state_manager"
 TICK_MS = 200
 """Time passes at least so often, also where nothing is due."""
 LAGS_ENTRIES = 1_000

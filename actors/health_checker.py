@@ -14,6 +14,7 @@ import structlog
 
 from actors.backlog import overloaded
 from actors.environment import ControllerEnvironment
+from actors.names import CONSENSUS, JOB_MANAGER, NODE_MANAGER, SCHEDULER, STATE_MANAGER
 from flurm.core.nodes.equipment import unconfined
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -24,11 +25,11 @@ FIRST_S = 0.2
 EVERY_S = 5.0
 """Also until a new health checker looks: one that died at each look would else take its supervisors along."""
 NEEDED = (
-    "flurm_consensus",
-    "flurm_state_manager",
-    "flurm_job_manager",
-    "flurm_node_manager",
-    "flurm_scheduler_engine",
+    CONSENSUS,
+    STATE_MANAGER,
+    JOB_MANAGER,
+    NODE_MANAGER,
+    SCHEDULER,
     "flurm_acceptor_pool",
 )
 NO_FIGURES = {"nodes": {"total": 0, "up": 0, "down": 0}, "jobs": {"running": 0, "pending": 0}}

@@ -25,6 +25,7 @@ from actors import messages as m
 from actors.backlog import keeps_up
 from actors.environment import ControllerEnvironment
 from actors.failures import Failures
+from actors.names import CONSENSUS, NODE_MANAGER
 from actors.net.configurations import is_stale
 from actors.programs import backups
 from actors.programs.runner import Ended, KeeperGone, Programs
@@ -42,8 +43,6 @@ from flurm.raft.events import Read
 from flurm.sched import calendars
 from flurm.storage.state import blobs_of
 
-CONSENSUS = "flurm_consensus"
-NODE_MANAGER = "flurm_node_manager"
 CLOCK_S = 1.0
 PASS_ON_AGAIN_S = 0.05
 COLLECT_EVERY_S = 3600

@@ -25,6 +25,7 @@ from actors import messages as m
 from actors.backlog import keeps_up
 from actors.environment import ControllerEnvironment
 from actors.failures import Failures
+from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
 from actors.tracer import TRACER, Span, Spans
@@ -39,7 +40,6 @@ from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 
-CONSENSUS = "flurm_consensus"
 REGISTER_BEATS = 20
 """So many heartbeats from one question to all nodes which jobs they have to the next: what was lost is found then."""
 HEALTH_TICK_S = 5.0

@@ -13,14 +13,13 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.names import CONSENSUS
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.nodes import partitions
 from flurm.core.outcome import is_administrator
 from flurm.core.records.enums import Refusal
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
-
-CONSENSUS = "flurm_consensus"
 
 Change: TypeAlias = c.CreatePartition | c.UpdatePartition | c.DeletePartition
 

@@ -22,6 +22,7 @@ import structlog
 from actors import messages as m
 from actors.environment import ControllerEnvironment
 from actors.handing_over import Failing
+from actors.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
 from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
@@ -33,10 +34,6 @@ from flurm.sched.admission import admitted, that_complete
 from flurm.sched.selection import FIFO, Selection
 from flurm.sched.verdict import Plan
 
-CONSENSUS = "flurm_consensus"
-STATE_MANAGER = "flurm_state_manager"
-QUEUE_MANAGER = "flurm_queue_manager"
-PLUGIN_SUP = "flurm_sched_plugin_sup"
 PLUGIN_TIMEOUT_S = 30.0
 JOBS_A_TIMEOUT = 100_000
 """For a longer queue FLURM's own plugins have so much longer: another one would only begin anew."""

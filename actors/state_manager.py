@@ -19,6 +19,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.names import CONSENSUS, FEDERATION_MANAGER, JOB_MANAGER, NODE_MANAGER, SCHEDULER
 from actors.net.routing import LEADERSHIP
 from flurm.accounting.chronicle import reports_of
 from flurm.accounting.outbox import Outbox
@@ -45,11 +46,6 @@ from flurm.raft.events import SnapshotTaken
 from flurm.raft.records import Configuration, Entry, EntryKind
 from flurm.storage.errors import BlobsLost, StorageError
 
-CONSENSUS = "flurm_consensus"
-NODE_MANAGER = "flurm_node_manager"
-JOB_MANAGER = "flurm_job_manager"
-SCHEDULER = "flurm_scheduler_engine"
-FEDERATION_MANAGER = "flurm_federation_manager"
 SNAPSHOT_AGAIN = "snapshot again"
 SNAPSHOT_RESTED = "snapshot rested"
 CHECKPOINT = "checkpoint"

@@ -26,6 +26,7 @@ from actors.accounting.courier import Courier
 from actors.accounting.embedded import Embedded
 from actors.checkpoints import Checkpoints
 from actors.environment import ControllerSystem
+from actors.names import JOB_MANAGER, SCHEDULER
 from actors.net.forwarding import RequestIds
 from actors.net.joining.door import JoinDoor
 from actors.net.members import Members
@@ -166,7 +167,7 @@ class Application:
         else:
             self.peering.watch()
         self.system.env.published.is_starting = False
-        self.system.cast("flurm_scheduler_engine", m.Changed())
+        self.system.cast(SCHEDULER, m.Changed())
 
     def _await_http(self) -> None:
         """Clients are served and jobs run by now: on a machine too slow to load the pages in time, these come later."""
@@ -213,7 +214,7 @@ class Application:
     def _configure(self, config: Config, *, keep_changes: bool) -> Reply:
         assert self.system is not None
         command = configure.command(config, now_s=int(time.time()), keep_changes=keep_changes)
-        reply = self.system.call("flurm_job_manager", m.Request(command), READY_TIMEOUT_S)
+        reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
             raise StartFailed(f"the configuration could not be stored: {reply.detail or reply.reason.value}")
         if isinstance(reply, Rejected):

@@ -6,6 +6,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerSystem
+from actors.names import NODE_MANAGER
 from actors.net import agent, members
 from actors.net.members import Members
 from flurm.bridge.orders import (
@@ -52,7 +53,7 @@ def carry_out(order: Order, system: ControllerSystem) -> Reply:
             _show(key, text, system)
         case Notify(job_id, text):  # beside it: connection handlers do not talk to the node manager
             carry = m.Carry((NotifyJob(job_id, text),))
-            system.beside(lambda: system.cast("flurm_node_manager", carry), "passes a text on to a job")
+            system.beside(lambda: system.cast(NODE_MANAGER, carry), "passes a text on to a job")
     return Done()
 
 

@@ -13,6 +13,7 @@ import structlog
 
 from actors.accounting import embedded
 from actors.environment import ControllerSystem
+from actors.names import CONSENSUS
 from actors.net import blob_exchange, configurations, forwarding, introductions, members, proposals
 from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
@@ -79,7 +80,7 @@ class Peering:
         assert self._system is not None
         system, published = self._system, self._system.env.published
         gate = Gate(self._config.member_name, self._listener, self.peers, published)
-        others = Introductions(self.peers, published, lambda told: system.cast("flurm_consensus", told))
+        others = Introductions(self.peers, published, lambda told: system.cast(CONSENSUS, told))
         lateness = Lateness(published)
         gate.look()
         helper("looks whether clients are served", lambda: self._watch(lateness, gate, others)).start()
@@ -98,7 +99,7 @@ class Peering:
     def _deliver(self, sender: str, message: Message) -> None:
         """A message of another member's consensus, from a thread of the peers."""
         assert self._system is not None
-        self._system.cast("flurm_consensus", Received(message))
+        self._system.cast(CONSENSUS, Received(message))
 
     def _serve(self, sender: str, kind: str, payload: bytes, answer: Answer) -> None:
         """Another controller asks for something, from a thread of the peers: nothing here may take long."""

@@ -15,6 +15,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerSystem
+from actors.names import NODE_MANAGER
 from actors.net import agent
 from actors.net.configurations import Configurations, is_stale
 from flurm import client_conf
@@ -65,7 +66,7 @@ class Reconfiguring:
 
     def _tell_nodes(self) -> None:
         """From a thread of its own: who asked was a connection handler, and those do not talk to the node manager."""
-        self._system.cast("flurm_node_manager", m.Reconfigured())
+        self._system.cast(NODE_MANAGER, m.Reconfigured())
         agent.tell_sackds(self._system.env)
 
     def follow(self) -> None:

@@ -17,6 +17,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.names import JOB_MANAGER
 from flurm.accounting.errors import Away
 from flurm.accounting.keeper import Keeper
 from flurm.core import commands as c
@@ -28,7 +29,6 @@ from flurm.raft.effects import Reject
 
 __all__ = ["FederationManager", "NotCommitted", "commit", "confirm", "line_name", "member_of"]
 
-JOB_MANAGER = "flurm_job_manager"
 LINES = "flurm_sibling_lines"
 LOOK = "look"
 LOOK_S, COMMIT_S, DRAINED_AGAIN_S = 1.0, 8.0, 15.0

@@ -13,6 +13,7 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
+from actors.names import CONSENSUS
 from actors.net.peers import PeerError
 from actors.surroundings import Surroundings
 from flurm.otp import OtpError, SystemPort
@@ -21,7 +22,6 @@ from flurm.raft.events import Campaign, ChangeMembership, TransferLeadership
 from flurm.raft.records import Configuration, Status
 from flurm.threads import helper
 
-CONSENSUS = "flurm_consensus"
 CALL = "consensus"
 """The kind of these calls on the peers' wire."""
 PATIENCE_S = 30.0

@@ -13,9 +13,9 @@ from collections.abc import Callable
 import msgspec
 
 from actors import messages as m
+from actors.names import JOB_MANAGER
 from actors.net.peers import PeerError
 from actors.surroundings import Surroundings
-from flurm.bridge.calls import JOB_MANAGER
 from flurm.core import commands
 from flurm.core.effects import Reply
 from flurm.otp import OtpError, SystemPort

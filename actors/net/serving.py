@@ -19,6 +19,7 @@ import structlog
 from actors import backlog
 from actors import messages as m
 from actors.handing_over import Failing
+from actors.names import JOB_MANAGER
 from actors.net import routing
 from actors.net.asking_managers import RESTART_POLL_S, Asking, ask, await_process, pause
 from actors.net.buffer_script import BufferScript, has_a_say
@@ -59,7 +60,7 @@ CALL_TIMEOUT_S = 30.0
 APPLIED_POLL_S = 0.001
 LOOKED_AT_S = 0.5
 """So long whoever wants an allocation waits for the scheduler's first look before he is told that he has to wait."""
-CONFIRMS = "flurm_job_manager"
+CONFIRMS = JOB_MANAGER
 KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
 BRIEF_BYTES = 65_536

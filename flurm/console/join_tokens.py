@@ -9,6 +9,7 @@ from typing import Any
 
 from actors import messages as m
 from actors.environment import ControllerSystem
+from actors.names import JOB_MANAGER
 from actors.net.joining import tokens
 from actors.net.joining.door import JoinDoor
 from flurm.console.refused import Refused
@@ -84,7 +85,7 @@ class JoinTokens:
             raise Refused(
                 f"this controller does not lead: do it on {self._system.env.published.leader or 'the leader'}"
             )
-        reply = self._system.call("flurm_job_manager", m.Request(command), CALL_S)
+        reply = self._system.call(JOB_MANAGER, m.Request(command), CALL_S)
         if isinstance(reply, Rejected):
             raise Refused(reply.text or reply.code.value)
         if isinstance(reply, m.Unavailable):

@@ -17,6 +17,7 @@ from typing import Any
 
 from actors import messages as m
 from actors.environment import ControllerSystem
+from actors.names import SCHEDULER
 from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
 from flurm import __version__, nesting
@@ -156,13 +157,13 @@ class Scheduler(_Part):
 
     def status(self) -> dict[str, Any]:
         """The plugin in use and the figures of its cycles."""
-        return plain(self._system.call("flurm_scheduler_engine", "status", CALL_S))
+        return plain(self._system.call(SCHEDULER, "status", CALL_S))
 
     def run_cycle(self) -> dict[str, Any]:
         """Plan now, whether anything changed or not."""
         if not (published := self._system.env.published).in_charge:
             raise Refused(f"this controller does not lead: do it on {published.leader or 'the leader'}")
-        return plain(self._system.call("flurm_scheduler_engine", m.RunCycle(), CYCLE_S))
+        return plain(self._system.call(SCHEDULER, m.RunCycle(), CYCLE_S))
 
     def timetable(self, days: float = 1) -> dict[str, Any]:
         """What would run when, if no job came and each ran to its time limit."""

@@ -13,6 +13,7 @@ import structlog
 import flurm
 from actors import messages as m
 from actors.environment import ControllerSystem
+from actors.names import SCHEDULER
 from flurm import __version__, nesting
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
@@ -105,7 +106,7 @@ class Releases:
     def _plan_anew(self) -> None:
         """What was decided by other code may be decided otherwise now, though nothing in the cluster has changed."""
         try:
-            self._system.call("flurm_scheduler_engine", m.RunCycle(), PLAN_S)
+            self._system.call(SCHEDULER, m.RunCycle(), PLAN_S)
         except OtpError as error:
             log.warning("no scheduling cycle after the change of code", reason=str(error))
 

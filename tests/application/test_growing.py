@@ -2,7 +2,8 @@
 
 import pytest
 
-from actors.net.members import CONSENSUS, Members, Refused
+from actors.names import CONSENSUS
+from actors.net.members import Members, Refused
 from flurm.application import Application
 from flurm.config import load
 from flurm.console.consensus import Consensus

@@ -22,6 +22,7 @@ import msgspec
 import structlog
 
 from actors import messages as m
+from actors.names import JOB_MANAGER
 from actors.net.joining import messages, tokens
 from actors.net.joining.messages import Answer, Join, TooLong
 from actors.net.joining.places import Places
@@ -35,7 +36,6 @@ from flurm.threads import helper
 from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError, read_certificate
 from flurm.tls.making import DAY_S
 
-JOB_MANAGER = "flurm_job_manager"
 AT_ONCE = 64
 """Connections that are served at a time; further ones wait in the backlog."""
 PATIENCE_S = 10.0

@@ -11,6 +11,7 @@ from typing import Any
 import msgspec
 
 from actors import messages as m
+from actors.names import JOB_MANAGER
 from flurm.config.records import Config
 from flurm.config.texts import with_text
 from flurm.core.commands import UpdateNode
@@ -56,7 +57,7 @@ def carry_out(controller: Any, program: str, node_list: str) -> bool:
     else:
         now_s = int(controller.system.env.clock.time())
         order = UpdateNode(now_s=now_s, user_id=0, names=node_list, state="power_down")
-        controller.system.cast("flurm_job_manager", m.Request(order))
+        controller.system.cast(JOB_MANAGER, m.Request(order))
     return way != "hangs"
 
 

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from actors.environment import ControllerEnvironment
+from actors.names import CONSENSUS
 from actors.net import agent, blob_exchange, forwarding
 from actors.net.asking_managers import Asking
 from actors.net.serving import Service
@@ -236,7 +237,7 @@ class Controller:
     def deliver(self, sender: str, data: bytes) -> None:
         """A message of another member's consensus arrives."""
         if self.system is not None:
-            self.system.cast("flurm_consensus", Received(messages.decode(data)))
+            self.system.cast(CONSENSUS, Received(messages.decode(data)))
 
     def serve(self, sender: str, kind: str, payload: bytes, exchange: Exchange) -> bool:
         """Another controller asks for something; False where nobody is here."""

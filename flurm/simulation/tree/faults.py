@@ -9,6 +9,7 @@ from typing import Any, Protocol
 
 import msgspec
 
+from actors.names import CONSENSUS
 from flurm.otp import OtpError
 from flurm.otp.runtime.sim import Scheduler
 from flurm.raft.events import Campaign, TransferLeadership
@@ -258,9 +259,9 @@ def _everybody(world: Scene) -> list[str]:
 def _stand(world: Scene, name: str) -> None:
     system = world.controllers[name].system
     if system is not None:
-        system.cast("flurm_consensus", Campaign())
+        system.cast(CONSENSUS, Campaign())
 
 
 def _ask(system: Any, request: Any) -> None:
     with contextlib.suppress(OtpError):
-        system.call("flurm_consensus", request, 10.0)
+        system.call(CONSENSUS, request, 10.0)
