@@ -15,9 +15,9 @@ from flurm.core.records.bulk import SMALL
 from flurm.core.records.jobs import JobSpec
 
 NO_LINE = b""
-_WHERE = "partitions", "qos", "reservation", "req_switch"
+_WHERE = "partitions", "qos", "reservation", "req_switch", "waivers"
 _REQUEST = attrgetter(*_WHERE, *Wanted._fields, "licenses", "prefer", "time_min_min", "buffer_bytes")
-_PAYER = attrgetter("user_id", "user_name", "account", "qos", "partitions")
+_PAYER = attrgetter("user_id", "user_name", "account", "qos", "partitions", "waivers")
 _BY_VALUE = 2
 """The version of `marshal` that does not tell equal values from the very same ones."""
 

@@ -157,3 +157,48 @@ def test_the_association_manager_tells_the_shares_and_usage_that_sshare_tells():
     (hers,) = (each for each in told if each.assoc.user)
     assert float(hers.usage.usage_norm) == share.usage_norm == 1 and hers.usage.fs_factor == share.fs_factor > 0
     assert (hers.usage.level_shares * share.shares_norm, hers.assoc.priority) == (share.shares_raw, 0)
+
+
+def change(site, who, job, **changes):
+    return site.do(c.UpdateJob(who, Target(job), changes, now_s=site.now_s))
+
+
+@pytest.mark.parametrize(
+    ("limit", "changes", "reason"),
+    [({"max_wall_pj": 10}, {"time_limit_min": 15}, "AssocMaxWallDurationPerJobLimit"),
+     ({"max_tres_pj": {CPU: 1}}, {"num_tasks": 2}, "AssocMaxCpuPerJobLimit"),
+     ({"max_tres_pn": {MEMORY: 100}}, {"memory_per_cpu_mib": 200}, "AssocMaxMemPerNode")],
+)  # fmt: skip
+def test_what_an_operator_sets_holds_beyond_limits_until_the_user_changes_it(limit, changes, reason):
+    site = Site(LIMITS)
+    site.limit("physics", **limit)
+    own, granted, changed_again, moved = jobs = [site.submit() for _ in range(4)]
+    for who, job in ((ALICE, own), (0, granted), (0, changed_again), (ALICE, changed_again), (0, moved)):
+        change(site, who, job, **changes)
+    change(site, ALICE, moved, partitions=("debug",))
+    site.wait()
+    assert site.states(*jobs) == "PENDING RUNNING PENDING PENDING"
+    assert {site.reason(each) for each in (own, changed_again, moved)} == {reason}
+
+
+def test_a_job_that_an_operator_has_given_more_time_than_its_partition_allows_runs_again_when_it_is_requeued():
+    site = Site(LIMITS, "PartitionName=short Nodes=ALL MaxTime=20")
+    site.qos("strict", terms.DENY_LIMIT, max_wall_pj=10)
+    job = site.submit(partition="short", qos="strict")
+    change(site, 0, job, time_limit_min=600)
+    site.wait()
+    site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
+    site.wait(300)
+    assert (site.states(job), site.job(job).restarts, site.job(job).time_limit_min) == ("RUNNING", 1, 600)
+
+
+def test_an_operator_may_give_a_job_a_qos_that_its_user_has_not():
+    site = Site("AccountingStorageEnforce=qos")
+    site.qos("urgent")
+    site.rows(site.cluster.registry.association("here", "physics").with_(qos=("1",)))
+    job = site.submit()
+    assert change(site, ALICE, job, qos="urgent").code is change(site, 0, job, qos="none").code is Refusal.INVALID_QOS
+    change(site, 0, job, qos="urgent")
+    change(site, ALICE, job, time_limit_min=5)
+    site.wait()
+    assert (site.states(job), site.job(job).spec.qos, site.job(job).time_limit_min) == ("RUNNING", "urgent", 5)

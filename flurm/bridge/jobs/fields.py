@@ -178,6 +178,7 @@ ELSEWHERE = {
     "spank_environment": "a list",
     "user_id": "from the credential",
     "user_name": "from the credential",
+    "waivers": "follow from who has changed it",
     "x11": "several fields of an allocation's request, and shown to nobody",
 }
 """Fields that no row can say, and why."""

@@ -66,7 +66,7 @@ def is_welcome(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:
 
 def has_its_qos(cluster: Cluster, terms: Terms) -> bool:
     """Whether a job's association may use its QOS, where that counts."""
-    if "qos" not in cluster.accounting.enforced or not terms.lineage:
+    if "qos" not in cluster.accounting.enforced or not terms.lineage or terms.is_qos_given:
         return True
     return terms.qos.id in cluster.registry.qos_of(terms.lineage[0])
 

@@ -16,6 +16,7 @@ from flurm.core.places import asks, licenses
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
+from flurm.core.policy import waivers
 from flurm.core.policy.priority import weighed, within_bounds
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -102,6 +103,7 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
         return Rejected(Refusal.JOB_NOT_PENDING)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.DECIDING.isdisjoint(changes) else accounts.filled_in(cluster, spec)
+    spec = waivers.after_a_change(spec, changes, by_operator=is_operator(cluster, command.user_id))
     looked_at = (*accounts.DECIDING, "reservation", *(Wanted._fields if job.is_pending else ()))
     tasks = arrays.tasks_of(job).bit_count() if job.array else 1
     refusal = None if changes.keys().isdisjoint(looked_at) else entitlement.refusal(cluster, spec, tasks, was)

@@ -1,9 +1,10 @@
 """What the registry has to say to a job: its association, its QOS, its limits. Worked out once for all alike."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
+from flurm.core.policy import waivers
 from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
 from flurm.core.policy.tres import WALL, of_nodes
 from flurm.core.records.cluster import Cluster
@@ -33,6 +34,8 @@ class Terms:
     """With the partition's, the one that has the first word first."""
     groups: tuple[Group, ...]
     bounds: tuple[Bound, ...]
+    is_qos_given: bool = False
+    """By an operator: the association need not have it."""
 
     def of_qos(self, name: str, otherwise: Any = 0) -> Any:
         """What the job's QOS says of something, by its name on the wire."""
@@ -72,7 +75,11 @@ def terms_of(cluster: Cluster, whose: JobSpec | Payer, partition: str) -> Terms:
     terms = known.get(key)
     if terms is None:
         terms = known[key] = _terms(cluster, Payer(*key))
-    return terms
+    if isinstance(whose, Payer) or not whose.waivers:
+        return terms
+    if (waived := known.get((key, whose.waivers))) is None:
+        waived = known[key, whose.waivers] = _waived(terms, whose.waivers)
+    return waived
 
 
 def groups_in(cluster: Cluster, whose: JobSpec | Payer, partitions: Iterable[str]) -> set[Group]:
@@ -103,6 +110,12 @@ def _terms(cluster: Cluster, payer: Payer) -> Terms:
     qos = tuple(_absolute(cluster, each, where) for each, where in in_order if each is not None)
     bounds = tuple(bounds_of(cluster.registry, payer, qos, lineage)) if cluster.accounting.has_limits else ()
     return Terms(lineage, own or _NO_QOS, qos, groups_of(payer, qos, lineage), bounds)
+
+
+def _waived(terms: Terms, names: tuple[str, ...]) -> Terms:
+    qos = terms.qos.with_(flags=terms.qos.flags | PART_TIME_LIMIT) if waivers.TIME in names else terms.qos
+    bounds = tuple(each for each in terms.bounds if not waivers.is_waived(each, names))
+    return replace(terms, qos=qos, bounds=bounds, is_qos_given=waivers.QOS in names and qos.id != 0)
 
 
 def _association(cluster: Cluster, payer: Payer) -> Association | None:

@@ -165,6 +165,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """Its user has named none: it gets what is usual in the partition that it runs in."""
     oom_kill_step: int | None = None
     """1: all of a step is killed with a process that is killed for its memory."""
+    waivers: tuple[str, ...] = ()
+    """What an operator has set, and no limit holds for (`flurm.core.policy.waivers`)."""
 
     @property
     def cpus(self) -> int:
