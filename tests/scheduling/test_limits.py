@@ -202,3 +202,14 @@ def test_an_operator_may_give_a_job_a_qos_that_its_user_has_not():
     change(site, ALICE, job, time_limit_min=5)
     site.wait()
     assert (site.states(job), site.job(job).spec.qos, site.job(job).time_limit_min) == ("RUNNING", "urgent", 5)
+
+
+@pytest.mark.parametrize(
+    "limit",
+    [{"grp_wall": 8}, {"grp_tres_mins": {CPU: 17}}, {"grp_tres_run_mins": {CPU: 17}}, {"max_tres_mins_pj": {CPU: 17}}],
+)
+def test_under_deny_on_limit_a_job_is_refused_more_minutes_than_there_are_and_gets_those_if_it_names_none(limit):
+    site = Site(LIMITS)
+    site.qos("strict", terms.DENY_LIMIT, **limit)
+    assert site.submit(2, 9, qos="strict") is Refusal.ACCOUNTING_POLICY
+    assert site.job(site.run(2, None, qos="strict")).time_limit_min == 8

@@ -6,7 +6,7 @@ from flurm.core.jobs import accounts
 from flurm.core.jobs.defaults import time_limit_of, with_defaults
 from flurm.core.policy import tally
 from flurm.core.policy.limits import Measure
-from flurm.core.policy.terms import DENY_LIMIT, ENFORCE_USAGE_THRES, groups_in, terms_of
+from flurm.core.policy.terms import ENFORCE_USAGE_THRES, groups_in, terms_of
 from flurm.core.policy.tres import WALL
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -19,7 +19,8 @@ _COMPLETED = Memo[JobSpec, JobSpec]("settings partitions registry accounting mac
 
 
 def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """The job with all that its user has left open; without a time limit or a default it has its MaxWall."""
+    """The job with all that its user has left open; without a time limit or a default it has its MaxWall, and
+    under DenyOnLimit no more than any limit on minutes allows."""
     known = _COMPLETED.of(cluster)
     if (found := known.get(spec)) is None:
         found = _completed(cluster, spec)
@@ -34,7 +35,7 @@ def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
         return spec
     partition = cluster.partitions[spec.partitions[0]]
     terms = terms_of(cluster, spec, partition.name)
-    most = terms.most(WALL, Measure.MINUTES)
+    most = tally.longest(cluster, spec, partition.name) if terms.denies else terms.most(WALL, Measure.MINUTES)
     is_shorter = partition.default_time_min is None and 0 < most < terms.relaxed(partition).max_time_min
     return spec.with_(time_limit_min=most) if is_shorter else spec
 
@@ -49,7 +50,7 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     for name in spec.partitions if cluster.accounting.has_limits else ():
         terms = terms_of(cluster, spec, name)
         bound = tally.too_many(cluster, terms, tasks, counted)
-        if bound is None and any(each.flags & DENY_LIMIT for each in terms.all_qos):
+        if bound is None and terms.denies:
             bound = tally.beyond_reach(cluster, spec, name, time_limit_of(Job(0, spec), cluster.partitions[name]))
         if bound is not None:
             return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)

@@ -14,7 +14,10 @@ from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_o
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY, NODE
+
+_TIMED = Measure.MINUTES, Measure.MINUTES_LEFT, Measure.MINUTES_SPENT
 
 
 class Need(msgspec.Struct, frozen=True, gc=False):
@@ -33,6 +36,11 @@ class Excess(msgspec.Struct, frozen=True, gc=False):
     bound: Bound
     taken: float
     asked: float
+
+    def minutes_within(self, minutes: int) -> int:
+        """For how many of the minutes that it asks for the job could run; 0 where being shorter is of no help."""
+        is_timed = self.bound.limit.measure in _TIMED and self.asked
+        return min(minutes - 1, int((self.bound.most - self.taken) * minutes // self.asked)) if is_timed else 0
 
 
 _Gate = tuple[Bound, int, int, dict[int, float], float | None]
@@ -183,9 +191,17 @@ def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) 
         asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
         is_small = measure is Measure.LEAST_SIZE and asked < bound.most
         is_dense = measure is Measure.SIZE_ON_A_NODE and spec.max_nodes and asked > bound.most * spec.max_nodes
-        if is_small or is_dense or alone(bound, need):
+        is_dear = measure is Measure.MINUTES_SPENT and asked * minutes > bound.most
+        if is_small or is_dense or is_dear or alone(bound, need):
             return bound
     return None
+
+
+def longest(cluster: Cluster, spec: JobSpec, partition: str) -> int:
+    """The most minutes that a job of its size can ask for without breaking a limit by that."""
+    amounts, bounds = tres.asked_for(cluster, spec, partition), terms_of(cluster, spec, partition).bounds
+    timed = (each for each in bounds if each.limit.measure in _TIMED and amounts.get(each.tres))
+    return min((each.most // amounts[each.tres] for each in timed), default=UNLIMITED)
 
 
 def too_many(cluster: Cluster, terms: Terms, more: int, counted: Container[Group] = ()) -> Bound | None:

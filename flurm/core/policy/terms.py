@@ -49,6 +49,11 @@ class Terms:
         """What the first QOS says that says something."""
         return next((each.limits[name] for each in self.all_qos if name in each.limits), otherwise)
 
+    @property
+    def denies(self) -> bool:
+        """Whether a job that breaks a limit by what it asks for is refused, rather than left to wait."""
+        return any(each.flags & DENY_LIMIT for each in self.all_qos)
+
     def most(self, tres: int, *measures: Measure) -> int:
         """The lowest of such limits."""
         found = [each.most for each in self.bounds if each.tres == tres and each.limit.measure in measures]
