@@ -50,7 +50,7 @@ class Likenesses(dict[JobSpec, Likeness]):
 
 
 def _is_special(spec: JobSpec) -> bool:
-    needs_more = spec.licenses or spec.buffer_bytes is not None
+    needs_more = spec.licenses or spec.buffer_bytes is not None or spec.time_min_min
     return bool(spec.reservation or spec.req_switch or needs_more or spec.exclusive == WITH_ITS_USER)
 
 

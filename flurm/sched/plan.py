@@ -268,6 +268,8 @@ class Pass:
         room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None
         if room is None:
             return self._waiting.verdict(job, shape, standing.least_priority, self._screen.closed_to(shape))
+        if job.spec.time_min_min:
+            shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
         if (verdict := self._screen.over_a_limit(job, shape, standing, room.allocation)) is not None:
             return verdict
         self._preemptor.clear(room, job)
@@ -279,6 +281,8 @@ class Pass:
 
     def _ways(self, spec: JobSpec, shape: Shape, standing: Standing) -> Iterable[Shape]:
         """On nodes that it would rather have (--prefer); as it is; until something is in the way (--time-min)."""
+        if spec.time_min_min and shape.duration_s < YEAR_S:
+            spec = spec.with_(time_limit_min=shape.duration_s // 60)
         if spec.prefer:
             yield self._screen.shape_of(
                 spec.with_(features=spec.prefer), shape.partition, standing, shape.reservation, 0
@@ -313,6 +317,8 @@ class Pass:
         self, job: Job, task_id: int | None, shape: Shape, standing: Standing, allocation: Allocation
     ) -> Verdict | None:
         """A job that may have no further node is tried on those that its group has."""
+        if job.spec.time_min_min:
+            shape = self._screen.shortened(job.spec, shape, standing, allocation)
         verdict = self._screen.over_a_limit(job, shape, standing, allocation)
         if verdict is not None and verdict.excess is not None and verdict.excess.bound.tres == NODE:
             allocation = self._place_now(shape, self._tally.sums(verdict.excess.bound.group, NODE)[1]) or allocation

@@ -5,6 +5,8 @@ from __future__ import annotations
 from copy import copy
 from operator import attrgetter
 
+from msgspec.structs import replace
+
 from flurm.core.buffers.room import Claims
 from flurm.core.nodes.power.ceiling import Ceiling
 from flurm.core.places import licenses
@@ -74,7 +76,22 @@ class Screen:
         shape = self.shape_of(
             spec, partition, standing, reservation, self._most_switches(job) if spec.req_switch else 0
         )
+        if spec.time_min_min:
+            shape = self.shortened(spec, shape, standing)
         return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
+
+    def shortened(self, spec: JobSpec, shape: Shape, standing: Standing, place: Allocation | None = None) -> Shape:
+        """For no longer than the partition and the limits allow, if --time-min is content with that."""
+        asked = shape.duration_s // 60
+        minutes = min(asked, standing.terms.relaxed(shape.partition).max_time_min)
+        if standing.terms.bounds:
+            need = limits.need_of(self._cluster, spec, shape, place)
+            while minutes > 0 and (excess := self.tally.excess(standing.terms, replace(need, minutes=minutes))):
+                minutes = excess.minutes_within(minutes)
+        if not (spec.time_min_min or asked) <= minutes < asked:
+            return shape
+        shorter = spec.with_(time_limit_min=minutes)
+        return self.shape_of(shorter, shape.partition, standing, shape.reservation, shape.demand.most_switches)
 
     def _standing_of(self, spec: JobSpec, partition: Partition) -> Standing:
         standing = self._standings.get(payer := (self._likenesses[spec].payer, partition.name))
@@ -147,7 +164,7 @@ class Screen:
         return limits.verdict_of(excess) if excess else None
 
     def _need(self, job: Job, shape: Shape, allocation: Allocation) -> Need:
-        if self._last_need.allocation is not allocation:
+        if self._last_need.allocation is not allocation or self._last_need.minutes != shape.duration_s // 60:
             self._last_need = limits.need_of(self._cluster, job.spec, shape, allocation)
         return self._last_need
 

@@ -213,3 +213,16 @@ def test_under_deny_on_limit_a_job_is_refused_more_minutes_than_there_are_and_ge
     site.qos("strict", terms.DENY_LIMIT, **limit)
     assert site.submit(2, 9, qos="strict") is Refusal.ACCOUNTING_POLICY
     assert site.job(site.run(2, None, qos="strict")).time_limit_min == 8
+
+
+@pytest.mark.parametrize(
+    ("limit", "more", "minutes"),
+    [({}, {}, 20), ({"max_wall_pj": 12}, {}, 12), ({"max_tres_mins_pj": {CPU: 13}}, {}, 13),
+     ({"max_tres_mins_pj": {CPU: 13}}, {"exclusive": 0}, 6), ({"grp_tres_run_mins": {CPU: 17}}, {}, 7),
+     ({"grp_tres_mins": {CPU: 18}}, {}, 8), ({"grp_tres_mins": {CPU: 14}}, {}, None)],
+)  # fmt: skip
+def test_a_job_with_a_least_time_gets_as_much_as_its_partition_and_its_limits_allow(limit, more, minutes):
+    site = Site("AccountingStorageEnforce=safe", "PartitionName=short Nodes=ALL MaxTime=20")
+    site.limit("physics", **limit)
+    site.run(1, 10)
+    assert site.job(site.run(1, 30, partition="short", time_min_min=5, **more)).time_limit_min == minutes
