@@ -174,3 +174,14 @@ def test_one_that_is_imported_is_shown_as_it_was():
     )
     site.wait(60)
     assert listed(site, 0) == [before]
+
+
+@pytest.mark.parametrize("in_s", [0, 600])
+@pytest.mark.parametrize("lists", [{"users": ("bob",)}, {"accounts": ("arts",)}])
+def test_a_change_that_would_lock_out_one_of_its_jobs_is_refused(in_s, lists):
+    site = Site()
+    site.reserve(in_s=in_s, nodes="n1")
+    job, change = site.run(reservation="r"), c.Reserve(0, "r", Wish(lists=lists, uids={"bob": BOB}), now_s=site.now_s)
+    assert site.do(change).code is Refusal.RESERVATION_BUSY
+    site.cancel(job)
+    assert site.do(change) == Done()

@@ -12,7 +12,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Account
 from flurm.core.records.reservations import PERIODS_S, Reservation, Wish
 from flurm.core.reservations import choosing, upkeep
-from flurm.core.reservations.access import jobs_in, nodes_of
+from flurm.core.reservations.access import admits, jobs_in, nodes_of
 
 MOST = 10_000
 LATE_S = 600
@@ -48,6 +48,8 @@ def reserve(cluster: Cluster, command: Reserve) -> Outcome:
     try:
         new = _with_people(cluster, _with_times(_with_flags(was.with_(**wish.plain), wish), wish, now_s), wish)
         new = _with_resources(cluster, new, was, wish, now_s)
+        if known is not None and wish.lists:
+            _check_jobs(cluster, new, was)
     except _Refused as refused:
         return rejected(cluster, *refused.args)
     if command.is_new:
@@ -113,6 +115,14 @@ def _with_people(cluster: Cluster, new: Reservation, wish: Wish) -> Reservation:
         raise _Refused(Refusal.RESERVATION_EMPTY)
     uids = new.uids | wish.uids
     return new.with_(uids={name: uids[name] for name in (each.removeprefix("-") for each in new.users)})
+
+
+def _check_jobs(cluster: Cluster, new: Reservation, was: Reservation) -> None:
+    """No job that runs in it or waits for it is locked out."""
+    for job in jobs_in(cluster, new.name):
+        had, has = (any(admits(cluster, e, job.spec, name) for name in job.possible_partitions) for e in (was, new))
+        if had and not has:
+            raise _Refused(Refusal.RESERVATION_BUSY, f"job {job.id} could no longer use the reservation")
 
 
 def _edited(names: tuple[str, ...], words: tuple[str, ...]) -> tuple[str, ...]:
