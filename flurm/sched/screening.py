@@ -83,12 +83,14 @@ class Screen:
     def shortened(self, spec: JobSpec, shape: Shape, standing: Standing, place: Allocation | None = None) -> Shape:
         """For no longer than the partition and the limits allow, if --time-min is content with that."""
         asked = shape.duration_s // 60
-        minutes = min(asked, standing.terms.relaxed(shape.partition).max_time_min)
+        minutes = allowed = min(asked, standing.terms.relaxed(shape.partition).max_time_min)
+        least = spec.time_min_min or asked
         if standing.terms.bounds:
             need = limits.need_of(self._cluster, spec, shape, place)
             while minutes > 0 and (excess := self.tally.excess(standing.terms, replace(need, minutes=minutes))):
                 minutes = excess.minutes_within(minutes)
-        if not (spec.time_min_min or asked) <= minutes < asked:
+        minutes = allowed if minutes < least else minutes  # it waits then, and is told of the limit
+        if not least <= minutes < asked:
             return shape
         shorter = spec.with_(time_limit_min=minutes)
         return self.shape_of(shorter, shape.partition, standing, shape.reservation, shape.demand.most_switches)

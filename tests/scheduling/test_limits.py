@@ -226,3 +226,9 @@ def test_a_job_with_a_least_time_gets_as_much_as_its_partition_and_its_limits_al
     site.limit("physics", **limit)
     site.run(1, 10)
     assert site.job(site.run(1, 30, partition="short", time_min_min=5, **more)).time_limit_min == minutes
+
+
+def test_such_a_job_is_told_of_the_limit_that_keeps_it_back_rather_than_of_its_partitions():
+    site = Site(LIMITS, "PartitionName=short Nodes=ALL MaxTime=20")
+    site.limit("physics", max_jobs=0)
+    assert site.reason(site.run(1, 30, partition="short", time_min_min=5)) == "AssocMaxJobsLimit"
