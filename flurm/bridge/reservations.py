@@ -112,16 +112,12 @@ def _with_tres(wish: Wish, record: wire.ReservationUpdate) -> Wish | None:
             wish = wish.with_(node_count=int(count))
         elif name.lower().startswith("license/"):
             licenses.append(f"{name.partition('/')[2]}:{count}")
-        elif re.fullmatch(r"gres/[\w.-]+(:[\w.+-]+)?", name) and not is_per_node:
+        elif re.fullmatch(r"gres/[\w.-]+(:[\w.+-]+)?", name):
             wish = wish.with_(plain=wish.plain | {"gres": f"{wish.plain.get('gres', '')},{word}".lstrip(",")})
         else:
             return None
-    if is_per_node and wish.core_counts:
-        return (
-            wish.with_(core_counts=(wish.core_counts[0] * wish.node_count,))
-            if wish.node_count and not licenses
-            else None
-        )
+    if is_per_node:
+        return None if licenses else wish.with_(is_per_node=True)
     return wish.with_(plain=wish.plain | {"licenses": ",".join(licenses)}) if licenses else wish
 
 
@@ -172,7 +168,7 @@ def _shown(cluster: Cluster, known: Reservation) -> wire.ReservationInfo:
         node_inx=node_bits(cluster, nodes),
         core_cnt=sum(bits.bit_count() for bits in access.cores_of(cluster, known).values()),
         core_spec=[CoreSpec(name, describe(bits)) for name, bits in known.cores.items()],
-        tres_str=f"cpu={access.cpus_of(cluster, known)},{known.gres or ''}".rstrip(",") if nodes else None,
+        tres_str=_tres_text(cluster, known),
         resv_watts=NO_VAL,
     )
     for field, name in LISTS.items():
@@ -180,3 +176,10 @@ def _shown(cluster: Cluster, known: Reservation) -> wire.ReservationInfo:
     for field, name in FIELDS.items():
         setattr(shown, name, getattr(known, field))
     return shown
+
+
+def _tres_text(cluster: Cluster, known: Reservation) -> str | None:
+    """Of its licenses, those that are tracked."""
+    named = {"cpu": access.cpus_of(cluster, known)} | access.tres_of(known)
+    seen = (name for name in named if not name.startswith("license/") or name in cluster.registry.tres)
+    return ",".join(f"{name}={named[name]}" for name in seen if named[name]) or None

@@ -10,11 +10,12 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
 from flurm.node import cpu_bind
 from flurm.sched.plan import plan
-from protocol.constants import NO_VAL, JobFlag, MessageType, TaskDistribution
+from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, TaskDistribution
 from protocol.messages import ReservationUpdate
 from tests.bridge.importing import running, taken
 from tests.resources.gpu_site import CARDS, FOUND, GpuSite
 from tests.scheduling.site import ALICE, BOB
+from tests.scheduling.test_reservations import listed
 
 
 @pytest.mark.parametrize(
@@ -146,6 +147,19 @@ def test_reserved_cards_are_for_the_reservations_jobs_and_these_have_no_others()
         site.cancel(job)
     assert site.states(*(site.gres("gpu", user=BOB) for _ in range(3))) == "RUNNING RUNNING PENDING"
     assert site.reserve("second", nodes="g1", plain={"gres": "gres/gpu=1"}).code is Refusal.NODES_BUSY
+
+
+@pytest.mark.parametrize("where", [{"node_list": "g[1-2]"}, {"node_cnt": 2}])
+@pytest.mark.parametrize(("each", "shown"), [("gres/gpu=2", "cpu=4,gres/gpu=4"), ("cpu=3", "cpu=6")])
+def test_a_reservation_may_ask_for_so_much_on_each_of_its_nodes(where, each, shown):
+    site = GpuSite()
+    unset = dict.fromkeys(("end_time", "node_cnt", "core_cnt", "max_start_delay", "purge_comp_time"), NO_VAL)
+    asked = {"tres_str": each, "flags": ReservationFlag.TRES_PER_NODE, "start_time": site.now_s, "duration": 60}
+    site.ask(
+        MessageType.REQUEST_CREATE_RESERVATION, ReservationUpdate(name="r", users="root", **unset | asked | where), 0
+    )
+    one, other = site.cluster.reservations["r"].cores.values()
+    assert (one.bit_count(), listed(site, 0)[0].tres_str) == (other.bit_count(), shown)
 
 
 def test_jobs_that_are_taken_over_from_slurmctld_keep_their_cards():

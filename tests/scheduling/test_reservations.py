@@ -185,3 +185,9 @@ def test_a_change_that_would_lock_out_one_of_its_jobs_is_refused(in_s, lists):
     assert site.do(change).code is Refusal.RESERVATION_BUSY
     site.cancel(job)
     assert site.do(change) == Done()
+
+
+def test_licenses_that_are_tracked_are_among_its_tres():
+    site = Site("Licenses=sim:3,cad:1", "AccountingStorageTRES=license/sim")
+    site.reserve(flags="ANY_NODES", plain={"licenses": "sim:2,cad"})
+    assert listed(site, 0)[0].tres_str == "license/sim=2"

@@ -8,11 +8,11 @@ from flurm.accounting import tres
 from flurm.accounting.chronicle.jobs import places
 from flurm.accounting.reports import Report
 from flurm.bridge.reservations import flag_bits
-from flurm.core.policy.tres import by_name, tracked
+from flurm.core.policy.tres import tracked
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import CPU
 from flurm.core.records.reservations import Reservation, lets_in
-from flurm.core.reservations.access import cpus_of
+from flurm.core.reservations.access import cpus_of, tres_of
 from flurm.core.watching import Change
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
@@ -60,5 +60,5 @@ def _told(cluster: Cluster, known: Reservation, previous_s: int) -> DbReservatio
         time_end=known.end_s,
         time_start=known.changed_s or known.start_s,
         time_start_prev=previous_s,
-        tres_str=tres.text({CPU: cpus_of(cluster, known)} | tracked(cluster, by_name((), known.licenses))),
+        tres_str=tres.text({CPU: cpus_of(cluster, known)} | tracked(cluster, tres_of(known))),
     )

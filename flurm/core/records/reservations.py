@@ -42,7 +42,8 @@ class Reservation(Record, frozen=True):
     partition: str | None = None
     licenses: str | None = None
     gres: str | None = None
-    """As asked for, in all."""
+    """As asked for: in all, or for each node."""
+    has_gres_per_node: bool = False
     grants: dict[str, Grants] = {}
     """By node, beside `cores`."""
 
@@ -131,6 +132,8 @@ class Wish(Record, frozen=True):
     nodes: str | None = None
     node_count: int | None = None
     core_counts: tuple[int, ...] | None = None
+    is_per_node: bool = False
+    """Its cores and generic resources are those of each node."""
     lists: dict[str, tuple[str, ...]] = {}
     """Names by field; with "+" or "-" before them they change what is there."""
     uids: dict[str, int] = {}

@@ -2,11 +2,13 @@
 
 from collections.abc import Iterator
 
+from flurm.core.places.asks import counts_in
 from flurm.core.places.free import mask_of
 from flurm.core.policy.terms import REQ_RESV, terms_of
+from flurm.core.policy.tres import Named, by_name
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.gres import Grants
+from flurm.core.records.gres import Grant, Grants
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.reservations import Reservation, lets_in
 
@@ -31,6 +33,18 @@ def cpus_of(cluster: Cluster, reservation: Reservation) -> int:
     """How many it has."""
     cores = cores_of(cluster, reservation)
     return sum(bits.bit_count() * cluster.node_at(index).cpus_per_core for index, bits in cores.items())
+
+
+def gres_of(reservation: Reservation) -> dict[tuple[str, str], int]:
+    """The generic resources that it asks for on all its nodes together, by name and type."""
+    times = reservation.node_count if reservation.has_gres_per_node else 1
+    return {key: count * times for key, count in counts_in(reservation.gres).items()}
+
+
+def tres_of(reservation: Reservation) -> Named:
+    """What it has beside CPUs."""
+    gres = [Grant(name, type=kind, count=count) for (name, kind), count in gres_of(reservation).items()]
+    return by_name(gres, reservation.licenses)
 
 
 def names_in(spec: JobSpec) -> list[str]:

@@ -12,7 +12,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Account
 from flurm.core.records.reservations import PERIODS_S, Reservation, Wish
 from flurm.core.reservations import choosing, upkeep
-from flurm.core.reservations.access import admits, jobs_in, nodes_of
+from flurm.core.reservations.access import admits, gres_of, jobs_in, nodes_of
 
 MOST = 10_000
 LATE_S = 600
@@ -158,8 +158,12 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     if new.has("PART_NODES") and new.partition is None:
         raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
     new = new.with_(node_count=wish.node_count or new.node_count, core_counts=wish.core_counts or new.core_counts)
+    if wish.is_per_node and wish.core_counts:
+        new = new.with_(node_count=new.node_count or 1, core_counts=(wish.core_counts[0] * (new.node_count or 1),))
+    if "gres" in wish.plain:
+        new = new.with_(has_gres_per_node=wish.is_per_node, node_count=new.node_count or int(wish.is_per_node))
     is_elsewhere = (new.features, new.partition) != (was.features, was.partition) and not new.has("SPEC_NODES")
-    is_elsewhere |= bool(new.gres and (new.gres != was.gres or wish.nodes))
+    is_elsewhere |= bool(new.gres and (gres_of(new) != gres_of(was) or wish.nodes))
     if wish.node_count or wish.core_counts or wish.nodes == "" or is_elsewhere or (new.core_counts and wish.nodes):
         return _with_chosen_nodes(cluster, new, now_s)
     if not new.nodes and not (new.licenses and new.has("ANY_NODES")):

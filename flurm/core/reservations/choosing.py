@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from flurm.core.places import licenses
-from flurm.core.places.asks import Ask, counts_in
+from flurm.core.places.asks import Ask
 from flurm.core.places.devices import has_all
 from flurm.core.places.free import mask_of
 from flurm.core.places.placement import Demand, Free, Layout, eligible_for, place
@@ -15,7 +15,7 @@ from flurm.core.records.jobs import NodeShare
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.reservations import Reservation
-from flurm.core.reservations.access import cores_of, grants_of, nodes_of
+from flurm.core.reservations.access import cores_of, grants_of, gres_of, nodes_of
 
 
 def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservation]:
@@ -83,14 +83,14 @@ def _take_devices(cluster: Cluster, wanted: Reservation, now_s: int, free: Free,
 
 def _with_devices(cluster: Cluster, wanted: Reservation, free: Free, candidates: int) -> Reservation | None:
     """What a job would get that asks for as much; a GPU comes with a CPU at least."""
-    cpus, nodes = sum(wanted.core_counts), wanted.node_count or 1
+    cpus, nodes, is_even = sum(wanted.core_counts), wanted.node_count or 1, wanted.has_gres_per_node
     asks = tuple(
-        Ask(*key, count, cpus_each=max(1, cpus // count) * (key[0] == GPU))
-        for key, count in counts_in(wanted.gres).items()
+        Ask(*key, count, count // nodes * is_even, cpus_each=max(1, cpus // count) * (key[0] == GPU))
+        for key, count in gres_of(wanted).items()
     )
     demand = Demand(
         max(cpus, nodes), min_nodes=nodes, max_nodes=wanted.node_count or UNLIMITED, target_nodes=nodes, gres=asks,
-        features=wanted.features,
+        features=wanted.features, floor=max(1, cpus // nodes * is_even, *(e.per_node * e.cpus_each for e in asks)),
     )  # fmt: skip
     known = mask_of(node.index for node in free.layout.nodes if node.found)
     if (found := place(demand, free, candidates & known)) is None:
