@@ -232,3 +232,8 @@ def test_such_a_job_is_told_of_the_limit_that_keeps_it_back_rather_than_of_its_p
     site = Site(LIMITS, "PartitionName=short Nodes=ALL MaxTime=20")
     site.limit("physics", max_jobs=0)
     assert site.reason(site.run(1, 30, partition="short", time_min_min=5)) == "AssocMaxJobsLimit"
+
+
+def test_a_wckey_is_one_however_it_is_typed():
+    site = Site("TrackWCKey=yes")
+    assert site.job(site.submit(wckey="ProjectX")).spec.wckey == "projectx"

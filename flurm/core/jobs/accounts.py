@@ -33,7 +33,7 @@ def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
     return spec.with_(
         account=account,
         qos=(spec.qos or "").lower() or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
-        wckey=spec.wckey or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
+        wckey=(spec.wckey or "").lower() or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
 
 
