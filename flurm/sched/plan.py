@@ -275,7 +275,7 @@ class Pass:
         self._preemptor.clear(room, job)
         self._screen.take(job, shape, standing, room.allocation)
         if room.leaving:
-            return Verdict(Reason.RESOURCES, leaving=room.leaving)
+            return Verdict(Reason.RESOURCES, start_s=self._preemptor.empty_s(room), leaving=room.leaving)
         self._note_start(job, task_id, shape, room.allocation)
         return None
 

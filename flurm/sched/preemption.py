@@ -246,6 +246,14 @@ class Preemptor:
         wanted = tuple(e.grant(e.count) for e in every if any((e.name, e.index) == (g.name, g.index) for g in lacking))
         return not devices.has_all(devices.left(every, his.gres), wanted)
 
+    def empty_s(self, room: Room) -> int:
+        """When the last of those who were told to leave it has had his time."""
+        ends_s = (
+            min(job.end_s, self._now_s + self.decided[job.id].grace_s) if job.id in self.decided else job.end_s
+            for job in map(self._cluster.jobs.__getitem__, room.leaving)
+        )
+        return max(self._now_s, *ends_s)
+
     def clear(self, room: Room, heir: Job) -> None:
         """Decide that they give way. Nobody is suspended before all have left that are to."""
         for each in room.victims:

@@ -183,3 +183,11 @@ def test_a_pass_picks_200_victims_and_the_next_one_the_rest():
     assert first.wake_s == 1
     assert second.preemptions
     assert not {each.job_id for each in first.preemptions} & {each.job_id for each in second.preemptions}
+
+
+def test_a_job_is_expected_to_start_when_the_grace_time_of_those_that_give_way_is_over():
+    site = tiers("CANCEL", "PartitionName=low Nodes=ALL GraceTime=300")
+    site.run(4, 60, partition="low")
+    heir, told_s = site.run(4, partition="high"), site.now_s
+    site.wait(100)
+    assert (site.states(heir), site.job(heir).start_s) == ("PENDING", told_s + 300)
