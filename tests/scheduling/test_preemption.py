@@ -59,7 +59,7 @@ def test_in_its_grace_time_a_job_is_told_once_and_no_further_one_is_picked(line,
     site.do(c.UpdateJob(0, Target(goes), {"time_limit_min": 99}, now_s=site.now_s))
     site.wait(89)
     assert [each.signal for each in site.effects if isinstance(each, SignalJob)] == [signal.SIGCONT, told]
-    assert site.why(high) == "Job 3 starts as soon as the nodes are rid of 1 job told to leave."
+    assert site.why(high).startswith("Job 3 starts as soon as the nodes are rid of 1 job told to leave; it is expected")
     site.wait(1)
     assert site.states(stays, goes, high) == "RUNNING PREEMPTED RUNNING"
 
@@ -190,4 +190,4 @@ def test_a_job_is_expected_to_start_when_the_grace_time_of_those_that_give_way_i
     site.run(4, 60, partition="low")
     heir, told_s = site.run(4, partition="high"), site.now_s
     site.wait(100)
-    assert (site.states(heir), site.job(heir).start_s) == ("PENDING", told_s + 300)
+    assert (site.states(heir), site.plan.verdicts[heir].start_s) == ("PENDING", told_s + 300)
