@@ -22,6 +22,7 @@ from operator import or_
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
 from flurm.core.places import licenses
+from flurm.core.policy.limits import Measure
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
@@ -36,7 +37,7 @@ from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
 from flurm.sched.screening import TOO_MANY_POWERED, Screen
-from flurm.sched.shapes import Shape
+from flurm.sched.shapes import Shape, thinned
 from flurm.sched.stretches import Stretch, Verdicts
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
@@ -316,10 +317,14 @@ class Pass:
     def _start_within_limits(
         self, job: Job, task_id: int | None, shape: Shape, standing: Standing, allocation: Allocation
     ) -> Verdict | None:
-        """A job that may have no further node is tried on those that its group has."""
+        """A job that may have no further node is tried on those that its group has, and one that may not have so much
+        of a node with less of each."""
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, allocation)
         verdict = self._screen.over_a_limit(job, shape, standing, allocation)
+        if verdict and verdict.excess and (bound := verdict.excess.bound).limit.measure is Measure.SIZE_ON_A_NODE:
+            allocation = self._place_now(thinned(shape, bound, len(allocation.shares))) or allocation
+            verdict = self._screen.over_a_limit(job, shape, standing, allocation)
         if verdict is not None and verdict.excess is not None and verdict.excess.bound.tres == NODE:
             allocation = self._place_now(shape, self._tally.sums(verdict.excess.bound.group, NODE)[1]) or allocation
             verdict = self._screen.over_a_limit(job, shape, standing, allocation)

@@ -134,6 +134,13 @@ def test_cards_count_for_priority_bills_and_the_limit_of_a_node():
     assert site.reason(site.run(2, tres_per_job="gres/gpu:5")) == "AssocMaxGRESPerNode"
 
 
+def test_cards_are_dealt_evenly_where_a_limit_on_each_node_wants_that():
+    site = GpuSite("AccountingStorageEnforce=limits")
+    site.limit("physics", max_tres_pn={site.gpu: 2})
+    job = site.job(site.run(2, min_nodes=2, max_nodes=2, tres_per_job="gres/gpu:4"))
+    assert [len(each.gres) for each in job.allocation.shares] == [2, 2]
+
+
 def test_reserved_cards_are_for_the_reservations_jobs_and_these_have_no_others():
     site = GpuSite()
     unset = dict.fromkeys(("end_time", "node_cnt", "core_cnt", "max_start_delay", "purge_comp_time"), NO_VAL)

@@ -237,3 +237,11 @@ def test_such_a_job_is_told_of_the_limit_that_keeps_it_back_rather_than_of_its_p
 def test_a_wckey_is_one_however_it_is_typed():
     site = Site("TrackWCKey=yes")
     assert site.job(site.submit(wckey="ProjectX")).spec.wckey == "projectx"
+
+
+@pytest.mark.parametrize("limit", [{CPU: 2}, {MEMORY: 250}])
+@pytest.mark.parametrize("nodes", [{}, {"min_nodes": 2, "max_nodes": 2}])
+def test_a_job_is_spread_so_that_a_limit_on_each_node_holds(limit, nodes):
+    site = Site(LIMITS, cpus=4)
+    site.limit("physics", max_tres_pn=limit)
+    assert [each.held.cpus for each in site.job(site.run(4, **nodes)).allocation.shares] == [2, 2]
