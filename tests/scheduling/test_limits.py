@@ -159,6 +159,13 @@ def test_the_association_manager_tells_the_shares_and_usage_that_sshare_tells():
     assert (hers.usage.level_shares * share.shares_norm, hers.assoc.priority) == (share.shares_raw, 0)
 
 
+def test_a_job_that_costs_nothing_starts_though_the_budget_is_spent():
+    site = Site(LIMITS)
+    site.limit("physics", grp_tres_mins={CPU: 0})
+    site.qos("free", usage_factor=0.0)
+    assert site.states(site.run(), site.run(qos="free")) == "PENDING RUNNING"
+
+
 def change(site, who, job, **changes):
     return site.do(c.UpdateJob(who, Target(job), changes, now_s=site.now_s))
 

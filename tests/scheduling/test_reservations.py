@@ -191,3 +191,14 @@ def test_licenses_that_are_tracked_are_among_its_tres():
     site = Site("Licenses=sim:3,cad:1", "AccountingStorageTRES=license/sim")
     site.reserve(flags="ANY_NODES", plain={"licenses": "sim:2,cad"})
     assert listed(site, 0)[0].tres_str == "license/sim=2"
+
+
+def test_an_end_in_the_past_is_refused_and_ends_no_job():
+    site = Site()
+    site.reserve(nodes="n1")
+    job = site.run(reservation="r")
+    assert (
+        site.do(c.Reserve(0, "r", Wish(end_s=site.now_s - 3600), now_s=site.now_s)).code is Refusal.INVALID_TIME_VALUE
+    )
+    site.wait(60)
+    assert site.states(job) == "RUNNING"

@@ -92,6 +92,8 @@ def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:
         new = new.with_(utc_offset_s=wish.utc_offset_s, lead_s=max(0, start_s - now_s))
     length_s = new.end_s - new.start_s if wish.duration_s is None else wish.duration_s
     end_s = wish.end_s or start_s + length_s + wish.longer_s
+    if wish.end_s and wish.end_s < now_s - 60 and new.has_begun:  # a slip in the date would end its jobs
+        raise _Refused(Refusal.INVALID_TIME_VALUE)
     if new.has_begun:
         end_s = max(end_s, now_s, start_s + 1)
     if not start_s < end_s < 1 << 36:
