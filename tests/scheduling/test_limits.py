@@ -224,7 +224,7 @@ def test_under_deny_on_limit_a_job_is_refused_more_minutes_than_there_are_and_ge
 
 @pytest.mark.parametrize(
     ("limit", "more", "minutes"),
-    [({}, {}, 20), ({"max_wall_pj": 12}, {}, 12), ({"max_tres_mins_pj": {CPU: 13}}, {}, 13),
+    [({}, {}, 20), ({"max_wall_pj": 12}, {}, None), ({"max_tres_mins_pj": {CPU: 13}}, {}, 13),
      ({"max_tres_mins_pj": {CPU: 13}}, {"exclusive": 0}, 6), ({"grp_tres_run_mins": {CPU: 17}}, {}, 7),
      ({"grp_tres_mins": {CPU: 18}}, {}, 8), ({"grp_tres_mins": {CPU: 14}}, {}, None)],
 )  # fmt: skip

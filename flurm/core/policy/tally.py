@@ -38,8 +38,9 @@ class Excess(msgspec.Struct, frozen=True, gc=False):
     asked: float
 
     def minutes_within(self, minutes: int) -> int:
-        """For how many of the minutes that it asks for the job could run; 0 where being shorter is of no help."""
-        is_timed = self.bound.limit.measure in _TIMED and self.asked
+        """For how many of the minutes that it asks for the job could run; 0 where being shorter is of no help, and as
+        in Slurm for MaxWall."""
+        is_timed = self.bound.limit.measure in _TIMED and self.bound.limit.name != "max_wall_pj" and self.asked
         return min(minutes - 1, int((self.bound.most - self.taken) * minutes // self.asked)) if is_timed else 0
 
 
