@@ -5,7 +5,6 @@
  * goes wrong it declines, having done nothing that cannot be done again, and the task is started in Python.
  */
 #define _GNU_SOURCE
-#include <errno.h>
 #include <fcntl.h>
 #include <grp.h>
 #include <linux/keyctl.h>
@@ -162,7 +161,10 @@ static void open_files(void)
     int output = opened(output_path, writing);
     int errors = strcmp(errors_path, output_path) ? opened(errors_path, writing) : output;
     must(dup2(input, 0) == 0 && dup2(output, 1) == 1 && dup2(errors, 2) == 2);
-    must(mkdir(word(), 0700) == 0 || errno == EEXIST);
+    const char *tmpdir = word();
+    struct stat found;
+    must(mkdir(tmpdir, 0700) == 0 ||
+         (stat(tmpdir, &found) == 0 && S_ISDIR(found.st_mode) && access(tmpdir, W_OK | X_OK) == 0));
 }
 
 /* With an open file, unless that is -1. */

@@ -66,13 +66,9 @@ def enter_directory(work_dir: str) -> str:
 
 
 def make_tmpdir(path: str, speaker: str) -> str:
-    """The job's TMPDIR, made where it is missing; /tmp where it cannot be made."""
-    try:
-        os.mkdir(path, 0o700)  # noqa: PTH102 (a task starts without pathlib)
-    except FileExistsError:
-        return path
-    except (OSError, ValueError) as error:
-        complain(2, f"Unable to create TMPDIR [{path}]: {getattr(error, 'strerror', None) or error}", speaker)
+    """The job's TMPDIR, made where it is missing; /tmp where it cannot be made, or no file in it."""
+    if complaint := _made(path):
+        complain(2, complaint, speaker)
         complain(2, f"Setting TMPDIR to {_FALLBACK_DIR}", speaker)
         return _FALLBACK_DIR
     return path
@@ -88,6 +84,20 @@ def complain(stderr: int, text: str, speaker: str) -> None:
     """Says something in the job's error output, under the name that people look for."""
     with contextlib.suppress(OSError):
         os.write(stderr, f"{speaker}: error: {text}\n".encode(errors="surrogateescape"))
+
+
+def _made(tmpdir: str) -> str:
+    """Makes a TMPDIR; what is wrong with it."""
+    try:
+        os.mkdir(tmpdir, 0o700)  # noqa: PTH102 (a task starts without pathlib)
+    except FileExistsError:
+        if not os.path.isdir(tmpdir):  # noqa: PTH112 (the same)
+            return f"TMPDIR [{tmpdir}] is not a directory"
+        if not os.access(tmpdir, os.W_OK | os.X_OK):
+            return f"TMPDIR [{tmpdir}] is not writeable"
+    except (OSError, ValueError) as error:
+        return f"Unable to create TMPDIR [{tmpdir}]: {getattr(error, 'strerror', None) or error}"
+    return ""
 
 
 def _open_output(role: str, path: str, flags: int) -> int:

@@ -99,6 +99,16 @@ def test_a_missing_working_directory_gives_way_to_tmp_and_says_so(node):
     assert (node.work / "out").read_text().splitlines() == [told, told, "/tmp"]
 
 
+@pytest.mark.parametrize(("tmpdir", "why"), [("/bin/sh", "a directory"), ("/usr", "writeable")])
+def test_a_tmpdir_that_is_there_but_of_no_use_is_replaced(node, tmpdir, why):
+    node.run(1, "echo $TMPDIR", environment=(f"TMPDIR={tmpdir}",))
+    assert node.output(1).splitlines() == [
+        f"slurmstepd: error: TMPDIR [{tmpdir}] is not {why}",
+        "slurmstepd: error: Setting TMPDIR to /tmp",
+        "/tmp",
+    ]
+
+
 def test_a_missing_tmpdir_is_made_for_the_job_or_replaced(node):
     mine = node.work / "mine"
     node.run(1, "echo $TMPDIR", environment=("PATH=/usr/bin:/bin", f"TMPDIR={mine}"))
