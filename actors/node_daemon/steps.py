@@ -214,7 +214,9 @@ class Steps(GenServer[NodeEnvironment]):
             return Errno.ESLURMD_CREDENTIAL_REVOKED
         try:
             prolog = request.prolog if self._programs().prolog else None
-            fresh = state.launcher.launch(spec, self._step_programs(), prolog=prolog)
+            fresh = state.launcher.launch(
+                spec, self._step_programs(), prolog=prolog, propagation=self._programs().propagation
+            )
         except LaunchRefusedError as error:
             log.error("launch refused", job=spec.job_id, reason=str(error))
             return error.slurm_rc

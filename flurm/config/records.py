@@ -225,6 +225,9 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     preempt_mode: str = "OFF"
     job_requeue: bool = True
     job_file_append: bool = False
+    propagate_prio_process: int = 0
+    propagate_resource_limits: str = "ALL"
+    propagate_resource_limits_except: str | None = None
     kill_on_bad_exit: bool = False
     disable_root_jobs: bool = False
     kill_wait: int = 30

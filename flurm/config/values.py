@@ -50,6 +50,9 @@ def flag(value: object) -> bool:
     raise ValueError("expected true or false (in slurm.conf YES or NO)")
 
 
+RLIMITS = ("ALL", "NONE", "AS", "CORE", "CPU", "DATA", "FSIZE", "MEMLOCK", "NOFILE", "NPROC", "RSS", "STACK")
+
+
 def integer(low: int = 0, high: int = 0xFFFFFFFF) -> Parser:
     """Return a parser of whole numbers from low to high."""
 

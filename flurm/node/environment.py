@@ -20,8 +20,9 @@ import msgspec
 from flurm.node.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
 
 _CARRIERS = ("SLURM_RLIMIT_",)
-_LIMIT = re.compile(r"U?([0-9]{1,20})")
+_LIMIT = re.compile(r"(U?)([0-9]{1,20})")
 """A U says that --propagate has named it."""
+_NICE = re.compile(r"-?[0-9]{1,2}")
 _UMASK = re.compile(r"0*[0-7]{1,3}")
 
 
@@ -32,6 +33,46 @@ class Submitted(msgspec.Struct, frozen=True):
     limits: dict[str, int]
     umask: int | None
     wants_login: bool
+    named_limits: frozenset[str] = frozenset()
+    """Those that --propagate has named."""
+
+
+class Propagation(msgspec.Struct, frozen=True):
+    """What the site lets tasks have of their submitter: PropagateResourceLimits, its exceptions, which count in its
+    place, and PropagatePrioProcess."""
+
+    limits: tuple[str, ...] = ("ALL",)
+    exceptions: tuple[str, ...] = ()
+    priority: int = 0
+
+    def planned(self, environment: Iterable[str], uid: int, own_nice: int) -> dict[str, object]:
+        """What differs for that in the plan of a step."""
+        if self == USUAL_PROPAGATION:
+            return {}
+        submitted = read_submitted(environment)
+        return {"limits": self.limits_of(submitted), "nicer_by": self.nicer_by(submitted, uid, own_nice)}
+
+    def limits_of(self, submitted: Submitted) -> dict[str, int]:
+        """The submitter's limits that count."""
+        return {
+            name: soft for name, soft in submitted.limits.items() if name in submitted.named_limits or self._lets(name)
+        }
+
+    def nicer_by(self, submitted: Submitted, uid: int, own_nice: int) -> int:
+        """What a task adds to the nice value of the daemon. Only root's get ahead of that."""
+        if not self.priority:
+            return 0
+        text = submitted.variables.get("SLURM_PRIO_PROCESS", "")
+        wanted = int(text) - own_nice if _NICE.fullmatch(text) else 0
+        return wanted if uid == 0 else max(wanted, int(self.priority == 2))
+
+    def _lets(self, limit: str) -> bool:
+        if self.exceptions:
+            return {"ALL", limit}.isdisjoint(self.exceptions)
+        return not {"ALL", limit}.isdisjoint(self.limits)
+
+
+USUAL_PROPAGATION = Propagation()
 
 
 def read_submitted(environment: Iterable[str]) -> Submitted:
@@ -41,15 +82,17 @@ def read_submitted(environment: Iterable[str]) -> Submitted:
         name, equals, value = item.partition("=")
         if equals and name:
             variables[name] = value
-    limits = {
-        name.removeprefix("SLURM_RLIMIT_"): int(found[1])
+    carried = {
+        name.removeprefix("SLURM_RLIMIT_"): found
         for name, value in variables.items()
         if name.startswith("SLURM_RLIMIT_") and (found := _LIMIT.fullmatch(value))
     }
+    limits = {name: int(found[2]) for name, found in carried.items()}
+    named = frozenset(name for name, found in carried.items() if found[1])
     text = variables.pop("SLURM_UMASK", "")
     umask = int(text, 8) if _UMASK.fullmatch(text) else None
     kept = {name: value for name, value in variables.items() if not name.startswith(_CARRIERS)}
-    return Submitted(kept, limits, umask, "SLURM_GET_USER_ENV" in kept)
+    return Submitted(kept, limits, umask, "SLURM_GET_USER_ENV" in kept, named)
 
 
 def batch_variables(

@@ -81,6 +81,8 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     if plan.get("private"):
         private_dirs.enter(plan["private"])
     kernel.bind_cpus(plan["cpu_ids"])
+    with contextlib.suppress(PermissionError):
+        os.nice(plan.get("nicer_by", 0))
     for kind, soft, hard in limits_of(plan):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(kind, (soft, hard))

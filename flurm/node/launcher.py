@@ -28,6 +28,7 @@ from typing import Any
 import structlog
 
 from flurm.node import cgroups, ends, outputs, private_dirs, spool
+from flurm.node.environment import USUAL_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting
@@ -138,7 +139,12 @@ class Launcher:
             self._steps.clear()
 
     def launch(
-        self, spec: LaunchSpec | SrunSpec, programs: StepPrograms = NO_PROGRAMS, *, prolog: dict[str, str] | None = None
+        self,
+        spec: LaunchSpec | SrunSpec,
+        programs: StepPrograms = NO_PROGRAMS,
+        *,
+        prolog: dict[str, str] | None = None,
+        propagation: Propagation = USUAL_PROPAGATION,
     ) -> bool:
         """Takes a step on; False where this very step was taken before. Durable against a crash of this process.
 
@@ -153,6 +159,8 @@ class Launcher:
             plan = make_extern_plan(spec, self.node_name, self._cgroup_root, programs)
         else:
             plan = make_plan(spec, self.node_name, self._host, self.working_cluster, self._cgroup_root, programs)
+        if not isinstance(spec, ExternSpec):
+            plan |= propagation.planned(spec.environment, spec.uid, os.getpriority(os.PRIO_PROCESS, 0))
         plan["environment"] |= programs.topology
         plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
         with self._lock:

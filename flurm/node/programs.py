@@ -14,7 +14,8 @@ from typing import Any
 import msgspec
 
 from flurm.config import Config
-from flurm.node.environment import compress_counts, expand_counts
+from flurm.config.values import strings
+from flurm.node.environment import Propagation, compress_counts, expand_counts
 
 __all__ = [
     "PLUGINS",
@@ -64,6 +65,7 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     holds: bool = True
     login_required: bool = False
     appends: bool = False
+    propagation: Propagation = Propagation()
     spank: dict[str, Any] = {}
     """Where the site has plugins: `plugins` (see `flurm.config.plugstack`), `slurm_conf`, the `level` of the log."""
 
@@ -122,6 +124,11 @@ def programs_of(config: Config) -> Programs:
         holds=not config.nohold_on_prolog_fail,
         login_required=config.no_env_cache or config.requeue_setup_env_fail,
         appends=config.job_file_append,
+        propagation=Propagation(
+            strings(config.propagate_resource_limits.upper()),
+            strings((config.propagate_resource_limits_except or "").upper()),
+            config.propagate_prio_process,
+        ),
     )
 
 

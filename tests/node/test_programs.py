@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from flurm.config import Config
+from flurm.node.environment import read_submitted
 from flurm.node.programs import (
     JobFacts,
     NoSuchProgram,
@@ -119,3 +120,36 @@ def test_what_is_not_set_is_not_run():
     read = programs_of(Config(slurm={"Prolog": "(null)", "TaskProlog": "none", "PrologFlags": "Serial,Alloc"}))
     assert (read.prolog, read.task_prolog, read.serial, read.holds) == ((), "", True, True)
     assert not programs_of(Config(scheduler_parameters="bf_interval=1,nohold_on_prolog_fail")).holds
+
+
+@pytest.mark.keys("PropagateResourceLimits", "PropagateResourceLimitsExcept")
+@pytest.mark.parametrize(
+    ("settings", "passed"),
+    [
+        ({}, "CORE MEMLOCK STACK"),
+        ({"propagate_resource_limits": "NONE"}, "STACK"),
+        ({"propagate_resource_limits": "core,AS"}, "CORE STACK"),
+        ({"propagate_resource_limits_except": "MEMLOCK,STACK"}, "CORE STACK"),
+        ({"propagate_resource_limits_except": "ALL"}, "STACK"),
+    ],
+)
+def test_the_site_says_which_limits_are_passed_on_and_the_submitter_may_name_others(settings, passed):
+    submitted = read_submitted(["SLURM_RLIMIT_CORE=0", "SLURM_RLIMIT_MEMLOCK=65536", "SLURM_RLIMIT_STACK=U9"])
+    assert list(programs_of(Config(**settings)).propagation.limits_of(submitted)) == passed.split()
+
+
+@pytest.mark.parametrize(
+    ("priority", "uid", "nice", "added"),
+    [
+        (0, 7, "9", 0),
+        (1, 7, "9", 7),
+        (1, 7, "-20", 0),
+        (1, 7, "x", 0),
+        (2, 7, "2", 1),
+        (2, 7, "9", 7),
+        (1, 0, "-5", -7),
+    ],
+)
+def test_only_roots_tasks_get_ahead_of_the_daemon(priority, uid, nice, added):
+    propagation = programs_of(Config(propagate_prio_process=priority)).propagation
+    assert propagation.nicer_by(read_submitted([f"SLURM_PRIO_PROCESS={nice}"]), uid, own_nice=2) == added

@@ -14,6 +14,7 @@ from protocol.messages.nodes import PingResponse
 from protocol.versions import Version
 from tests.node_daemon.conftest import USER
 from tests.node_daemon.controller import BATCH_STEP, PATIENCE_S, kill, launch, whole
+from tests.thorough import thorough_only
 
 WAITING = "trap 'echo got USR1; exit 7' USR1; echo ready > up; while :; do sleep 0.05; done"
 STUBBORN = "trap '' TERM; echo ready > up; while :; do sleep 0.05; done"
@@ -196,6 +197,20 @@ def test_the_usage_of_a_running_job_can_be_asked_for(cluster):
 
 def test_the_usage_of_a_job_that_is_not_here_is_refused(cluster):
     assert cluster.node.code(MessageType.REQUEST_JOB_STEP_STAT, whole(99, BATCH_STEP)) == Errno.ESLURM_INVALID_JOB_ID
+
+
+@pytest.mark.keys("PropagatePrioProcess")
+@thorough_only
+def test_a_job_is_as_nice_as_its_submitter_and_has_only_the_limits_that_the_site_passes_on(stopped_cluster):
+    cluster = stopped_cluster
+    settings = 'propagate_prio_process = 1\npropagate_resource_limits_except = "nofile"\n'
+    cluster.config.write_text(cluster.config.read_text() + settings)
+    cluster.start()
+    told = ["PATH=/usr/bin:/bin", "SLURM_PRIO_PROCESS=19", "SLURM_RLIMIT_NOFILE=77", "SLURM_RLIMIT_CPU=500"]
+    cluster.launch(1, "nice; ulimit -St; ulimit -Sn", std_out=str(cluster.work / "log"), environment=told)
+    cluster.ended(1)
+    nice, seconds, files = (cluster.work / "log").read_text().split()
+    assert (nice, seconds) == ("19", "500") and files != "77"
 
 
 @pytest.mark.keys("JobFileAppend")

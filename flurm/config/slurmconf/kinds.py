@@ -211,7 +211,6 @@ def _plugin(folder: str, *names: str) -> Kind:
 
 _SCHEDULERS = {"sched/backfill": "flurm_sched_backfill", "sched/builtin": "flurm_sched_fifo"}
 _CREDENTIALS = v.one_of("cred/munge", "cred/none", "cred/slurm", "auth/slurm")
-_RLIMITS = ("ALL", "NONE", "AS", "CORE", "CPU", "DATA", "FSIZE", "MEMLOCK", "NOFILE", "NPROC", "RSS", "STACK")
 
 TEXT = Kind("text", str)
 NAME = Kind("name", str.lower, str.lower)
@@ -251,7 +250,7 @@ EXIT_CODES = Kind("exit codes", _exit_codes, text=lambda codes: ",".join(map(str
 SHARING = Kind("sharing", v.over_subscribe)
 RESET = Kind("reset", v.one_of(*f.RESET.words), _chosen(f.RESET))
 LOG_FORMAT = Kind("log format", str, _chosen(f.LOG_FORMATS))
-RLIMITS = Kind("rlimits", _flags("", f.Bits(dict.fromkeys(_RLIMITS, 0))).parse)
+RLIMITS = Kind("rlimits", _flags("", f.Bits(dict.fromkeys(v.RLIMITS, 0))).parse)
 ENFORCE = _flags("enforce", f.ENFORCE_BITS, "all", "0", "1", "2", "associations", "accounts", "qos")
 SELECT = _flags(
     "select", f.SELECT_BITS, "LL_SHARED_GRES", "ENFORCE_BINDING_GRES", "ONE_TASK_PER_SHARING_GRES",
