@@ -11,7 +11,7 @@ from flurm.bridge.nodes.gres import found_in
 from flurm.cli.nodes import command
 from flurm.config import ConfigError
 from flurm.node.cards.binding import bound
-from flurm.node.cards.card import account_of
+from flurm.node.cards.card import Card, account_of
 from flurm.node.cards.conf import cards_of, gres_text, lines_for
 from flurm.node.cards.detect import Machine
 from flurm.node.cards.granted import CardsDiffer, Equipment, sight_of
@@ -192,3 +192,11 @@ def test_a_job_keeps_its_card_when_another_vanishes_and_gets_none_by_a_number_th
 )
 def test_tasks_are_shown_the_cards_near_their_cores(wish, places):
     assert bound(wish, [0b0011, 0b0011, 0b1100], [0b0100, 0b0001], [0, 1, 2]) == places
+
+
+def test_a_task_that_is_bound_to_a_card_of_others_has_the_first_of_its_own_and_is_told_so():
+    cards = tuple(Card(name="gpu", files=(f"/dev/card{number}",)) for number in range(4))
+    state = GresJobState(plugin_id=plugin_id("gpu"), gres_bit_alloc=[Bits(4, 0b1100)], gres_cnt_node_alloc=[2])
+    seen = sight_of(Equipment(cards), [state], 0, [0, 0], "gres/gpu:map_gpu:0,3")
+    assert [each["SLURM_STEP_GPUS"] for each in seen.variables] == ["2", "3"]
+    assert seen.notices == ("gpu-bind: task 0 has 2, as the binding names none of the step's", "")

@@ -18,7 +18,7 @@ def wish_for(name: str, text: str | None) -> str:
 
 def bound(wish: str, cards: Sequence[int], tasks: Sequence[int], numbers: Sequence[int]) -> list[list[int]]:
     """For each task the places of its cards. `cards` are the cores near each, `tasks` those that each runs on, 0 for
-    any; `numbers` is what the cards are called. Who names none of the step's cards has its first."""
+    any; `numbers` is what the cards are called. Who names none of the step's cards has none."""
     how, _, given = re.sub(r"^(verbose,)?([\w.-]+:(?=per_task))?", "", wish).partition(":")
     every = list(range(len(cards)))
     near = [[at for at in every if (cards[at] or -1) & (own or -1)] or every for own in tasks]
@@ -35,7 +35,7 @@ def bound(wish: str, cards: Sequence[int], tasks: Sequence[int], numbers: Sequen
             return _in_turn(near, len(cards), listed[0], 1)
         case "map" | "mask" as kind:
             masks = listed if kind == "mask" else [1 << min(each, 1024) for each in listed]
-            return [[at for at in every if masks[n % len(masks)] >> numbers[at] & 1] or [0] for n in range(len(tasks))]
+            return [[at for at in every if masks[n % len(masks)] >> numbers[at] & 1] for n in range(len(tasks))]
     return [every] * len(tasks)
 
 

@@ -56,9 +56,12 @@ def sight_of(
         wish, near = binding.wish_for(held.name, wishes), [held.every[at].cores for at in held.own]
         numbers = list(range(len(held.own))) if equipment.hides else held.own
         for local, places in enumerate(binding.bound(wish if held.own else "", near, tasks or [0], numbers)):
-            found[local] |= _variables(held, {held.own[at]: numbers[at] for at in places}, of_all)
-            if wish.startswith("verbose"):
-                notices[local] = f"{held.name}-bind: task {local} has {','.join(str(held.own[at]) for at in places)}"
+            is_astray = bool(held.own) and not places
+            own = {held.own[at]: numbers[at] for at in ([0] if is_astray else places)}
+            found[local] |= _variables(held, own, of_all)
+            if tasks and (is_astray or wish.startswith("verbose")):
+                why = ", as the binding names none of the step's" if is_astray else ""
+                notices[local] = f"{held.name}-bind: task {local} has {','.join(map(str, own))}{why}"
     stale = (*_STALE, of_all) if any(each.files for each in cards) else ()
     return Sight(tuple(found), stale, tuple(sorted(denied)) if equipment.hides else (), tuple(notices))
 
