@@ -508,3 +508,11 @@ def test_an_srun_hears_that_a_node_of_its_step_has_failed():
         CallSruns(job.id, ((caller(2), 1),), News.NODE_LOST, "n2"),
         CallSruns(job.id, ((caller(1), 0), (caller(2), 1))),
     ]
+
+
+@pytest.mark.parametrize(
+    ("distribution", "least", "tasks"), [(0x800002, 1, [4, 1]), (0x800002, 3, [3, 1, 1]), (2, 1, [2, 2, 1])]
+)
+def test_a_packed_step_takes_no_more_nodes_than_it_needs(distribution, least, tasks):
+    step = Job(nodes=3, cpus=4).step(tasks=5, min_nodes=least, max_nodes=3, distribution=distribution, **WHOLE)
+    assert [share.tasks for share in step.shares] == tasks

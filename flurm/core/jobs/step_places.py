@@ -7,7 +7,7 @@ there is no room for now may wait; what the job has not at all is refused. Nodes
 from typing import NamedTuple
 
 from flurm.core.jobs.acceptance import known_features
-from flurm.core.jobs.step_tasks import ARBITRARY, cores_for, counts, turn_of, way_of
+from flurm.core.jobs.step_tasks import ARBITRARY, cores_for, counts, is_packed, turn_of, way_of
 from flurm.core.places import devices
 from flurm.core.places.asks import Ask, BadGres, asks_of, valid_asks_of
 from flurm.core.places.demand import features_of
@@ -131,8 +131,10 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     if spec.overlap and _has_no_memory(free, required, spec):
         return Refusal.INVALID_TASK_MEMORY
-    chosen = _chosen(free, required, spec)
-    turn = turn_of(spec, packs="cr_pack_nodes" in cluster.settings.selection)
+    packs = "cr_pack_nodes" in cluster.settings.selection
+    are_alike = len({room.all_cores.bit_count() * room.all_threads for room in free}) == 1
+    chosen = _chosen(free, required, spec, spreads=not (is_packed(spec, packs=packs) and are_alike))
+    turn = turn_of(spec, packs=packs)
     return _shares(chosen, spec, wish.listed, turn) if chosen else _why_not(free, required, spec)
 
 
@@ -221,8 +223,9 @@ def _has_no_memory(rooms: list[Room], required: set[str], spec: StepSpec) -> boo
     return bool(spec.memory_per_cpu_mib) and all(room.memory_mib < (spec.memory_per_cpu_mib or 0) for room in wanted)
 
 
-def _chosen(rooms: list[Room], required: set[str], spec: StepSpec) -> list[Room]:
-    """As many idle nodes as it may have, and as few others as make room for all tasks, in the job's order."""
+def _chosen(rooms: list[Room], required: set[str], spec: StepSpec, *, spreads: bool = True) -> list[Room]:
+    """As many idle nodes as it may have, and as few others as make room for all tasks, in the job's order. As in Slurm,
+    a step that is packed on nodes of one size `spreads` over none that it does not need."""
     able = [room for room in rooms if room.tasks(spec)]
     if not required <= {room.node for room in able}:
         return []
@@ -232,7 +235,7 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec) -> list[Room]
     fewest = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
     most = min(max(fewest, spec.max_nodes), spec.num_tasks, len(able))
     useful = min([most, sum(not room.steps for room in able), *(e.in_all for e in rooms[0].asks if e.is_dealt)])
-    for count in range(max(fewest, useful), most + 1):
+    for count in range(max(fewest, useful) if spreads else fewest, most + 1):
         for order in (able, by_size, by_devices):
             if _suffice(order[:count], spec):
                 chosen = {room.node for room in order[:count]}

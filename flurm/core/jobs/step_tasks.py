@@ -35,13 +35,15 @@ def counts(tasks: int, rooms: Sequence[int], turn: int = 1) -> list[int]:
     return found
 
 
+def is_packed(spec: StepSpec, *, packs: bool) -> bool:
+    """Whether one node is filled before the next; `packs`: as a site with CR_Pack_Nodes has it."""
+    return bool(spec.distribution & _PACK or (packs and not spec.distribution & _NO_PACK))
+
+
 def turn_of(spec: StepSpec, *, packs: bool) -> int:
-    """How many a node is counted before the next one is; `packs`: as a site with CR_Pack_Nodes has it."""
-    how, packs = (
-        way_of(spec.distribution),
-        bool(spec.distribution & _PACK or (packs and not spec.distribution & _NO_PACK)),
-    )
-    return 1 if how == BLOCK and not packs else _turn(how, spec.num_tasks, spec.plane_size)
+    """How many a node is counted before the next one is."""
+    how = way_of(spec.distribution)
+    return 1 if how == BLOCK and not is_packed(spec, packs=packs) else _turn(how, spec.num_tasks, spec.plane_size)
 
 
 def ids(tasks_on: Sequence[int], how: int, plane_size: int = 0) -> list[list[int]]:
