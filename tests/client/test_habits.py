@@ -5,8 +5,11 @@ import pytest
 from flurm.client.errors import CommandError, Refused
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import command as srun
+from flurm.client.srun import step
+from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
+from protocol import messages as wire
 from protocol.errno import Errno
 from tests.client.test_sbatch import Submissions
 from tests.client.test_scancel_choice import Listing
@@ -68,3 +71,19 @@ def test_a_folder_that_was_removed_under_the_shell_is_named_as_the_cause(tmp_pat
 def test_signal_0_warns_nobody_and_is_refused():
     with pytest.raises(CommandError, match="Invalid --signal"):
         submitted("--signal=0@5", "--wrap=true")
+
+
+def step_of(**typed):
+    got, voice = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3), Voice("srun")
+    options = step.within(got, {"jobid": "7", **typed}, typed, voice)
+    return step.request_for(described(options, "step", [], voice), got, options, voice)
+
+
+def test_a_step_with_gres_none_does_not_take_the_cards_of_its_job():
+    assert (step_of(gres="NONE").tres_per_node, step_of().tres_per_node) == ("none", None)
+
+
+@pytest.mark.parametrize(("distribution", "least"), [("block,Pack", 1), ("block,NoPack", 3)])
+def test_a_packed_step_need_not_have_all_nodes(distribution, least):
+    asked = step_of(ntasks="5", distribution=distribution)
+    assert (asked.min_nodes, asked.max_nodes) == (least, 3)

@@ -48,7 +48,10 @@ def within(got: wire.Allocation, options: Options, typed: Collection[str], voice
     if "nodes" not in typed:
         allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
         nodes = len(set(expand(options.get("nodelist")))) or max(1, allowed)
-        found["nodes"] = str(min(nodes, tasks or nodes))
+        is_packed = (
+            tasks and "nodelist" not in options and (options.get("distribution") or "").lower().endswith(",pack")
+        )
+        found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
     least = (found["nodes"] or "").partition("-")[0]
     if least.isdecimal() and int(least) > got.node_cnt:
         raise voice.failure(f"Only allocated {got.node_cnt} nodes asked for {least}")
@@ -84,6 +87,8 @@ def request_for(
         asked.max_nodes = nodes if job.max_nodes == NO_VAL else min(job.max_nodes, got.node_cnt)
         asked.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
         asked.exc_nodes, asked.features = job.exc_nodes, job.features
+        if (options.get("gres") or "").lower() == "none":  # a step that says nothing has all of its job's
+            asked.tres_per_node = asked.tres_per_node or "none"
     if asked.task_dist == TaskDistribution.UNKNOWN and tasks <= nodes:
         asked.task_dist = int(TaskDistribution.CYCLIC)
     elif asked.task_dist == TaskDistribution.UNKNOWN and per_node:

@@ -174,7 +174,9 @@ class Watch:
         self._kill()
 
     def _tell_of_tasks(self) -> None:
-        for state, tasks in (("running", self._node_of.keys() - self._ended.keys()), ("exited", self._ended.keys())):
+        failed = {task for task, status in self._ended.items() if status}
+        running, fine = self._node_of.keys() - self._ended.keys(), self._ended.keys() - failed
+        for state, tasks in (("running", running), ("exited abnormally", failed), ("exited", fine)):
             self._voice.tell(f"{self._name} {_named(sorted(tasks))}: {state}" if tasks else None)
 
     def _kill(self) -> None:
