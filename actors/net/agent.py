@@ -172,7 +172,9 @@ def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     verdict = launch.verdict_of(answer.msg_type, answer.body)
     if verdict.error is not None:
         log.warning("prolog not launched", job=task.job_id, node=node.name, reason=verdict.error)
-    return Sent(task, attempt, reached=True, done=not verdict.retry, error=verdict.error or "")
+    is_refused = verdict.error is not None and not verdict.retry and cluster.jobs[task.job_id].preparing
+    never_told = (c.PrologDone(task.job_id, node.name, now_s=_now_s(env)),) if is_refused else ()
+    return Sent(task, attempt, reached=True, done=not verdict.retry, error=verdict.error or "", commands=never_told)
 
 
 def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
@@ -189,6 +191,8 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         return Sent(task, attempt, reached=True, done=False, error="a part is not ready yet", retry_after_s=0.2)
     if job.is_awaited:
         return (yield from agent_sruns.grant(task, attempt, cluster, env))
+    if job.preparing and "deferbatch" in env.config.prolog_flags:
+        return Sent(task, attempt, reached=True, done=False, error="a prolog still runs", retry_after_s=0.2)
     if not (node.facts and node.facts.is_flurm) and output_folder.is_to_come(job, _now_s(env)):
         return Sent(task, attempt, reached=True, done=False, error="no folder for the output yet", retry_after_s=0.2)
     record = launch.batch_launch(

@@ -93,7 +93,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             job = cluster.jobs.get(job_id)
             if job is None or not job.batch_host:
                 return []
-            before = [Task(Kind.PROLOG, name, job_id, job.restarts) for name in job.node_names] if prologs else []
+            names = cluster.names_in(job.preparing) or (job.node_names if prologs else ())
+            before = [Task(Kind.PROLOG, name, job_id, job.restarts) for name in names]
             return [*before, Task(Kind.LAUNCH, job.batch_host, job_id, job.restarts)]
         case TerminateJob(job_id, nodes):
             job = cluster.jobs.get(job_id)

@@ -36,8 +36,6 @@ class PrologRan(msgspec.Struct, frozen=True):
     job_id: int
     restart_count: int
     failure: str | None
-    reported: bool = False
-    """Whether the controller has asked for it by itself, and is to be told."""
     is_the_nodes_fault: bool = True
     """Not so where a plugin has crashed or hung: that costs this job alone."""
 
@@ -58,15 +56,19 @@ class Around:
         self._one_at_a_time = threading.Lock()
         self._prologs: OrderedDict[Run, PrologRan | None] = OrderedDict()
         self._preparing: set[Run] = set()
+        self._to_report: set[Run] = set()
         self._epilogs: set[int] = set()
         self._concluded: OrderedDict[tuple[int, ...], None] = OrderedDict()
 
     def prepare(self, run: Run, environment: dict[str, str], *, reported: bool = False) -> None:
-        """Run a job's prolog, unless it has been; `PrologRan` comes when it is over."""
+        """Run a job's prolog, unless it has been; `PrologRan` comes when it is over. `reported`: the controller
+        has asked for it by itself, be it while it runs for a launch, and is to be told."""
+        if reported:
+            self._to_report.add(run)
         if run in self._prologs:
             ran = self._prologs[run]
             if ran is not None:
-                self._tell(msgspec.structs.replace(ran, reported=reported))
+                self._tell(ran)
             return
         _remember(self._prologs, run, None)
         self._preparing.add(run)
@@ -74,14 +76,18 @@ class Around:
 
         def work() -> None:
             failure, broken = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
-            self._tell(PrologRan(*run, failure or broken, reported, is_the_nodes_fault=failure is not None))
+            self._tell(PrologRan(*run, failure or broken, is_the_nodes_fault=failure is not None))
 
         helper(f"prolog of job {run[0]}", work).start()
 
-    def prepared(self, ran: PrologRan) -> None:
-        """Take note that a prolog is over."""
-        self._preparing.discard((ran.job_id, ran.restart_count))
-        _remember(self._prologs, (ran.job_id, ran.restart_count), ran)
+    def prepared(self, ran: PrologRan) -> bool:
+        """Take note that a prolog is over; whether the controller is to be told."""
+        run = ran.job_id, ran.restart_count
+        is_reported = run in self._to_report
+        self._preparing.discard(run)
+        self._to_report.discard(run)
+        _remember(self._prologs, run, ran)
+        return is_reported
 
     def unprepare(self, run: Run) -> None:
         """The prolog that has run under this name was another job's."""

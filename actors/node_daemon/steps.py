@@ -303,7 +303,7 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _prolog_ran(self, ran: PrologRan, state: State) -> None:
         """Let the steps begin that have waited for it, unless it failed or the job has been ended meanwhile."""
-        state.around.prepared(ran)
+        is_reported = state.around.prepared(ran)
         job = state.jobs.get(ran.job_id)
         if job is None:
             return
@@ -313,7 +313,7 @@ class Steps(GenServer[NodeEnvironment]):
             self.cast(m.REGISTRAR, PROLOG_FAILED)
         if failed and all(key.step_id == EXTERN_STEP for key in waiting):
             self.cast(m.REPORTER, self._launch_failed(ran.job_id, ran.restart_count))
-        if ran.reported:
+        if is_reported:
             rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
             self.cast(m.REPORTER, reports.prolog_complete(ran.job_id, state.settings.node_name, rc))
         for key in waiting:

@@ -11,6 +11,7 @@ import msgspec
 
 from flurm import __version__
 from flurm.bridge import users
+from flurm.bridge.nodes.programs import awaits_prologs
 from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
@@ -119,6 +120,7 @@ def _settings(config: Config) -> Settings:
         switches=config.switches,
         prolog_slurmctld=config.prolog_slurmctld,
         epilog_slurmctld=config.epilog_slurmctld,
+        awaits_prologs=awaits_prologs(config),
         prolog_limit_s=config.prolog_limit_s,
         epilog_limit_s=config.epilog_limit_s,
         mail_program=config.mail_prog or DEFAULT_MAIL_PROGRAM,

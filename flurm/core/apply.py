@@ -85,6 +85,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.Recur: recurring.recur,
     c.LaunchDone: lifecycle.launch_done,
     c.BatchEnded: lifecycle.batch_ended,
+    c.PrologDone: lifecycle.prolog_done,
     c.EpilogDone: lifecycle.epilog_done,
     c.ExpireJobs: lifecycle.expire,
     c.SubmitterGone: lifecycle.submitter_gone,

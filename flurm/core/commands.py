@@ -365,6 +365,13 @@ class BatchEnded(Command, frozen=True):
     """Whether the node has nothing more to do about the job, unless that has had steps."""
 
 
+class PrologDone(Command, frozen=True):
+    """The job's Prolog is over on the node. Reply: Done."""
+
+    job_id: int
+    node: str
+
+
 class EpilogDone(Command, frozen=True):
     """Nothing of the job is left on the node. Reply: Done."""
 
@@ -705,7 +712,7 @@ NAMING_MEMBERS = (ChangeRegistry, Configure)
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone
+    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | PrologDone
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin

@@ -66,6 +66,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
+- a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.control`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);

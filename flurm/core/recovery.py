@@ -10,8 +10,8 @@ from flurm.core.records.enums import JobState
 
 
 def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
-    """Launches not yet accepted, ends and pauses not yet confirmed, sruns that may not have heard that they are to ask
-    again, steps whose time is up, and nodes that do not know yet that they are to reboot."""
+    """Launches not yet accepted, prologs, ends and pauses not yet confirmed, sruns that may not have heard that they
+    are to ask again, steps whose time is up, and nodes that do not know yet that they are to reboot."""
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
@@ -21,6 +21,8 @@ def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(LaunchBatch(job_id))
         elif job.pause.untold:
             effects.append(PauseJob(job_id, job.pause.untold))
+        if job.preparing and job.launch in (None, "sent"):
+            effects.append(LaunchBatch(job_id))
     for job_id, steps in cluster.steps.items():
         effects += called(job_id, steps.waiting)
         effects += drained(job_id, steps)

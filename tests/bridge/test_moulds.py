@@ -72,6 +72,7 @@ OF_A_JOB = {
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "ageless_s", "preempted_s"), TIMES),
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL),
+    "preparing": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
     **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn"), (False, True)),
 }  # fmt: skip

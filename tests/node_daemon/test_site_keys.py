@@ -1,13 +1,16 @@
 """What keys of slurm.conf change about a node, with a daemon that reads them."""
 
 import os
+import queue
 import signal
 import time
 
 import pytest
 
+from actors.node_daemon.around import Around
 from flurm.net import rpc
 from flurm.node.inventory import core_cpus
+from flurm.node.programs import Programs
 from protocol.constants import JobStateFlag, MessageType
 from protocol.messages.nodes import RebootRequest
 from tests.application.controllers import until
@@ -89,3 +92,11 @@ def test_jobs_are_bound_to_their_cpus_where_the_site_wants_that(site, plugin, bo
     site.launch(7, "nproc", cores=len(core_cpus()))
     site.ended(7)
     assert (int(site.output(7)) < len(os.sched_getaffinity(0))) is bound
+
+
+def test_a_prolog_that_a_launch_has_begun_is_reported_once_the_controller_asks_for_it():
+    told = queue.SimpleQueue()
+    around = Around(lambda: Programs(prolog=("/bin/sh",)), told.put)
+    around.prepare((7, 0), {})
+    around.prepare((7, 0), {}, reported=True)
+    assert around.prepared(told.get(timeout=60))

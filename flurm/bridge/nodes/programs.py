@@ -14,12 +14,17 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 
-__all__ = ["HealthChecks", "health_checks", "launches_prologs"]
+__all__ = ["HealthChecks", "awaits_prologs", "health_checks", "launches_prologs"]
 
 
 def launches_prologs(config: Config) -> bool:
     """Whether the daemons of a job's nodes wait to be told to run its prolog: PrologFlags has any word but Serial."""
     return bool(config.prolog_flags - {"serial"})
+
+
+def awaits_prologs(config: Config) -> bool:
+    """Whether salloc and srun wait until the prologs of all nodes are over, which the nodes then tell."""
+    return bool(config.prolog) and launches_prologs(config) and "nohold" not in config.prolog_flags
 
 
 class HealthChecks(NamedTuple):

@@ -9,7 +9,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import ConfigError
 from flurm.config.from_slurm import node_line
-from flurm.core.commands import BatchEnded, EpilogDone, KillJob, RegisterNode, StepEnded, UpdateNode
+from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target
@@ -233,10 +233,12 @@ def epilog_complete(record: wire.EpilogComplete, context: Context) -> Mapped:
 
 
 def prolog_complete(record: wire.PrologComplete, context: Context) -> Mapped:
-    """REQUEST_COMPLETE_PROLOG: a launch waits for no prolog here, but a node whose prolog fails takes no more jobs."""
-    name = record.node_name or ""
-    if not record.prolog_rc or name not in context.cluster.nodes:
+    """REQUEST_COMPLETE_PROLOG: the job waits for that node no longer; one whose prolog fails takes no more jobs."""
+    name, job = record.node_name or "", context.cluster.jobs.get(record.job_id or record.step_id.job_id)
+    if name not in context.cluster.nodes:
         return Done()
+    if not record.prolog_rc:
+        return for_jobs(PrologDone(job.id, name, now_s=context.now_s)) if job and job.preparing else Done()
     command = UpdateNode(now_s=context.now_s, user_id=context.uid, names=name, state="drain", reason=_PROLOG_ERROR)
     return for_jobs(command)
 

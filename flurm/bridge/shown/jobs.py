@@ -278,6 +278,8 @@ def requested_memory(spec: JobSpec) -> int:
 
 def reason_number(job: Job, version: int) -> int:
     """Why it waits; for a limit that a release has no number for, that there is one."""
+    if job.preparing and job.launch != "prolog":
+        return int(JobReason.PROLOG)
     general = REASONS.get(job.reason, 0)
     own = REASONS.get(job.reason_text or "", general) if job.reason is Reason.LIMIT else general
     return own if version >= Version.V24_11 or own <= REASONS[Reason.RESERVATION_DELETED] else general

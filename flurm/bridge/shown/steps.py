@@ -263,7 +263,7 @@ def ready_bits(job: Job) -> int:
     """Whether a job's nodes and prolog are ready (scontrol wait_job polls this)."""
     if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return int(ReadyBit.PROLOG_STATE)
-    bits = ReadyBit.JOB_STATE | ReadyBit.PROLOG_STATE
+    bits = ReadyBit.JOB_STATE if job.preparing else ReadyBit.JOB_STATE | ReadyBit.PROLOG_STATE
     if not job.flags & JobFlag.CONFIGURING:
         bits |= ReadyBit.NODE_STATE
     return int(bits)

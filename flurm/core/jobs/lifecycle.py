@@ -19,6 +19,7 @@ from flurm.core.commands import (
     EpilogDone,
     ExpireJobs,
     LaunchDone,
+    PrologDone,
     PurgeJobs,
     SubmitterGone,
 )
@@ -87,6 +88,15 @@ def launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
         cluster = _drain(cluster, command.drain_node, command.error, command.now_s)
         return requeue(cluster, job, command.now_s, reason=Reason.LAUNCH_FAILURE, hold=True)
     return launch_failed(cluster, job, command.now_s)
+
+
+def prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
+    """Note that the job need not wait for this node's Prolog any more."""
+    job, node = cluster.jobs.get(command.job_id), cluster.nodes.get(command.node)
+    if job is None or node is None or not job.preparing >> node.index & 1:
+        return Outcome(cluster)
+    ready = job.with_(preparing=job.preparing & ~(1 << node.index))
+    return Outcome(put(cluster, ready).with_(jobs_changed_s=command.now_s))
 
 
 def launch_failed(cluster: Cluster, job: Job, now_s: int, reason: Reason = Reason.NONE) -> Outcome:
@@ -198,6 +208,7 @@ def finish(
         reason_text=text,
         end_s=now_s,
         launch=None,
+        preparing=0,
         completing=mask,
     )
     cluster, ended = programs.after_end(_run_is_over(cluster, job, now_s), ended, now_s)
@@ -262,6 +273,7 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
         reason=reason,
         reason_text=None,
         launch=None,
+        preparing=0,
         start_s=0,
         end_s=0,
         eligible_s=max(begin_s, now_s),

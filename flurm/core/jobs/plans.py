@@ -144,6 +144,7 @@ def _start(cluster: Cluster, job: Job, start: Start, plan: ApplyPlan) -> tuple[C
         allocation=start.allocation,
         node_names=batch_host.names_of(cluster, job.spec, start.allocation),
         launch="wanted",
+        preparing=start.allocation.node_mask if cluster.settings.awaits_prologs and cluster.machine_version >= 2 else 0,
         exit_status=0,
         derived_exit_status=0,
         kill_requested_s=0,

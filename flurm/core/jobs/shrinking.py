@@ -71,6 +71,7 @@ def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Out
     indexes = {node.index for node in nodes}
     kept = job.allocation.with_(shares=tuple(share for share in job.allocation.shares if share.node not in indexes))
     smaller = job.with_(allocation=kept, node_names=tuple(name for name in job.node_names if name not in names))
+    smaller = smaller.with_(preparing=job.preparing & kept.node_mask)
     cluster = put(usage.charged(cluster, job, now_s), accounts.queued_anew(smaller, now_s))
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]

@@ -37,7 +37,9 @@ def _moved(job: Job, moves: Mapping[int, int]) -> Job:
     def moved(mask: int) -> int:
         return sum(1 << moves[old] for old in bits_of(mask) if old in moves)
 
-    job = job.with_(planned_nodes=moved(job.planned_nodes), completing=moved(job.completing))
+    job = job.with_(
+        planned_nodes=moved(job.planned_nodes), completing=moved(job.completing), preparing=moved(job.preparing)
+    )
     if job.allocation is None:
         return job
     shares = (share.with_(node=moves[share.node]) for share in job.allocation.shares if share.node in moves)

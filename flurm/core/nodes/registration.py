@@ -144,6 +144,8 @@ def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Clu
     for job_id in node.jobs:
         job = cluster.jobs[job_id]
         here = 1 << node.index
+        if job.preparing & here and job.launch != "prolog":
+            effects.append(LaunchBatch(job_id))  # a daemon that was started anew has forgotten that it is to tell
         if job.completing & here:
             effects.append(TerminateJob(job_id, (node.name,)))
         elif job.launch == "wanted" and job.batch_host == node.name:

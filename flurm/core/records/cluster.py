@@ -94,6 +94,8 @@ class Settings(Record, frozen=True):
     """Whether these outlast a new configuration (ReconfigFlags)."""
     power: PowerSaving | None = None
     buffers: BufferTerms | None = None
+    awaits_prologs: bool = False
+    """Whether a job is ready only when each of its nodes has said that its Prolog is over."""
 
 
 class Accounting(Record, frozen=True):

@@ -375,12 +375,16 @@ class Job(Record, frozen=True):
     buffer: Buffer | None = None
     tie: Tie | None = None
     """To the other clusters of a federation (`flurm.core.federation`)."""
+    preparing: Mask = EMPTY
+    """Nodes that have not yet said that its Prolog is over, where they are to (`Settings.awaits_prologs`)."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
             keep_mask(self, "planned_nodes")
         if type(self.completing) is not Mask:
             keep_mask(self, "completing")
+        if type(self.preparing) is not Mask:
+            keep_mask(self, "preparing")
 
     @property
     def is_completing(self) -> bool:

@@ -1,0 +1,77 @@
+"""With PrologFlags a job is ready when each of its nodes has said that its Prolog is over."""
+
+import pytest
+
+from actors.net.agent_tasks import Kind, tasks_of
+from flurm.bridge.nodes import reports
+from flurm.bridge.nodes.programs import awaits_prologs
+from flurm.bridge.shown.jobs import reason_number
+from flurm.bridge.shown.steps import ready_bits
+from flurm.config import Config
+from flurm.core import commands as c
+from flurm.core.records.cluster import Settings
+from flurm.core.recovery import outstanding
+from protocol import messages as wire
+from protocol.constants import ReadyBit
+from protocol.job_reasons import JobReason
+from protocol.versions import Version
+from tests.bridge.test_steps import context
+from tests.core.world import ROOT, World
+
+
+def started():
+    world = World(settings=Settings(awaits_prologs=True))
+    return world, world.start(min_nodes=2, kill_on_node_fail=False)
+
+
+def tells(world, job_id, node):
+    world.do(
+        reports.prolog_complete(wire.PrologComplete(job_id=job_id, node_name=node), context(world.cluster)).command
+    )
+
+
+def seen(job):
+    return reason_number(job, Version.V24_11), bool(ready_bits(job) & ReadyBit.PROLOG_STATE)
+
+
+def asked(effects, world):
+    return [task.node for effect in effects for task in tasks_of(effect, world.cluster) if task.kind is Kind.PROLOG]
+
+
+@pytest.mark.parametrize(
+    ("prolog", "flags", "awaits"),
+    [("/p", "Alloc", True), ("/p", "Contain", True), ("/p", "Serial", False), ("/p", "Alloc,NoHold", False),
+     ("(null)", "Alloc", False)],
+)  # fmt: skip
+def test_prologs_are_awaited_where_there_is_one_and_nodes_tell_of_it(prolog, flags, awaits):
+    assert awaits_prologs(Config(slurm={"Prolog": prolog, "PrologFlags": flags})) is awaits
+
+
+def test_the_reason_is_prolog_until_the_last_node_has_told():
+    world, job_id = started()
+    tells(world, job_id, "n1")
+    tells(world, job_id, "n1")
+    assert seen(world.job(job_id)) == (JobReason.PROLOG, False)
+    tells(world, job_id, "n2")
+    assert seen(world.job(job_id)) == (0, True)
+
+
+def test_a_node_that_has_not_told_is_asked_again_by_a_new_leader_and_when_it_registers():
+    world, job_id = started()
+    tells(world, job_id, "n1")
+    assert asked(outstanding(world.cluster), world) == ["n2"]
+    world.register("n2")
+    assert asked(world.effects, world) == ["n2"]
+
+
+def test_a_job_does_not_wait_for_a_node_that_it_has_lost():
+    world, job_id = started()
+    tells(world, job_id, "n1")
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="broken"))
+    assert world.job(job_id).node_names == ("n1",) and seen(world.job(job_id)) == (0, True)
+
+
+def test_a_job_that_has_ended_waits_for_no_prolog():
+    world, job_id = started()
+    world.end(job_id)
+    assert seen(world.job(job_id)) == (0, True)
