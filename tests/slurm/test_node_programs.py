@@ -50,11 +50,13 @@ OURS_ALONE = {
     "task_prolog": {
         "SLURM_JOB_END_TIME",
         "SLURM_JOB_START_TIME",
+        "SLURM_OOM_KILL_STEP",  # from 24.11 on
         "TMPDIR",  # slurmd sets it for the script alone
     },
     "task_epilog": {
         "SLURM_JOB_END_TIME",
         "SLURM_JOB_START_TIME",
+        "SLURM_OOM_KILL_STEP",
         "TMPDIR",
         "SLURM_CPUS_ON_NODE",  # slurmd's TaskEpilog has the job's variables, but not the task's own
         "SLURM_GTIDS",
