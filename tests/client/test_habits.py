@@ -6,6 +6,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import command as srun
 from flurm.client.srun import step
+from flurm.client.srun.watch import Manners, Watch
 from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
@@ -87,3 +88,13 @@ def test_a_step_with_gres_none_does_not_take_the_cards_of_its_job():
 def test_a_packed_step_need_not_have_all_nodes(distribution, least):
     asked = step_of(ntasks="5", distribution=distribution)
     assert (asked.min_nodes, asked.max_nodes) == (least, 3)
+
+
+def test_the_status_of_a_step_tells_failed_tasks_from_those_that_ended_well(capfd):
+    layout = wire.StepLayout(node_list="n1", tids=[[0, 1, 2]])
+    watch = Watch(wire.StepId(job_id=7, step_id=0), layout, None, Voice("srun"), Manners(False, 0, False, "tell"))
+    watch._exited([1], 5 << 8)
+    watch._exited([2], 0)
+    watch._tell_of_tasks()
+    states = [line.partition(" task ")[2] for line in capfd.readouterr().err.splitlines()[1:]]
+    assert states == ["0: running", "1: exited abnormally", "2: exited"]
