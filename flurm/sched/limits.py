@@ -42,8 +42,10 @@ def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standi
 def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
     if not cluster.accounting.is_named:
         return None
-    is_lost = not terms.lineage and "associations" in cluster.accounting.enforced
-    if is_lost and cluster.registry.has(Site(cluster.settings.cluster_name.lower())):
+    accounting, is_known = cluster.accounting, cluster.registry.has(Site(cluster.settings.cluster_name.lower()))
+    if accounting.has_limits and accounting.keeper == "daemon" and not is_known:
+        return Verdict(_LIMIT, "the accounting daemon has not told the limits yet")
+    if is_known and not terms.lineage and "associations" in accounting.enforced:
         return Verdict(Reason.INVALID_ACCOUNT)
     if not accounts.has_its_qos(cluster, terms):
         return Verdict(Reason.INVALID_QOS)
