@@ -11,6 +11,7 @@ import os
 import threading
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import structlog
 
@@ -29,7 +30,7 @@ from actors.node_daemon.settings import Settings, settings_of
 from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of
-from flurm.node import inventory
+from flurm.node import inventory, predecessor
 from flurm.node.daemon import SpoolLock, port_refused
 from flurm.node.spank.around import Resident
 from flurm.otp import OtpError, RuntimeEvent, System
@@ -79,6 +80,7 @@ class NodeDaemon:
         """Bring everything up. Raises ConfigError, SpoolHeldError, OSError, StartError."""
         config = self._read_config()
         settings = self._settings(config)
+        predecessor.check_is_gone(Path(settings.spool_dir), settings.node_name)
         self.lock = SpoolLock(settings.spool_dir)
         self.lock.take(replace=self._replace)
         authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache())

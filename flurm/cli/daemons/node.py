@@ -33,6 +33,7 @@ from flurm.cli.daemons.serving import serve_node
 from flurm.config import Config, ConfigError
 from flurm.config.drop_in import load_drop_in, log_path, pid_path, slurm_conf_path
 from flurm.config.own_names import nodes_here
+from flurm.node import predecessor
 from flurm.node.daemon import SpoolHeldError
 from flurm.otp import OtpError
 from flurm.storage import trusted_paths
@@ -83,6 +84,7 @@ def _run(options: SlurmdOptions) -> int:
     log_file = _log_to(options, config)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     spool_dir = Path(config.spool_dir_of(name, hostname))
+    predecessor.check_is_gone(spool_dir, name)  # before the pid file ends the slurmd that they need
     os.chdir(_made(spool_dir) if options.in_spool_dir else log_file.path.parent if log_file is not None else "/")
     served = told_to_systemd() if options.systemd else stay if options.foreground else detach()
     pid_file = PidFile(pid_path(config, "SlurmdPidFile", name, hostname))

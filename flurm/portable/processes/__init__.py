@@ -12,7 +12,7 @@ else:
 
 __all__ = [
     "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_socket", "has_variable", "is_child",
-    "moved_by", "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of", "user_of",
+    "moved_by", "name_of", "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of", "user_of",
 ]  # fmt: skip
 
 MAX_RSS_BYTES = 1024 if IS_LINUX else 1
@@ -25,6 +25,7 @@ has_socket = _system.has_socket
 has_variable = _system.has_variable
 is_child = _system.is_child
 moved_by = _system.moved_by
+name_of = _system.name_of
 numbers = _system.numbers
 orphans_of = _system.orphans_of
 own_memory_of = _system.own_memory_of

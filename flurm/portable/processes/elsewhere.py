@@ -72,6 +72,14 @@ def has_socket(pid: int, inode: int) -> bool:
     return False
 
 
+def name_of(pid: int) -> str | None:
+    """What `ps -o comm` calls it; None where there is no such process."""
+    try:
+        return str(psutil.Process(pid).name())
+    except psutil.Error:
+        return None
+
+
 def user_of(pid: int) -> int | None:
     """Its real uid; None where there is no such process."""
     try:

@@ -95,6 +95,14 @@ def has_socket(pid: int, inode: int) -> bool:
     return False
 
 
+def name_of(pid: int) -> str | None:
+    """What `ps -o comm` calls it; None where there is no such process."""
+    try:
+        return Path(f"/proc/{pid}/comm").read_text(errors="replace").rstrip("\n")
+    except OSError:
+        return None
+
+
 def user_of(pid: int) -> int | None:
     """Its real uid; None where there is no such process."""
     try:
