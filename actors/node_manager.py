@@ -118,7 +118,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
             effects = outstanding(cluster)
-        self._carry((*effects, PingNodes(cluster.node_order)), state)
+        watched = tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))
+        self._carry((*effects, PingNodes(watched)), state)
 
     @property
     def _failures(self) -> Failures:
