@@ -22,6 +22,7 @@ from actors.net.peers import PeerError
 from flurm.accounting import reports
 from flurm.accounting.chronicle.nodes import resources
 from flurm.accounting.errors import Away
+from flurm.accounting.inherited import record_numbers
 from flurm.accounting.outbox import Outbox, Stretch
 from flurm.accounting.registry.copying import differences, rows_of
 from flurm.accounting.reports import Own, Report, Text
@@ -69,6 +70,7 @@ class Courier(Embedded):
         self._connection: Connection | None = None
         self._copy_at_s = 0.0
         self._copied = threading.Event()
+        self._inherited: dict[int, int] = {}
         self._done_upto = 0
         """Up to this entry nothing is left to report."""
 
@@ -171,6 +173,9 @@ class Courier(Embedded):
             if answer.number >> 16 != RC_AS_CLUSTER_ID >> 16:
                 raise
         self._copy_registry(connection)
+        if connection.version >= Version.V24_11:
+            with contextlib.suppress(TurnedDown):  # as when it does not know the cluster
+                self._inherited |= record_numbers(connection.ask, self.own_cluster)
         if not self._to_send.waiting:  # slurmdbd takes a cluster for down from when its controller hangs up
             self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s))])
         log.info("registered for accounting", release=connection.version.name)
@@ -203,7 +208,7 @@ class Courier(Embedded):
 
     def _send(self, connection: Connection, told: Iterable[Report]) -> None:
         """slurmdbd answers up to the first that it has anything to say about."""
-        rest = [_message(kind, record, connection.version) for kind, record in told]
+        rest = [_message(kind, record, connection.version, self._inherited) for kind, record in told]
         while rest:
             body = connection.ask(Dbd.DBD_SEND_MULT_MSG, pack_messages(rest[:AT_ONCE], connection.version))
             answers: list[Any] = [each.record for each in unpack_messages(body, connection.version)]
@@ -224,11 +229,14 @@ class Courier(Embedded):
         self._hang_up()
 
 
-def _message(kind: int, record: Any, version: int) -> Message:
+def _message(kind: int, record: Any, version: int, inherited: dict[int, int]) -> Message:
     if isinstance(record, Text):
         text = record.content.decode(errors="surrogateescape"), record.digest
         return Message(
             Dbd.DBD_JOB_HEAVY, wire.DbdJobHeavy(None, None, *text) if record.is_script else wire.DbdJobHeavy(*text)
         )
-    is_for_the_daemon_to_give = version < Version.V24_11 and hasattr(record, "db_index")
-    return Message(kind, replace(record, db_index=0) if is_for_the_daemon_to_give else record)
+    if not hasattr(record, "db_index"):
+        return Message(kind, record)
+    is_for_the_daemon_to_give = version < Version.V24_11
+    number = 0 if is_for_the_daemon_to_give else inherited.get(record.db_index, record.db_index)
+    return Message(kind, replace(record, db_index=number))
