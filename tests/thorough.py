@@ -116,7 +116,8 @@ PARTS = {
     "upgrade": Part(
         "old state, old programs and imports from Slurm; releases that change or mix while all goes on",
         3,
-        "upgrade importing slurm/test_import.py slurm/test_import_several.py faults/test_upgrade.py"
+        "upgrade importing slurm/test_import.py slurm/test_import_several.py slurm/test_import_living.py"
+        " faults/test_upgrade.py"
         " faults/test_rolling.py application/test_rolling.py application/test_upgrade_place.py",
     ),
     "simulation": Part(

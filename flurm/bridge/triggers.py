@@ -17,7 +17,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
 from protocol.field_constants import TriggerFlag
 
-__all__ = ["clear_triggers", "pull_trigger", "set_trigger", "trigger_get"]
+__all__ = ["clear_triggers", "pull_trigger", "set_trigger", "trigger_get", "trigger_of"]
 
 _ZERO_OFFSET = 0x8000
 _LONGEST_LIST = 16 * 1024
@@ -30,18 +30,22 @@ def set_trigger(record: wire.TriggerMessage, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_ARGUMENT)
     if len(asked.trigger_array_program or "") > PATH or len(asked.trigger_array_res_id or "") > _LONGEST_LIST:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
-    trigger = Trigger(
+    return for_jobs(SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger_of(asked, context.uid)))
+
+
+def trigger_of(asked: wire.Trigger, user_id: int) -> Trigger:
+    """A user's trigger, without an id."""
+    return Trigger(
         id=0,
         resource=asked.trigger_array_res_type,
         kind=asked.trigger_array_trig_type,
         program=asked.trigger_array_program or "",
-        user_id=context.uid,
+        user_id=user_id,
         resource_id=asked.trigger_array_res_id,
         offset_s=asked.trigger_array_offset - _ZERO_OFFSET,
         permanent=bool(asked.trigger_array_flags & TriggerFlag.PERM),
         control=asked.trigger_array_control_inx,
     )
-    return for_jobs(SetTrigger(now_s=context.now_s, user_id=context.uid, trigger=trigger))
 
 
 def clear_triggers(record: wire.TriggerMessage, context: Context) -> Mapped:

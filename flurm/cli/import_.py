@@ -13,6 +13,7 @@ from pathlib import Path
 
 import click
 import msgspec
+from click.core import ParameterSource
 
 from flurm.bridge import configure, users
 from flurm.bridge.importing import saved
@@ -25,7 +26,7 @@ from flurm.config import Config, ConfigError, tls_files
 from flurm.config.drop_in import load_drop_in, slurm_conf_path
 from flurm.core.records.cluster import Cluster
 from flurm.importing import spool
-from flurm.importing.asking import Asking, CannotImport
+from flurm.importing.asking import Asking, CannotImport, tres_ids
 from flurm.storage import founding
 from flurm.storage.errors import StorageError
 from protocol.errors import ProtocolError
@@ -69,6 +70,8 @@ def command(
     as_json: bool,
 ) -> None:
     """Ask, translate, write, and say what came of it."""
+    if source and click.get_current_context().get_parameter_source("accounting") is ParameterSource.ENVIRONMENT:
+        accounting = None  # it is still there from the move of the accounts
     if accounting and not (source or state_dir or spool_dir or shutdown or force):
         from flurm.cli import import_accounting
 
@@ -88,7 +91,8 @@ def command(
                 founding.check_free(directory)
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)
-        answers = asking.all(kept_in)
+        known_tres = tres_ids(config, asking.signer)
+        answers = msgspec.structs.replace(asking.all(kept_in), tres_ids=known_tres)
         _check_cluster(answers, config, source)
         if shutdown:
             asking.shut_down()

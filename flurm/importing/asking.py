@@ -8,26 +8,32 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
 
 from flurm.bridge.importing.answers import Answers
 from flurm.bridge.importing.jobs import job_id_of
+from flurm.client.accounting.asking import Accounts
 from flurm.client.errors import Refused
+from flurm.config import Config
+from flurm.config.accounting import daemon_addresses, keeper_of
 from flurm.importing import spool
 from flurm.net import rpc
+from flurm.net.persistent import TurnedDown, connect
 from protocol import messages as wire
 from protocol.auth import FrameSigner
-from protocol.constants import NO_VAL, MessageType, ShowFlag, ShutdownOp
+from protocol.constants import NO_VAL, JobFlag, MessageType, ShowFlag, ShutdownOp
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["Asking", "CannotImport"]
+__all__ = ["Asking", "CannotImport", "tres_ids"]
 
 _R = TypeVar("_R", bound=Record)
 _ALL = int(ShowFlag.ALL | ShowFlag.DETAIL)
+_ASSOCIATIONS_AND_QOS = 1 | 4
 _ROUNDS = 5
 _LIMIT = (1 << 32) - 1
 
@@ -52,20 +58,23 @@ class Asking:
 
     def all(self, state_save_location: Path | None) -> Answers:
         """All that there is, environments from `state_save_location` where that is given."""
-        nodes = self._fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO, wire.NodeInfoRequest(0, _ALL))
+        all_nodes = wire.NodeInfoRequest(0, _ALL | ShowFlag.FUTURE)
+        nodes = self._fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO, all_nodes)
         partitions = self._fetch(
             wire.PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, _ALL)
         )
         reservations = self._fetch(
             wire.ReservationInfoResponse, MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
         )
-        steps = self._steps()
-        jobs = self._jobs()
+        triggers = self._fetch(wire.TriggerMessage, MessageType.REQUEST_TRIGGER_GET, wire.TriggerMessage([]))
+        usage = self._usage()
+        steps, jobs = self._steps(), self._jobs()
+        crontabs = self._crontabs(jobs)
         for _ in range(_ROUNDS):
             if not self._ask_for_scripts(jobs):
                 break
             self._read_environments(state_save_location)
-            jobs = self._jobs()
+            steps, jobs = self._steps(), self._jobs()
         build = self._fetch(wire.BuildInfoResponse, MessageType.REQUEST_BUILD_INFO, wire.LastUpdate())
         return Answers(
             version=self.version,
@@ -78,6 +87,9 @@ class Asking:
             partitions=tuple(partitions.partition_array),
             steps=tuple(steps),
             reservations=tuple(reservations.reservation_array),
+            triggers=tuple(triggers.triggers),
+            crontabs=crontabs,
+            usage=usage,
             scripts=dict(self._scripts),
             environments=dict(self._environments),
         )
@@ -126,17 +138,29 @@ class Asking:
         request = wire.JobInfoRequest(show_flags=_ALL)
         return self._fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO, request).jobs
 
-    def _steps(self) -> list[wire.StepId]:
+    def _steps(self) -> list[wire.StepInfo]:
         everything = wire.StepId(job_id=NO_VAL, step_id=NO_VAL, step_het_comp=NO_VAL)
         request = wire.StepInfoRequest(step_id=everything, show_flags=int(ShowFlag.ALL))
         found = self._fetch(wire.StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request)
-        return [step.step_id for step in found.job_steps]
+        return found.job_steps
+
+    def _usage(self) -> wire.AssocMgrInfoResponse:
+        request = wire.AssocMgrInfoRequest(flags=_ASSOCIATIONS_AND_QOS)
+        return self._fetch(wire.AssocMgrInfoResponse, MessageType.REQUEST_ASSOC_MGR_INFO, request)
+
+    def _crontabs(self, jobs: list[wire.JobInfo]) -> dict[int, wire.CrontabResponse]:
+        """Of those who have a job of scrontab; one that is refused, as when it was just removed, is not among them."""
+        found = {}
+        for uid in {job.user_id for job in jobs if job.bitflags & JobFlag.CRON_JOB}:
+            with suppress(Refused):
+                found[uid] = self._ask(MessageType.REQUEST_CRONTAB, wire.CrontabRequest(uid))
+        return {uid: body for uid, body in found.items() if isinstance(body, wire.CrontabResponse)}
 
     def _ask_for_scripts(self, jobs: list[wire.JobInfo]) -> bool:
         """Get the scripts that are not there yet, an array's once; False where there were none to get."""
         owners: dict[int, int] = {}
         for job in jobs:
-            if job.batch_flag and not _is_over(job):
+            if job.batch_flag:
                 owners.setdefault(job.array_job_id or job_id_of(job), job_id_of(job))
         lacking = {owner: job_id for owner, job_id in owners.items() if owner not in self._scripts}
         for owner, job_id in lacking.items():
@@ -189,14 +213,17 @@ class Asking:
         return answer.body
 
 
+def tres_ids(config: Config, signer: FrameSigner) -> dict[str, int]:
+    """By name, from the accounting daemon: slurmctld does not tell them. Nothing where none answers."""
+    if keeper_of(config) != "daemon":
+        return {}
+    try:
+        with connect(daemon_addresses(config), config.cluster_name.lower(), signer) as connection:
+            return {name: number for number, name in Accounts(connection, config.cluster_name).tres.items()}
+    except (rpc.Unreachable, TurnedDown):
+        return {}
+
+
 def _return_code(answer: rpc.Answer) -> int:
     body = answer.body
     return body.return_code if isinstance(body, wire.ReturnCode | wire.ReturnCodeText) else 0
-
-
-def _is_over(job: wire.JobInfo) -> bool:
-    """Whether a job has ended for good, so that nobody needs its script."""
-    return (job.job_state & 0xFF) > _SUSPENDED
-
-
-_SUSPENDED = 2

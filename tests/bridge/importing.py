@@ -15,7 +15,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState
 from flurm.core.records.resources import NOTHING
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, NO_VAL16, JobFlag
-from protocol.messages import JobInfo, JobResources, NodeInfo, PartitionInfo, StepId
+from protocol.messages import JobInfo, JobResources, NodeInfo, PartitionInfo, StepId, StepInfo
 from protocol.versions import Version
 from protocol.wire import Bits
 from tests.bridge import recorded, twin
@@ -94,6 +94,6 @@ def of_recording(release: str, moment: str, version: int) -> dict[str, Any]:
     return {"version": version, "asked_s": now_s, "nodes": nodes, "partitions": partitions}
 
 
-def step(job_id: int, number: int) -> StepId:
-    """A step of a job."""
-    return StepId(job_id=job_id, step_id=number)
+def step(job_id: int, number: int) -> StepInfo:
+    """A step of a job, with one task on n1."""
+    return StepInfo(step_id=StepId(job_id=job_id, step_id=number), nodes="n1", num_tasks=1, num_cpus=1)

@@ -158,7 +158,7 @@ def test_dependencies_are_tested_on():
     assert cluster.jobs[70001].dependencies == ()
 
 
-@pytest.mark.parametrize("text", ["afterok:6(failed)", "afterok:6(unfulfilled)", "expand:6(unfulfilled)"])
+@pytest.mark.parametrize("text", ["afterok:6(unfulfilled)", "expand:6(unfulfilled)"])
 def test_a_dependency_on_what_is_not_known_is_no_reason_to_start(text):
     imported = taken([waiting(70000, dependency=text)])
     job = imported.cluster.jobs[70000]
@@ -190,7 +190,7 @@ def test_a_suspended_job_stays_so_without_its_cores():
 @pytest.mark.parametrize(
     "fields",
     [
-        {"het_job_id": 70000},
+        {"het_job_id": 70000, "het_job_id_set": "70000-70001"},
         {"partition": "nowhere"},
         {"job_state": 0x80000},
         {"job_state": 1, "nodes": "n9", "batch_host": "n9"},
@@ -215,11 +215,9 @@ def test_an_unknown_environment_is_the_users_at_login_and_is_noted():
     assert "environment" in imported.differs[0].text
 
 
-def test_steps_and_repetitions_that_end_are_noted():
-    jobs = [running(70000, bitflags=int(BitFlag.CRON_JOB))]
-    texts = [str(note) for note in taken(jobs, steps=(step(70000, 0), step(70000, 0xFFFFFFFB))).differs]
-    assert len(texts) == 2, texts
-    assert [word for word in ("scrontab", "step 0") if not any(word in t for t in texts)] == []
+def test_repetitions_that_end_are_noted():
+    (note,) = taken([running(70000, bitflags=int(BitFlag.CRON_JOB))]).differs
+    assert "scrontab" in note.text
 
 
 def test_jobs_go_on_counting_their_steps():
@@ -264,7 +262,7 @@ def test_partitions_stay_as_they_were_changed():
 
 def test_jobs_of_the_newest_releases_say_their_id_elsewhere():
     info = running(0, array_task_id=NO_VAL)
-    info.step_id = step(70000, NO_VAL)
+    info.step_id = step(70000, NO_VAL).step_id
     assert list(taken([info], version=0x2D00).cluster.jobs) == [70000]
 
 

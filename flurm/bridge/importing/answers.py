@@ -8,7 +8,16 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.bridge.importing.saved import Saved
-from protocol.messages import JobInfo, NodeInfo, PartitionInfo, ReservationInfo, StepId
+from protocol.messages import (
+    AssocMgrInfoResponse,
+    CrontabResponse,
+    JobInfo,
+    NodeInfo,
+    PartitionInfo,
+    ReservationInfo,
+    StepInfo,
+    Trigger,
+)
 
 __all__ = ["Answers", "Note"]
 
@@ -40,8 +49,14 @@ class Answers(msgspec.Struct, frozen=True):
     jobs: tuple[JobInfo, ...] = ()
     nodes: tuple[NodeInfo, ...] = ()
     partitions: tuple[PartitionInfo, ...] = ()
-    steps: tuple[StepId, ...] = ()
+    steps: tuple[StepInfo, ...] = ()
     reservations: tuple[ReservationInfo, ...] = ()
+    triggers: tuple[Trigger, ...] = ()
+    crontabs: Mapping[int, CrontabResponse] = {}
+    """By uid."""
+    usage: AssocMgrInfoResponse | None = None
+    tres_ids: Mapping[str, int] = {}
+    """By name, as the accounting daemon has them."""
     scripts: Mapping[int, bytes] = {}
     environments: Mapping[int, tuple[bytes, ...]] = {}
     """`NAME=value` each."""

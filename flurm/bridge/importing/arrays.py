@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import re
 
+from flurm.bridge.importing.answers import Answers
+from flurm.bridge.importing.saved import find
 from flurm.core.jobs.targets import parse_array
 from flurm.core.records.bits import bits_of
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import ArrayTask
+from flurm.core.records.tables import put
 from protocol.constants import NO_VAL
 from protocol.messages import JobInfo
 
-__all__ = ["array_of", "array_tasks", "asked_tasks"]
+__all__ = ["array_of", "array_tasks", "asked_tasks", "with_forgotten_failures"]
 
 
 def array_tasks(info: JobInfo) -> int:
@@ -42,6 +46,29 @@ def array_of(info: JobInfo, tasks: int) -> ArrayTask | None:
     )
 
 
+def with_forgotten_failures(cluster: Cluster, answers: Answers) -> Cluster:
+    """The cluster whose arrays have failed where a task has that slurmctld has forgotten (MinJobAge) since.
+
+    Such a task counts as one that was cancelled while it waited. Which it was, an `aftercorr` says that has failed of
+    it. `job_state` says only that there was one: a task beyond the array's last stands for that.
+    """
+    failed: dict[int, int] = {}
+    for info in answers.jobs:
+        for array_id in map(int, _FAILED_COUNTERPART.findall(info.dependency or "")):
+            failed[array_id] = failed.get(array_id, 0) | array_tasks(info)
+        kept = find(answers.saved, info.array_job_id, info)
+        if kept is not None and kept.array_recs_max_exit_code:
+            failed.setdefault(info.array_job_id, 0)
+    for array_id, tasks in failed.items():
+        job = cluster.jobs.get(array_id)
+        if job is not None and job.array is not None:
+            members = cluster.arrays[array_id]
+            beyond = 0 if members.failed else 1 << max(job.array.highest + 1, members.tasks.bit_length())
+            cluster = put(cluster, job.with_(array=job.array.with_(cancelled=tasks & ~members.tasks or beyond)))
+    return cluster
+
+
+_FAILED_COUNTERPART = re.compile(r"aftercorr:([0-9]+)_\*\(failed\)")
 _ARRAY_OPTION = re.compile(r"(?:--array[= ]|\s-a[= ]?)\s*[\"']?([0-9,:%\-]+)")
 
 

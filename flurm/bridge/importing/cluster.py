@@ -10,16 +10,18 @@ import hashlib
 import re
 from typing import NamedTuple
 
-from immutables import Map
-
 from flurm.bridge.importing import saved, states
 from flurm.bridge.importing.answers import Answers, Note
-from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks
+from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, with_forgotten_failures
 from flurm.bridge.importing.buffers import with_buffer
-from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, request_of
+from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, parts_of, request_of, runs_script
 from flurm.bridge.importing.reservations import reservation_of
+from flurm.bridge.importing.standing import with_crontabs, with_triggers
+from flurm.bridge.importing.steps import steps_of
+from flurm.bridge.importing.usage import with_usage
 from flurm.bridge.importing.waiting import held, with_reasons
 from flurm.bridge.jobs.owner import doubt, doubted
+from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.commands import Configure
 from flurm.core.nodes.numbering import with_members
@@ -27,12 +29,10 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job
 from flurm.core.records.occupancy import mark_completing, occupy
-from flurm.core.records.steps import JobSteps
 from flurm.core.records.tables import put, put_node
 from flurm.core.reservations.access import names_in
-from protocol.constants import BATCH_STEP, JobStateFlag
-from protocol.constants import JobFlag as BitFlag
-from protocol.messages import JobInfo, StepId
+from protocol.constants import JobStateFlag
+from protocol.messages import JobInfo
 from protocol.versions import Version
 
 __all__ = ["Imported", "cluster_of", "login_environment"]
@@ -70,21 +70,20 @@ class _Building:
 
 def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> Imported:
     """Everything that was told, as a cluster that `configure` has been applied to."""
-    build = _Building(apply(Cluster(), configure).cluster)
+    build = _Building(apply(machine.switch(Cluster(), max(machine.VERSIONS)), configure).cluster)
     _take_nodes(build, answers)
     _take_partitions(build, answers)
     _take_reservations(build, answers)
     _take_jobs(build, answers, user_name)
+    for take in (with_crontabs, with_usage):
+        build.cluster, notes = take(build.cluster, answers)
+        build.differs += notes
     build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
     build.differs += notes
-    running = [step for step in answers.steps if step.job_id in build.cluster.active and _is_numbered(step)]
-    build.differs += [
-        Note(f"job {step.job_id}", f"its step {step.step_id} runs on and is no longer shown") for step in running
-    ]
-    cluster = build.cluster.with_(
+    cluster = with_triggers(build.cluster, answers).with_(
         next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
         next_priority=_next_priority(build.cluster),
-        steps=_next_steps(running),
+        steps=steps_of(build.cluster, answers),
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,
     )
@@ -101,18 +100,6 @@ def _take_reservations(build: _Building, answers: Answers) -> None:
         build.taken.append(f"{about}: {info.node_list or info.licenses}")
         if info.burst_buffer or "gres" in (info.tres_str or ""):
             build.differs.append(Note(about, "keeps its nodes, cores and licenses, and nothing else"))
-
-
-def _next_steps(running: list[StepId]) -> Map[int, JobSteps]:
-    """Where jobs go on counting: a node takes no step whose number it has already."""
-    highest: dict[int, int] = {}
-    for step in running:
-        highest[step.job_id] = max(highest.get(step.job_id, 0), step.step_id)
-    return Map({job_id: JobSteps(next_id=step_id + 1) for job_id, step_id in highest.items()})
-
-
-def _is_numbered(step: StepId) -> bool:
-    return step.step_id < BATCH_STEP - 0xF
 
 
 def _next_priority(cluster: Cluster) -> int:
@@ -171,30 +158,44 @@ def _take_jobs(build: _Building, answers: Answers, user_name: UserName) -> None:
         asked = asked_tasks(first, answers.scripts.get(array_id, b""))
         if asked & known == known:
             arrays[array_id] = asked
+    problems = {job_id_of(info): _why_not(build.cluster, info, answers) for info in answers.jobs}
     for info in answers.jobs:
-        _take_job(build, answers, info, arrays.get(info.array_job_id, 0), user_name)
+        problem = problems[job_id_of(info)]
+        if not problem and _waits(info) and any(problems.get(part, "unknown") for part in parts_of(info)):
+            problem = f"waits as part of heterogeneous job {info.het_job_id}, of which another part cannot be taken"
+        if problem:
+            build.left.append(Note(f"job {job_id_of(info)}", problem))
+        else:
+            _take_job(build, answers, info, arrays.get(info.array_job_id, 0), user_name)
+    build.cluster = _without_missing_parts(with_forgotten_failures(build.cluster, answers))
+
+
+def _without_missing_parts(cluster: Cluster) -> Cluster:
+    """Heterogeneous jobs go on with the further parts that there are."""
+    for job in [job for job in cluster.jobs.values() if job.parts]:
+        leader, *followers = job.parts
+        cluster = put(cluster, job.with_(parts=(leader, *(each for each in followers if each in cluster.jobs))))
+    return cluster
 
 
 def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, user_name: UserName) -> None:
     about = f"job {job_id_of(info)}"
-    problem = _why_not(build.cluster, info, answers)
-    if problem is not None:
-        build.left.append(Note(about, problem))
-        return
     (spec, script), array = request_of(info, answers.version, user_name), array_of(info, tasks)
     kept = saved.find(answers.saved, job_id_of(info), info)
     if kept is not None:
         spec, script = saved.with_saved(spec, kept), saved.with_command(script, kept)
+        spec = spec if info.batch_flag else saved.with_submitter(spec, kept)
         array = array and saved.with_totals(array, kept)
-    elif info.batch_flag and not JobState(info.job_state & 0xFF).is_finished:
+    elif runs_script(info) and not JobState(info.job_state & 0xFF).is_finished:
         build.told_in_part += 1
         spec = spec.with_(open_mode=open_mode_of(answers.scripts.get(_script_owner(info), b"")))
     try:
-        job = job_of(info, spec, script, build.cluster, array)
+        job = job_of(info, spec, script, build.cluster, array, answers.asked_s)
     except LookupError:
         build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
         return
     job = _with_blobs(build, answers, job, info)
+    job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
         build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
         job = held(job)
@@ -241,19 +242,21 @@ def _why_not(cluster: Cluster, info: JobInfo, answers: Answers) -> str | None:
     base = info.job_state & 0xFF
     if base > _MOST_STATE or info.job_state & JobStateFlag.REVOKED:
         return "belongs to a federation, of which FLURM knows nothing"
-    waits = base == JobState.PENDING and not info.job_state & JobStateFlag.COMPLETING
     named = [part for part in (info.partition or "").split(",") if part]
     if not any(part in cluster.partitions for part in named):
         return f"partition {info.partition} is in neither slurm.conf nor slurmctld"
-    if not waits:
+    if not _waits(info):
         return None
-    if info.het_job_id:
-        return f"waits as part of heterogeneous job {info.het_job_id}, which is to be submitted again"
-    if not info.batch_flag:
+    kept = saved.find(answers.saved, job_id_of(info), info)
+    if not info.batch_flag and not (kept and kept.alloc_resp_port):
         return "an allocation of salloc or srun that waits: its command has to be given again"
-    if _script_owner(info) not in answers.scripts:
+    if runs_script(info) and _script_owner(info) not in answers.scripts:
         return "slurmctld does not give its script"
     return None
+
+
+def _waits(info: JobInfo) -> bool:
+    return info.job_state & 0xFF == JobState.PENDING and not info.job_state & JobStateFlag.COMPLETING
 
 
 def _script_owner(info: JobInfo) -> int:
@@ -263,8 +266,10 @@ def _script_owner(info: JobInfo) -> int:
 def _with_blobs(build: _Building, answers: Answers, job: Job, info: JobInfo) -> Job:
     """The job with its script and environment; without a script it can run on, and never again."""
     script = answers.scripts.get(_script_owner(info)) if info.batch_flag else None
+    if job.is_awaited or (job.is_follower and script is not None):
+        return job
     if script is None:
-        return job.with_(spec=job.spec.with_(requeue=False), launch=None if not info.batch_flag else job.launch)
+        return job.with_(spec=job.spec.with_(requeue=False))
     environment = answers.environments.get(_script_owner(info))
     if environment is None:
         environment = login_environment(job)
@@ -302,14 +307,10 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
     runs = not job.state.is_finished and job.allocation is not None
     if job.is_pending and (gone := [name for name in job.spec.partitions if name not in cluster.partitions]):
         notes.append(f"partition {','.join(gone)} is in neither slurm.conf nor slurmctld")
-    if runs and not info.batch_flag:
-        notes.append("an allocation of salloc or srun: it holds its nodes until they end it")
-    elif runs and job.script.digest is None:
+    if runs and not info.batch_flag and not job.is_awaited:
+        notes.append("an allocation of salloc or srun: they are not told when another ends it")
+    elif runs and runs_script(info) and job.script.digest is None:
         notes.append("slurmctld does not give its script: it runs on, and is not requeued")
     if runs and job.reason is Reason.NONE and job.launch == "wanted":
         notes.append("was about to be launched, and is launched again")
-    if not job.state.is_finished and info.bitflags & BitFlag.CRON_JOB:
-        notes.append("of scrontab: runs this time, and again once its owner has given his crontab anew")
-    if runs and info.het_job_id:
-        notes.append(f"part of heterogeneous job {info.het_job_id}: goes on as a job of its own")
     return notes

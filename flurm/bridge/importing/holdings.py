@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
+from msgspec.structs import replace
+
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.bits import bits_of
@@ -14,8 +16,9 @@ from flurm.core.records.jobs import Allocation, NodeShare
 from flurm.core.records.resources import Resources
 from protocol.constants import NO_VAL, JobShared
 from protocol.messages import JobInfo, JobResources
+from protocol.wire import Bits
 
-__all__ = ["allocation_of", "names_of", "node_names"]
+__all__ = ["allocation_of", "cores_by_node", "names_of", "node_names"]
 
 
 def node_names(info: JobInfo, allocation: Allocation | None, cluster: Cluster) -> tuple[str, ...]:
@@ -60,6 +63,11 @@ def allocation_of(info: JobInfo, cluster: Cluster) -> Allocation | None:
         shared_in=info.partition if shares_cores else None,
         owner=info.user_id if info.shared == JobShared.USER else None,
     )
+
+
+def cores_by_node(info: JobInfo, cores: Bits, cluster: Cluster) -> dict[str, int]:
+    """Masks of cores by node name, of a bitmap over all cores of a job's nodes."""
+    return {name: mask for name, mask, _, _ in _held(replace(info.job_resrcs, core_bitmap=cores), cluster)}
 
 
 def _grants(text: str | None) -> Grants:

@@ -12,6 +12,7 @@ from collections.abc import Callable
 
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.jobs.fields import split, told
+from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, REQUEUED_HELD, TOO_MANY_LAUNCHES_HELD
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import NO_PAUSE, ArrayTask, Job, JobSpec, Pause, Script
@@ -25,7 +26,7 @@ from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo
 from protocol.versions import Version
 
-__all__ = ["UserName", "job_id_of", "job_of", "open_mode_of", "request_of"]
+__all__ = ["UserName", "job_id_of", "job_of", "open_mode_of", "parts_of", "request_of", "runs_script"]
 
 UserName = Callable[[int], str | None]
 
@@ -42,6 +43,11 @@ _WORKED_OUT = (
 def job_id_of(info: JobInfo) -> int:
     """The job's id, which from 25.11 on is told elsewhere."""
     return info.job_id or info.step_id.job_id
+
+
+def runs_script(info: JobInfo) -> bool:
+    """Whether it is a batch job, and no further part of a heterogeneous one."""
+    return bool(info.batch_flag) and info.het_job_id in (0, job_id_of(info))
 
 
 def request_of(info: JobInfo, version: int, user_name: UserName) -> tuple[JobSpec, Script]:
@@ -84,7 +90,7 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     waits = state is JobState.PENDING
     least_cpus = max((cpus_per_task or 1) * (info.ntasks_per_node or 1), 1)
     per_cpu = bool(info.pn_min_memory & MEM_PER_CPU)
-    memory_mib = info.pn_min_memory & ~MEM_PER_CPU
+    memory_mib = None if info.mem_per_tres else info.pn_min_memory & ~MEM_PER_CPU  # a default, which does not count
     return {
         "min_nodes": _number(asked.get("node")) or max(info.num_nodes, 1),
         "max_nodes": _given(info.max_nodes, (0, NO_VAL)) if waits else None,
@@ -134,7 +140,9 @@ def _kill_invalid_dependency(flags: BitFlag) -> bool | None:
     return False if flags & BitFlag.NO_KILL_INV_DEP else None
 
 
-def job_of(info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array: ArrayTask | None) -> Job:
+def job_of(
+    info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array: ArrayTask | None, asked_s: int
+) -> Job:
     """The job as it stands: what runs goes on, and is taken for launched.
 
     Raises LookupError where it holds something, but of no node that the cluster has.
@@ -164,6 +172,7 @@ def job_of(info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array
         time_limit_min=None if waits else info.time_limit,
         submit_s=info.submit_time,
         eligible_s=info.eligible_time,
+        ageless_s=info.accrue_time or asked_s if waits else 0,
         start_s=info.start_time,
         end_s=0 if waits else info.end_time,
         last_evaluated_s=info.last_sched_eval,
@@ -176,10 +185,21 @@ def job_of(info: JobInfo, spec: JobSpec, script: Script, cluster: Cluster, array
         exit_status=info.exit_code,
         derived_exit_status=info.derived_ec,
         restarts=info.restart_cnt,
-        requeue_held=waits and bool(info.job_state & JobFlag.REQUEUE_HOLD),
+        requeue_held=waits and (bool(info.job_state & JobFlag.REQUEUE_HOLD) or info.state_desc in _HELD_WHEN_REQUEUED),
+        parts=parts_of(info),
     )
 
 
+def parts_of(info: JobInfo) -> tuple[int, ...]:
+    """The ids of all parts of its heterogeneous job, the leader's first; none where it is part of none."""
+    if not info.het_job_id:
+        return ()
+    ranges = re.findall(r"([0-9]+)(?:-([0-9]+))?", info.het_job_id_set or "")
+    ids = (job_id for first, last in ranges for job_id in range(int(first), int(last or first) + 1))
+    return info.het_job_id, *(job_id for job_id in ids if job_id != info.het_job_id)
+
+
+_HELD_WHEN_REQUEUED = (REQUEUED_HELD, LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD)
 _KEPT_FLAGS = int(JobFlag.COMPLETING | JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.LAUNCH_FAILED)
 
 
@@ -202,7 +222,7 @@ def _scheduled_by(info: JobInfo) -> str | None:
 
 def _launch(info: JobInfo, state: JobState) -> str | None:
     """A script that waits for its node to be ready has not been sent; a node that has it says so when it is sent."""
-    if state is not JobState.RUNNING or info.job_state & JobFlag.COMPLETING or not info.batch_flag:
+    if state is not JobState.RUNNING or info.job_state & JobFlag.COMPLETING or not runs_script(info):
         return None
     return "wanted" if info.job_state & JobFlag.CONFIGURING else "sent"
 

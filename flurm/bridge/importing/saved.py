@@ -10,7 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping
 
-from flurm.core.records.jobs import ArrayTask, JobSpec, Script
+from flurm.core.records.jobs import X11, ArrayTask, JobSpec, Script
 from protocol.codec import unpack_at
 from protocol.constants import NO_VAL, NO_VAL16
 from protocol.errors import DecodeError
@@ -18,7 +18,7 @@ from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
 
-__all__ = ["Saved", "find", "read", "with_command", "with_saved", "with_totals"]
+__all__ = ["Saved", "find", "read", "with_command", "with_saved", "with_submitter", "with_totals"]
 
 Saved = Mapping[int, JobRecord]
 """By job id."""
@@ -84,6 +84,18 @@ def with_saved(spec: JobSpec, record: JobRecord) -> JobSpec:
         warn_signal=record.warn_signal,
         warn_time_s=record.warn_time,
         spank_environment=tuple(each for each in record.spank_job_env if each),
+    )
+
+
+def with_submitter(spec: JobSpec, record: JobRecord) -> JobSpec:
+    """What an allocation asks for, with where its salloc or srun waits to hear of it."""
+    details = record.job_details
+    display = details.details_x11_magic_cookie or "", details.details_x11_target or "", details.details_x11_target_port
+    return spec.with_(
+        response_host=record.resp_host,
+        response_port=record.alloc_resp_port,
+        notice_port=record.other_port,
+        x11=X11(details.details_x11, *display) if details.details_x11 else None,
     )
 
 

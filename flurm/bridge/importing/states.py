@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterator
 
+from flurm.bridge.importing.holdings import names_of
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core.records.cluster import Cluster
@@ -151,7 +152,7 @@ def joined(info: NodeInfo, index: int) -> Node:
         weight=info.weight,
         features=_words(info.features),
         gres=info.gres or None,
-        flags=NodeFlag.DYNAMIC_NORM,
+        flags=NodeFlag.DYNAMIC_NORM | NodeFlag(info.node_state & NodeFlag.CLOUD),
         declared=line,
     )
 
@@ -168,6 +169,8 @@ def changed_partition(info: PartitionInfo, cluster: Cluster) -> tuple[Partition,
     changes: dict[str, object] = {}
     for wire_name, converts in _PARTITION_FIELDS.items():
         ours, theirs = getattr(shown, wire_name), getattr(info, wire_name)
+        if wire_name == "nodes":
+            ours, theirs = set(names_of(ours)), set(names_of(theirs))  # in whatever order
         if configured is None or (theirs or None) != (ours or None):
             changes |= {field: convert(info) for field, convert in converts.items()}
     if configured is None:
@@ -219,7 +222,7 @@ _OVER_TIME = {NO_VAL16: None, INFINITE16: UNLIMITED}
 
 _PARTITION_FIELDS: dict[str, dict[str, Convert]] = {
     "state_up": {"state": lambda info: PartitionState(info.state_up)},
-    "nodes": {"nodes": lambda info: info.nodes or ""},
+    "nodes": {"nodes": lambda info: "ALL" if info.nodesets == "ALL" else info.nodes or ""},
     "max_time": {"max_time_min": _plain("max_time")},
     "default_time": {"default_time_min": _unless("default_time", NO_VAL)},
     "max_nodes": {"max_nodes": _plain("max_nodes")},

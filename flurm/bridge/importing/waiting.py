@@ -1,6 +1,7 @@
 """Dependencies of a slurmctld's jobs, once all jobs are there that they may name; and why jobs wait.
 
-What a dependency names and nobody knows any more counts for the core as fulfilled. So does none here: the job is held.
+What a dependency names and nobody knows any more counts for the core as fulfilled, unless it has failed. So does none
+here: the job is held.
 """
 
 from __future__ import annotations
@@ -69,4 +70,4 @@ def _with_dependencies(cluster: Cluster, job: Job, text: str) -> tuple[Job, str]
 
 def _can_be_tested(cluster: Cluster, condition: Dependency) -> bool:
     known = condition.job_id in cluster.jobs or condition.job_id in cluster.arrays
-    return condition.kind == "singleton" or known or condition.state == dependencies.FULFILLED
+    return condition.kind == "singleton" or known or condition.state != dependencies.UNFULFILLED

@@ -18,7 +18,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.field_constants import CronFlag
 
-__all__ = ["descriptions_in", "read", "write"]
+__all__ = ["descriptions_in", "read", "recurrence_of", "write"]
 
 MOST_ENTRIES, MOST_CHARACTERS = 500, 256 * 1024
 
@@ -57,7 +57,7 @@ def write(request: wire.CrontabUpdateRequest, context: Context) -> Answer | Mapp
         too_long = f"a crontab has at most {MOST_ENTRIES} entries and {MOST_CHARACTERS} characters"
         return to_wire(Form.NUMBER, CrontabSet(refusal=Rejected(Refusal.PATHNAME_TOO_LONG, too_long)), context)
     for record in descriptions_in(request):
-        when = _recurrence(record.crontab_entry)
+        when = recurrence_of(record.crontab_entry)
         job = _job(record, when, context)
         if isinstance(job, Rejected):
             return to_wire(Form.NUMBER, CrontabSet(refusal=job, lines=when.lines), context)
@@ -66,7 +66,8 @@ def write(request: wire.CrontabUpdateRequest, context: Context) -> Answer | Mapp
     return for_jobs(SetCrontab(context.uid, request.uid, text, tuple(entries), blobs, now_s=context.now_s))
 
 
-def _recurrence(entry: wire.CronEntry) -> Recurrence:
+def recurrence_of(entry: wire.CronEntry) -> Recurrence:
+    """When an entry is due."""
     given = entry.minute, entry.hour, entry.day_of_month, entry.month, entry.day_of_week
     minutes, hours, days, months, weekdays = (
         (-1 if entry.flags & wild else bits.mask if bits else 0) & (1 << 60) - 1

@@ -1,0 +1,139 @@
+"""What an import makes of the odd things in a queue. tests/slurm/test_import_living.py has them under real Slurm."""
+
+import pytest
+from msgspec.structs import replace
+
+from flurm.core import commands as c
+from flurm.core.apply import apply
+from flurm.core.policy.tres import WALL
+from flurm.core.records.enums import JobState, NodeFlag, Reason
+from flurm.core.records.registry import BILLING, CPU
+from protocol import messages as wire
+from protocol.constants import JobFlag
+from protocol.wire import Bits
+from tests.bridge import importing
+from tests.bridge.importing import NOW_S, running, step, taken, waiting
+from tests.bridge.test_importing_saved import JOBS
+
+HET = {"het_job_id": 70000, "het_job_id_set": "70000-70001"}
+CORRESPONDING = {"array_job_id": 70010, "dependency": "aftercorr:70000_*(unfulfilled)"}
+
+
+def kept(details=None, **fields):
+    """What `job_state` has of job 70000."""
+    own = replace(JOBS[70000].job_details, details_submit_time=NOW_S - 100, **details or {})
+    return {70000: replace(JOBS[70000], job_details=own, **fields)}
+
+
+def test_the_parts_of_a_heterogeneous_job_end_with_its_script():
+    cluster = taken([running(70000, **HET), running(70001, "n2", **HET)]).cluster
+    assert [job.launch for job in cluster.parts_of(cluster.jobs[70000])] == ["sent", None]
+    cluster = apply(cluster, c.BatchEnded(now_s=NOW_S, job_id=70000, node="n1", exit_status=0)).cluster
+    assert cluster.jobs[70001].state is JobState.COMPLETED
+
+
+def test_one_that_waits_comes_whole_or_not_at_all():
+    whole = taken([waiting(70000, **HET), waiting(70001, **HET)])
+    assert (whole.left, whole.cluster.jobs[70001].parts) == ((), (70000, 70001))
+    broken = taken([waiting(70000, **HET), waiting(70001, partition="nowhere", **HET)])
+    assert (len(broken.cluster.jobs), len(broken.left)) == (0, 2)
+
+
+def test_steps_are_counted_on_though_none_runs():
+    assert taken([running(70000)], saved=kept(next_step_id=7)).cluster.steps[70000].next_id == 7
+
+
+def test_a_step_that_runs_ends_with_its_exit_status():
+    cluster = taken([running(70000)], steps=(step(70000, 2),)).cluster
+    cluster = apply(
+        cluster, c.StepEnded(now_s=NOW_S, job_id=70000, step_id=2, first=0, last=0, exit_status=768)
+    ).cluster
+    assert (cluster.steps[70000].running, cluster.jobs[70000].derived_exit_status) == ((), 768)
+
+
+@pytest.mark.parametrize("job", [running, waiting])
+def test_salloc_is_heard_where_it_listens(job):
+    where = kept(resp_host="10.0.0.7", alloc_resp_port=4000, other_port=4001)
+    imported = taken([job(70000, batch_flag=0)], saved=where)
+    there = imported.cluster.jobs[70000]
+    assert (there.is_awaited, there.spec.response_host, there.spec.notice_port) == (True, "10.0.0.7", 4001)
+    assert (imported.left, [note for note in imported.differs if note.about == "job 70000"]) == ((), [])
+
+
+def test_a_priority_that_was_set_stays():
+    assert taken([waiting(70000)], saved=kept(direct_set_prio=1)).cluster.jobs[70000].has_fixed_priority
+
+
+@pytest.mark.parametrize(("accrues_s", "since_s"), [(0, NOW_S), (NOW_S - 50, NOW_S - 50)])
+def test_a_job_is_as_old_as_it_was(accrues_s, since_s):
+    assert taken([waiting(70000, eligible_time=0, accrue_time=accrues_s)]).cluster.jobs[70000].ageless_s == since_s
+
+
+def test_memory_by_the_gpu_has_no_default_beside_it():
+    assert taken([waiting(70000, mem_per_tres="gres/gpu:200")]).cluster.jobs[70000].spec.memory_per_cpu_mib is None
+
+
+def test_each_task_waits_for_its_own_counterpart_though_another_has_failed():
+    array = [running(70000, array_job_id=70000, array_task_id=2)]
+    array.append(running(70001, job_state=5, array_job_id=70000, array_task_id=1))
+    cluster = taken([*array, waiting(70010, array_task_id=2, **CORRESPONDING)]).cluster
+    assert cluster.jobs[70010].reason is Reason.DEPENDENCY
+
+
+@pytest.mark.parametrize(
+    ("worst", "dependent", "reason"),
+    [
+        (0, {"dependency": "afterok:70000_*(unfulfilled)"}, Reason.DEPENDENCY),
+        (256, {"dependency": "afterok:70000_*(unfulfilled)"}, Reason.DEPENDENCY_NEVER_SATISFIED),
+        (256, CORRESPONDING | {"array_task_id": 2}, Reason.DEPENDENCY),
+        (
+            0,
+            CORRESPONDING | {"array_task_id": 1, "dependency": "aftercorr:70000_*(failed)"},
+            Reason.DEPENDENCY_NEVER_SATISFIED,
+        ),
+        (0, {"dependency": "afterok:6(failed)"}, Reason.DEPENDENCY_NEVER_SATISFIED),
+    ],
+)
+def test_what_has_failed_and_is_forgotten_still_counts(worst, dependent, reason):
+    jobs = [running(70000, array_job_id=70000, array_task_id=2), waiting(70010, **dependent)]
+    assert taken(jobs, saved=kept(array_recs_max_exit_code=worst)).cluster.jobs[70010].reason is reason
+
+
+def test_a_job_of_a_crontab_recurs_and_a_disabled_entry_stays_so():
+    entry = wire.CronEntry(1, 56, Bits(61, 1), Bits(25, 8), cronspec="0 3 * * *", line_start=1, line_end=2)
+    crontabs = {1001: wire.CrontabResponse("text", "3-4")}
+    job = waiting(70000, bitflags=int(JobFlag.CRON_JOB))
+    cluster = taken([job], saved=kept({"details_crontab_entry": entry}), crontabs=crontabs).cluster
+    entries = cluster.crontabs[1001].entries
+    assert (cluster.jobs[70000].recurs, entries[70000].hours) == (True, 8)
+    assert [each.lines for each in entries.values()] == [(3, 4), (1, 2)]
+
+
+def test_triggers_keep_their_ids_and_owners():
+    def trigger(number, job):
+        return wire.Trigger(
+            trigger_array_trig_id=number, trigger_array_res_type=1, trigger_array_res_id=job, trigger_array_user_id=7
+        )
+
+    cluster = taken([running(70000)], triggers=(trigger(4, "70000"), trigger(9, "6"))).cluster
+    assert ({each.id: each.user_id for each in cluster.triggers.values()}, cluster.next_trigger) == ({4: 7}, 10)
+
+
+def test_usage_goes_on_as_far_as_its_tres_are_known():
+    used = wire.DbAssocUsage(usage_raw="90.5", grp_used_wall=30, usage_tres_raw=["60", "20", "10"])
+    rows = [wire.DbAssocWithUsage(wire.DbAssocMembers(id=n, user=user), used) for n, user in ((3, None), (5, "alice"))]
+    told = wire.AssocMgrInfoResponse(["cpu", "gres/gpu", "license/x"], rows, [], [])
+    imported = taken(usage=told, tres_ids={"gres/gpu": 1001})
+    assert dict(imported.cluster.usage) == {5: {CPU: 60, 1001: 20, BILLING: 90.5, WALL: 30}}
+    assert (imported.cluster.ranking.reckoned_s, imported.differs[-1].about) == (NOW_S, "usage of license/x")
+
+
+def test_a_created_cloud_node_stays_one():
+    state = 2 | NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD | NodeFlag.POWERED_DOWN
+    node = wire.NodeInfo(name="d1", node_state=state, cpus=1, boards=1, sockets=1, cores=1, threads=1)
+    assert taken(nodes=(node,)).cluster.nodes["d1"].flags & NodeFlag.CLOUD
+
+
+def test_nodes_in_another_order_are_no_change_of_a_partition():
+    debug, *_ = importing.of_recording("22.05", "idle", 0x2600)["partitions"]
+    assert taken(partitions=(replace(debug, nodes="n[3-4],n[1-2]"),)).taken == ()
