@@ -20,7 +20,7 @@ __all__ = ["record_numbers"]
 
 def record_numbers(ask: Callable[[int, Any], Any], cluster: str) -> dict[int, int]:
     """Their numbers by those that we would give them; `ask` gives the daemon's answer to a request."""
-    states = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
+    states: list[str | None] = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
     flags = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
     found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=flags))
     numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in found.items or ())
