@@ -166,7 +166,7 @@ class Asking:
         for owner, job_id in lacking.items():
             if owner in self._refused:
                 continue
-            request = wire.JobIdRequest(job_id=job_id, step_id=wire.StepId(NO_VAL, job_id, NO_VAL, NO_VAL))
+            request = wire.JobIdRequest(job_id=job_id, step_id=wire.StepId(0, job_id, NO_VAL, NO_VAL))
             try:
                 body = self._ask(MessageType.REQUEST_BATCH_SCRIPT, request)
             except Refused as error:

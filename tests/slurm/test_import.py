@@ -17,6 +17,7 @@ from tests.slurm import roots
 from tests.slurm.migration import CONF, Site
 from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.timeout(300)]
 
@@ -197,9 +198,11 @@ def test_a_new_configuration_disturbs_none_of_fifty_running_jobs(switch):
     assert [site.ended(job) for job in jobs] == [("FAILED", f"{number}:0") for number in range(1, 51)]
 
 
-@pytest.mark.skipif(not roots.ready(), reason="no root with Slurm 24.11: python -m tests.slurm.roots makes it")
-def test_a_newer_slurmctld_is_asked_in_its_own_version_and_ended():
-    with Sandbox(roots.ensure()) as sandbox:
+@pytest.mark.parametrize("root", [roots.TRIXIE, pytest.param(roots.SID, marks=thorough_only)], ids=["24.11", "26.05"])
+def test_a_newer_slurmctld_is_asked_in_its_own_version_and_ended(root):
+    if not root.ready():
+        pytest.skip(f"no root with Slurm {root.release}: python -m tests.slurm.roots makes it")
+    with Sandbox(root.ensure()) as sandbox:
         site = Site(sandbox, links=False)
         slurmctld = sandbox.spawn(["slurmctld", "-D"], f"{CLUSTER_DIR}/ctld.out.log", foreign=True)
         sandbox.write("/mnt/alice/args.sh", "#!/bin/sh\necho $1\n", "alice", 0o755)
@@ -207,5 +210,5 @@ def test_a_newer_slurmctld_is_asked_in_its_own_version_and_ended():
         assert sandbox.run(submit, "alice", foreign=True).exit == 0
         told = json.loads(site.flurm("import --from ctl --shutdown --json").stdout)
         assert slurmctld.wait(30) == 0
-    assert (told["release"][:5], told["jobs"], told["left"]) == ("24.11", {"pending": 1}, [])
+    assert (told["release"][:5], told["jobs"], told["left"]) == (root.release, {"pending": 1}, [])
     assert (told["differs"], told["told_in_part"]) == ([], 0)
