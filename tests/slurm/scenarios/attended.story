@@ -9,7 +9,7 @@ file alice ended
     #!/bin/sh
     until [ -z "$(squeue -h -n $1)" ]; do sleep 0.05; done
     scontrol -o show job | grep "JobName=$1 " | grep -oE ' (JobState|ExitCode)=[^ ]*' | xargs
-alice: srun -J three sh -c 'exit 3' 2>/dev/null; ./ended three
+alice: srun -J third sh -c 'exit 3' 2>/dev/null; ./ended third
 alice: salloc -Q -J five sh -c 'exit 5'; ./ended five
 alice: srun -J killed sh -c 'kill -9 $$' 2>/dev/null; ./ended killed
 alice: salloc -Q -J missing no-such-program; ./ended missing
