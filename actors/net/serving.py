@@ -58,7 +58,7 @@ from protocol.versions import Version, is_supported
 
 CALL_TIMEOUT_S = 30.0
 APPLIED_POLL_S = 0.001
-LOOKED_AT_S = 0.5
+LOOKED_AT_S = 2.0
 """So long whoever wants an allocation waits for the scheduler's first look before he is told that he has to wait."""
 CONFIRMS = JOB_MANAGER
 KEPT_FREE = 8
