@@ -173,7 +173,7 @@ import importlib, pkgutil, flurm, flurm.protocol.codec
 import protocol, actors.tracer, supervisors.flurm_sup
 for each in pkgutil.walk_packages(flurm.__path__, "flurm.", lambda name: None):
     try:
-        if ".migrations" not in each.name:
+        if ".migrations" not in each.name and not each.name.endswith(".libspank"):
             importlib.import_module(each.name)
     except ModuleNotFoundError as error:
         assert error.name in ("textual", "greenlet", "pytest", "opentelemetry"), error

@@ -122,8 +122,9 @@ def test_a_cluster_for_tests_needs_no_name_no_home_and_no_short_path():
         pytest.skip(reason)
     line = 'id -u; echo echo shell | "$0" -m flurm.cli.main salloc -Q; "$0" -m flurm.cli.main drain'
     program = (
-        "import flurm, os, sys\nos.setgid(54321); os.setuid(54321); os.environ.clear()\n"
-        "os.environ['TMPDIR'] = long = '/tmp/' + 'too long ' * 15; os.mkdir(long); os.chdir(long)\n"
+        "import flurm, os, sys, tempfile\nos.setgid(54321); os.setuid(54321); os.environ.clear()\n"
+        "long = tempfile.TemporaryDirectory('too long ' * 15, dir='/tmp')\n"
+        "os.environ['TMPDIR'] = long.name; os.chdir(long.name)\n"
         f"with flurm.testing.cluster(): print(*flurm.submit(['sh', '-c', {line!r}, sys.executable]).follow(), sep='')"
     )
     with Sandbox(munged=False) as box:

@@ -27,7 +27,7 @@ def test_a_cluster_goes_on_elsewhere_from_a_backup_that_was_taken_while_it_ran(c
     ended = cluster.client.submit("exit 3")
     cluster.await_end({ended})
     held = cluster.client.submit(f"echo it ran > {proof}", priority=0)
-    refused = cluster.run("backup", "create", "/nonexistent/b.tar.gz")
+    refused = cluster.run("backup", "create", str(tmp_path / "missing" / "b.tar.gz"))
     assert (refused.returncode, "No such file" in refused.stderr) == (1, True)
     told = json.loads(cluster.run("backup", "create", "--json", str(file)).stdout)
     assert (told["cluster"], told["jobs"], told["missing"]) == ("faults", 2, [])
