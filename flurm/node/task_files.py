@@ -93,7 +93,7 @@ def _made(tmpdir: str) -> str:
     except FileExistsError:
         if not os.path.isdir(tmpdir):  # noqa: PTH112 (the same)
             return f"TMPDIR [{tmpdir}] is not a directory"
-        if not os.access(tmpdir, os.W_OK | os.X_OK):
+        if tmpdir != _FALLBACK_DIR and not os.access(tmpdir, os.W_OK | os.X_OK):
             return f"TMPDIR [{tmpdir}] is not writeable"
     except (OSError, ValueError) as error:
         return f"Unable to create TMPDIR [{tmpdir}]: {getattr(error, 'strerror', None) or error}"
