@@ -17,7 +17,16 @@ pytestmark = [pytest.mark.slurm, thorough_only]
 
 SHOW = 'env | grep -E "^(PROBE|SLURM_SPANK)" | sort; ulimit -n'
 OF_SLURMS_INSIDES = ("_fork_all_tasks", "unblock task", "_exec_wait_child", "job_manager: exiting")
-CHANCE = ("queued and waiting", "has been allocated", "job allocation", "are ready for job", "Required node not")
+CHANCE = (
+    "queued and waiting",
+    "has been allocated",
+    "job allocation",
+    "are ready for job",
+    "Required node not",
+    "has been revoked",
+)
+OVERTAKEN = ("Exited with", "exit 1", "slurmstepd")
+"""What srun may not stay for once it has heard, on another connection, that the launch has failed."""
 
 
 def told(site: Site) -> list[str]:
@@ -69,7 +78,7 @@ def nodes_refuse(site: Site) -> dict[str, object]:
     seen["more than 0"] = sorted(lines(site.say("PROBE=one:remote.task_init srun -w n1 echo ran")))
     for hook in ("init", "user_init", "task_init", "task_exit"):
         said = site.say(f"PROBE=fail:remote.{hook} srun -w n1 echo ran")
-        seen[f"srun: {hook}"] = sorted(lines(said, *(("Exited with", "exit 1") if hook == "user_init" else ())))
+        seen[f"srun: {hook}"] = sorted(lines(said, *(OVERTAKEN if hook == "user_init" else ())))
     for hook in ("init", "user_init", "task_init_privileged", "task_post_fork", "task_init", "exit"):
         said = site.batch("--wrap 'echo ran'", f"PROBE=fail:remote.{hook}").replace("slurmstepd-n1", "slurmstepd")
         seen[f"sbatch: {hook}"] = lines(said, *OF_SLURMS_INSIDES), site.aftermath()
