@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import sys
 from collections.abc import Callable
 from pathlib import Path
@@ -21,13 +22,20 @@ from flurm.config.dynamic_node import dynamic_node
 from flurm.node.daemon import LOG, SpoolHeldError
 from flurm.os_errors import told
 from flurm.otp import OtpError
+from flurm.streams import to_the_end
 from flurm.utf8 import speak_utf8
 
 FAILED, HELD = 1, 2
 _LEVELS = ("debug", "info", "warning", "error")
 
 
-@click.command(context_settings={"help_option_names": ["-h", "--help"]})
+class _Command(click.Command):
+    def main(self, *args: Any, **kwargs: Any) -> Any:
+        """As click's, which has no words for help that cannot be written."""
+        sys.exit(to_the_end(functools.partial(super().main, *args, **kwargs)))
+
+
+@click.command(cls=_Command, context_settings={"help_option_names": ["-h", "--help"]})
 @click.option("-f", "--config", "config_path", type=click.Path(dir_okay=False), help="Configuration file (flurm.toml).")
 @click.option("-D", "--foreground", is_flag=True, help="Stay in the foreground and log to standard error.")
 @click.option("-N", "--node-name", help="Name of this node (default: the host's).")

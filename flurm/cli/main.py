@@ -7,7 +7,6 @@ only the daemon needs. Exit status: 0 done, 1 failed, 2 wrong usage.
 from __future__ import annotations
 
 import importlib
-import os
 import sys
 from keyword import iskeyword
 from pathlib import Path
@@ -17,11 +16,9 @@ import click
 
 from flurm import __version__
 from flurm.collector import spare_the_collector
-from flurm.os_errors import told
+from flurm.streams import BROKEN_PIPE, is_stuck, to_the_end, told_of_output
 from flurm.utf8 import speak_utf8
 
-BROKEN_PIPE = 128 + 13
-"""Exit status of a program that SIGPIPE has ended."""
 CLIENT_COMMANDS = (
     "sbatch", "srun", "salloc", "sattach", "sbcast", "squeue", "sinfo", "scancel", "scontrol",
     "sacct", "sacctmgr", "sreport", "sshare", "sprio", "scrontab", "sstat", "sdiag",
@@ -135,7 +132,10 @@ def main(argv: list[str] | None = None) -> int:
     if argv is None:
         speak_utf8()
     spare_the_collector()
-    arguments = _in_order(sys.argv[1:] if argv is None else argv)
+    return to_the_end(lambda: _dispatch(_in_order(sys.argv[1:] if argv is None else argv)))
+
+
+def _dispatch(arguments: list[str]) -> int:
     if arguments and arguments[0] in DAEMON_COMMANDS:
         daemon = importlib.import_module(DAEMON_COMMANDS[arguments[0]])
         status: int = daemon.main(arguments[1:])
@@ -148,6 +148,8 @@ def main(argv: list[str] | None = None) -> int:
         return _run(arguments)
     except Exception as error:
         if arguments[:1] == ["foreground"]:  # a daemon's log is the place for all of it
+            raise
+        if isinstance(error, OSError) and is_stuck():
             raise
         from flurm.cli.mistakes import tell_of_fault
 
@@ -183,10 +185,9 @@ def _run(arguments: list[str]) -> int:
     except click.Abort:
         return 1
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # whoever read has seen enough; nothing more is written at exit
-        return BROKEN_PIPE
+        return BROKEN_PIPE  # whoever read has seen enough
     except OSError as error:
-        click.echo(f"Error: {told(error)}", err=True)
+        click.echo(f"Error: {told_of_output(error)}", err=True)
         return 1
     return ended_with if isinstance(ended_with, int) else 0
 

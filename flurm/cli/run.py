@@ -34,6 +34,9 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             if isinstance(why, BrokenPipeError):
                 raise
             return 130
+        except OSError:
+            everyday.say(f"job {name} is left to itself: `flurm logs {name}` shows its output")
+            raise
     if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED):
         everyday.say(f"job {following.summary(job)}")
     return following.status_of(job)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from flurm.cli.daemons.options import SLURMDBD, BadUsage, SlurmdbdOptions, asked_to_print, bad_usage, number, parse
+from flurm.streams import to_the_end
 
 __all__ = ["main"]
 
@@ -23,7 +24,11 @@ Reads slurmdbd.conf beside $SLURM_CONF, or in /etc/slurm.
 
 def main(argv: list[str] | None = None) -> int:
     """Run the daemon; returns its exit status: 0 ended as asked, or printed what was asked for, 1 anything else."""
-    arguments = [each for each in (sys.argv[1:] if argv is None else argv) if not each.startswith("-R")]
+    return to_the_end(lambda: _run(sys.argv[1:] if argv is None else argv))
+
+
+def _run(words: list[str]) -> int:
+    arguments = [each for each in words if not each.startswith("-R")]
     try:
         given = parse(arguments, "Dhn:RsvV", ())
         values = dict(given)

@@ -19,7 +19,7 @@ from flurm.client.hints import for_people
 from flurm.client.options import UsageError, parse
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
-from flurm.os_errors import told
+from flurm.streams import BROKEN_PIPE, to_the_end, told_of_output
 from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
@@ -77,9 +77,9 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
         return 1
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)
-        return 141
+        return BROKEN_PIPE
     except OSError as error:
-        print(f"{name}: fatal: {told(error)}", file=sys.stderr)
+        print(f"{name}: fatal: {told_of_output(error)}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
         return 130
@@ -145,7 +145,7 @@ class _Once:
 def main() -> int:
     """`python -m flurm.client.main squeue ...`, for a shell without the `flurm` command."""
     spare_the_collector()
-    return run(sys.argv[1], sys.argv[2:])
+    return to_the_end(lambda: run(sys.argv[1], sys.argv[2:]))
 
 
 if __name__ == "__main__":

@@ -101,14 +101,21 @@ def test_a_start_without_a_place_for_the_nodes_jobs_fails(place):
     assert f"slurmd.spool_dir = '{place}/noise': the node daemon cannot keep its jobs there" in done.stderr
 
 
-@pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "--help"])
-def test_a_full_disk_behind_standard_output_is_told(place, command):
+@pytest.mark.parametrize("command", ["client-config", "squeue --help", "squeue -V", "--help", "slurmctld -V"])
+def test_a_full_disk_behind_standard_output_is_told(place, command, monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
     with Path("/dev/full").open("w") as full:
         program = [sys.executable, "-m", "flurm.cli.main", *command.split()]
         done = subprocess.run(program, stdout=full, stderr=subprocess.PIPE, text=True, timeout=60, check=False)
     assert done.returncode == FAILED
-    assert done.stderr.splitlines()[0].endswith("No space left on device")
-    assert "Traceback" not in done.stderr
+    assert done.stderr.endswith(": standard output: No space left on device\n") and done.stderr.count("\n") == 1
+
+
+def test_a_full_disk_behind_both_streams_is_a_failure_like_any_other(monkeypatch):
+    monkeypatch.delenv("PYTHONUNBUFFERED", raising=False)
+    with Path("/dev/full").open("w") as full:
+        done = subprocess.run([sys.executable, "-m", "flurm.cli.main", "-h"], stdout=full, stderr=full, check=False)
+    assert done.returncode == FAILED
 
 
 def test_a_daemon_names_the_whole_path_that_it_may_not_use(place):
