@@ -7,8 +7,10 @@ from flurm.core.around.programs import forget
 from flurm.core.buffers.stages import buffer_of, with_buffer
 from flurm.core.records.buffers import Function, Stage
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
-from flurm.core.records.tables import put
+from flurm.core.records.power import PowerSaving
+from flurm.core.records.tables import put, put_node
 from flurm.core.records.ties import bit, origin_of
 
 
@@ -16,7 +18,21 @@ def restored(cluster: Cluster, next_job_id: int) -> Cluster:
     """The state to go on with, in the place of one that would have given this id next."""
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):
         cluster = _to_be_staged_anew(cluster, job) if job.id in cluster.buffers else _in_doubt(cluster, job)
+    if cluster.settings.power is not None:
+        cluster = _to_be_switched_off(cluster, cluster.settings.power)
     return cluster.with_(next_job_id=next_job_id) if cluster.next_job_id < next_job_id else cluster
+
+
+def _to_be_switched_off(cluster: Cluster, power: PowerSaving) -> Cluster:
+    """Nodes that were off may have been powered up since, and nobody asks those: SuspendProgram runs for them again.
+
+    Not for those that are sent for anyway, nor where that would put one back in service (idle_on_node_suspend).
+    """
+    for node in map(cluster.nodes.__getitem__, cluster.node_order):
+        is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL)
+        if node.is_off and not (node.jobs or node.flags & NodeFlag.POWER_UP or (is_out and power.mends_nodes)):
+            cluster = put_node(cluster, node.with_(flags=node.flags | NodeFlag.POWER_DOWN))
+    return cluster
 
 
 def _to_be_staged_anew(cluster: Cluster, job: Job) -> Cluster:

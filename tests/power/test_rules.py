@@ -18,6 +18,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.power import IS_OFF
 from flurm.core.records.reservations import Reservation
 from flurm.core.records.tables import put
+from flurm.core.restoring import restored
 from tests.core.site import configured
 from tests.core.world import ALICE, ROOT, asked, code
 from tests.power.site import SAVING, Cloud
@@ -357,3 +358,16 @@ def test_half_a_configuration_saves_no_power_and_says_so(missing):
 def test_exclusions_that_make_no_sense_are_refused(line):
     with pytest.raises(ConfigError, match=line.partition("=")[0]):
         configured(*SAVING, line)
+
+
+def test_nodes_that_were_off_in_a_backup_may_be_on_by_now_and_are_powered_down_once_more():
+    site = Cloud(KEPT, "SlurmctldParameters=idle_on_node_suspend")
+    site.comes("c1")
+    assert site.after(100) == ["/down c1"] and site.order("c3", "drain", reason="too dear")
+    job = site.place("c4")
+    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster, 0)))
+    assert site.after(30) == ["/up c4", "/down c2", "/down c1"]
+    site.comes("c4")
+    assert site.after(30) == [] and site.shown("c1", "c2", "c3") == "idle~ idle~ drain~"
+    site.end(job)
+    assert site.after(99) == []
