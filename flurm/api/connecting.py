@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import os
+import socket
 import time
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from flurm.api.errors import Error, Unreachable
 from flurm.client.any_release import AnyRelease
@@ -16,7 +17,7 @@ from flurm.config.nearby import CLIENT_CONF
 from protocol.constants import MessageType
 from protocol.schema import Record
 
-__all__ = ["Connection", "connected"]
+__all__ = ["Connection", "Whence", "connected"]
 
 KEPT_S = 5.0
 """So long a configuration counts before it is read again."""
@@ -52,6 +53,48 @@ class Connection(AnyRelease):
         if not isinstance(body := self.ask(msg_type, record, version=version), expected):
             raise Error(f"the controller has answered {msg_type.name} with something else")
         return body
+
+
+class Whence(NamedTuple):
+    """What a cluster is known by in another process, where another one may be the nearest, or have the same file."""
+
+    files: tuple[Path | None, ...]
+    """By which it may be found."""
+    name: str | None
+    ports: frozenset[int]
+    machine: str
+    """The only one that reaches it, where it is on the loopback."""
+
+    @classmethod
+    def of(cls, connection: Connection) -> Whence:
+        """That of the cluster which is asked."""
+        read = connection.config.source or connection.config.slurm_conf
+        files = (connection.file, *([Path(read).absolute()] if read and connection.file is None else ()))
+        is_local = all(host in ("localhost", "::1") or host.startswith("127.") for host, _ in connection.addresses)
+        ports = frozenset(port for _, port in connection.addresses)
+        return cls(files, connection.cluster, ports, socket.gethostname() if is_local else "")
+
+    def connected(self) -> Connection:
+        """To that cluster, in the name of who asks. Raises Unreachable."""
+        whys = []
+        for file in self.files:
+            try:
+                connection = connected(file)
+            except Unreachable as error:
+                whys.append(str(error))
+                continue
+            if self._is(found := Whence.of(connection)):
+                return connection
+            whys.append(f"{f'that of {file}' if file else 'the nearest one'} is {found}")
+        raise Unreachable(f"the job is of cluster {self}, which is not found here: {'; '.join(whys)}")
+
+    def _is(self, other: Whence) -> bool:
+        """Addresses do not tell: a host may have several names."""
+        machines = {self.machine, other.machine} - {""}
+        return self.name == other.name and bool(self.ports & other.ports) and len(machines) < 2
+
+    def __str__(self) -> str:
+        return f"{self.name} (port {min(self.ports)}{f' of {self.machine}' if self.machine else ''})"
 
 
 def _naming(file: Path, config: Config) -> dict[str, str]:

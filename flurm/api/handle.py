@@ -8,10 +8,11 @@ import math
 import signal as signals
 import time
 from collections.abc import Iterator
-from typing import Literal
+from typing import Any, Literal
 
 import msgspec
 
+from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
 from flurm.api.records import JobInfo, job_infos
 from flurm.client import federation, following, jobs, submitting
@@ -51,6 +52,15 @@ class Job:
 
     def __hash__(self) -> int:
         return hash(str(self))
+
+    def __getstate__(self) -> dict[str, Any]:
+        """Its number means it in one cluster only, whichever is the nearest where it is unpickled."""
+        asked = self._controller
+        return vars(self) | {"_controller": Whence.of(asked) if isinstance(asked, Connection) else asked}
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        asked = state["_controller"]
+        vars(self).update(state, _controller=asked.connected() if isinstance(asked, Whence) else asked)
 
     def info(self) -> JobInfo:
         """How it stands now. Of an array: a task that has begun, else one that waits, else the one that ended worst."""
