@@ -5,8 +5,10 @@
     3. leadership goes to one of them, and the one that led changes over last
     4. what the release's state machine can do comes into force when the last member can do it, never before
 
-Where a member fails, those that changed over go back to the release before, the last one first. What is done is said at
-each step. What the cluster is, is behind `Cluster`: this only decides what comes next.
+A member that was restarted runs what is installed there, and knows of no release before: so members may differ, and one
+that is where all are to go is left as it is. Where a member fails, those that changed over go back to the release
+before, the last one first. What is done is said at each step. What the cluster is, is behind `Cluster`: this only
+decides what comes next.
 """
 
 from __future__ import annotations
@@ -36,7 +38,7 @@ class Cluster(Protocol):
         """What `flurm cluster status --json` shows. Raises MemberFailed."""
 
     def run(self, member: str, what: str, where: str = "") -> str:
-        """Have a member `check` a release, `upgrade` to it or `rollback`. Raises MemberFailed."""
+        """Have a member `check` a release, `upgrade` to it, name that `before`, `rollback`. Raises MemberFailed."""
 
     def transfer(self, to: str) -> str:
         """Have a member lead. Raises MemberFailed."""
@@ -54,6 +56,8 @@ class Rolling:
     ) -> None:
         self._cluster, self._say, self._sleep, self._now_s = cluster, say, sleep, now_s
         self._done: list[str] = []
+        self._there: list[str] = []
+        """Those that need not change over."""
 
     def check(self, where: str) -> None:
         """Whether every member could go to the release. Raises RollingFailed."""
@@ -65,8 +69,13 @@ class Rolling:
         if len(set(found.values())) > 1:
             each = "; ".join(f"{name}: {said}" for name, said in found.items())
             raise RollingFailed(f"nothing was changed: this is not the same release everywhere: {each}")
+        version = next(iter(found.values())).rpartition(" (")[0]
+        self._leave_alone(status, version)
+        if len(self._there) == len(found):
+            raise RollingFailed(f"nothing was changed: release {version} runs already")
         for name, said in found.items():
-            self._say(f"{name} could go to release {said}")
+            if name not in self._there:
+                self._say(f"{name} could go to release {said}")
 
     def upgrade(self, where: str) -> None:
         """Go to a release on every member. Raises RollingFailed; then those that had changed over are back."""
@@ -76,7 +85,19 @@ class Rolling:
 
     def rollback(self) -> None:
         """Go back to the release before on every member. Raises RollingFailed; then it stopped where it failed."""
+        try:
+            status = self._cluster.status()
+            _check_all_answer(status)
+            before = {name: self._cluster.run(name, "before") for name in _names(status)}
+        except MemberFailed as error:
+            raise RollingFailed(f"nothing was changed: {error}") from error
+        self._leave_alone(status, _way_back({row["member"]: row["release"] for row in status["members"]}, before))
         self._through("rollback", "")
+
+    def _leave_alone(self, status: dict[str, Any], version: str) -> None:
+        self._there = [row["member"] for row in status["members"] if row["release"] == version]
+        for name in self._there:
+            self._say(f"{name} runs release {version} already")
 
     def _through(self, what: str, where: str) -> None:
         try:
@@ -91,18 +112,17 @@ class Rolling:
         """The member whose turn it is; leadership is moved away from it where it leads. None: all are done."""
         status = self._cluster.status()
         names, leader = _names(status), status["leader"]
-        left = [name for name in names if name not in self._done]
-        silent = [row["member"] for row in status["members"] if row["release"] == "?"]
-        if silent:
-            raise MemberFailed(f"{', '.join(silent)} does not answer")
+        over = self._done + self._there
+        left = [name for name in names if name not in over]
+        _check_all_answer(status)
         if not left:
             return None
         followers = [name for name in left if name != leader]
         if followers:
             return followers[0]
-        if self._done:
-            self._say(f"{leader} leads: leadership goes to {self._done[0]}")
-            self._say(self._cluster.transfer(self._done[0]))
+        if over:
+            self._say(f"{leader} leads: leadership goes to {over[0]}")
+            self._say(self._cluster.transfer(over[0]))
         return left[0]
 
     def _await_caught_up(self, member: str) -> None:
@@ -142,7 +162,34 @@ class Rolling:
                 stuck.append(member)
         if stuck:
             return f"{why}; not back on the release before: {', '.join(stuck)}: `flurm upgrade --rollback` there"
-        return f"{why}; all controllers that answer run the release before"
+        others = f" but {', '.join(self._there)}" if self._there else ""
+        return f"{why}; all controllers that answer{others} run the release before"
+
+
+def _way_back(runs: dict[str, str], before: dict[str, str]) -> str:
+    """The release that each member runs or can go back to. Raises RollingFailed."""
+    lacking = {
+        version: [name for name in runs if version not in (runs[name], before[name])]
+        for version in filter(None, before.values())
+    }
+    if not lacking:
+        raise RollingFailed(
+            "nothing was changed: no controller has a release before its own to go back to; a restart forgets it. "
+            "Install the release that is to run, and restart them one by one"
+        )
+    version = min(lacking, key=lambda each: len(lacking[each]))
+    if lacking[version]:
+        each = ", ".join(f"{name} (runs {runs[name]})" for name in lacking[version])
+        raise RollingFailed(
+            f"nothing was changed: {each} cannot go back to release {version}; a restart forgets the release before. "
+            f"Install {version} there and restart it, then give this command again"
+        )
+    return version
+
+
+def _check_all_answer(status: dict[str, Any]) -> None:
+    if silent := [row["member"] for row in status["members"] if row["release"] == "?"]:
+        raise MemberFailed(f"{', '.join(silent)} does not answer")
 
 
 def _names(status: dict[str, Any]) -> list[str]:

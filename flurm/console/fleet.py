@@ -24,7 +24,8 @@ WORK_S = 60.0
 
 
 class Order(msgspec.Struct, frozen=True):
-    """What a controller is asked for: `about`, or to `check`, `upgrade` to (`where`), or `rollback` its release."""
+    """What a controller is asked for: `about`, its release `before`, or to `check`, `upgrade` to (`where`), or
+    `rollback` its release."""
 
     what: str
     where: str = ""
@@ -91,7 +92,7 @@ class Fleet:
         return outcome
 
     def run(self, member: str, what: str, where: str = "") -> str:
-        """Have a controller `check` a release, `upgrade` to it, or `rollback` to the one before."""
+        """Have a controller `check` a release, `upgrade` to it, name the one `before`, or `rollback` to that."""
         return self.ask(member, Order(what, where)).said
 
     def serve(self, payload: bytes, answer: Callable[[bytes], None]) -> None:
@@ -109,6 +110,8 @@ class Fleet:
                     return Outcome(releases.check(order.where))
                 case "upgrade":
                     return Outcome(releases.upgrade(order.where))
+                case "before":
+                    return Outcome(releases.before)
                 case "rollback":
                     return Outcome(releases.rollback())
         except UpgradeFailed as error:

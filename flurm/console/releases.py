@@ -92,16 +92,26 @@ class Releases:
         return said
 
     def check(self, where: str) -> str:
-        """A release that this controller could go to: its version, and the digest of its manifest."""
+        """A release that this controller could go to, or runs: its version, and the digest of its manifest."""
         directory = self._directory(where)
-        self.plan(where)
+        try:
+            version = read(directory).version
+        except CodeError as error:
+            raise UpgradeFailed(str(error)) from error
+        if version != self.version:
+            self.plan(where)
         digest = hashlib.sha256((directory / MANIFEST).read_bytes()).hexdigest()[:12]
-        return f"{read(directory).version} ({digest})"
+        return f"{version} ({digest})"
 
     @property
     def version(self) -> str:
         """The release that runs."""
         return self._upgrader.current.version
+
+    @property
+    def before(self) -> str:
+        """The release that `rollback` leads to; empty where there is none."""
+        return next((each.version for each in self._upgrader.generations[1:]), "")
 
     def _plan_anew(self) -> None:
         """What was decided by other code may be decided otherwise now, though nothing in the cluster has changed."""

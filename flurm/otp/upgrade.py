@@ -221,7 +221,10 @@ class Upgrader:
 
     def _rollback(self) -> Generation:
         if len(self.generations) < 2:
-            raise UpgradeFailed(f"there is no release before {self.current.version} to go back to")
+            raise UpgradeFailed(
+                f"there is no release before {self.current.version} to go back to: a restart forgets it. Install the "
+                "release that is to run, and restart"
+            )
         former = self.generations[1]
         held = self._modules_with_processes()
         sources = {**self._imported_since(), **former.sources}

@@ -13,6 +13,7 @@ class Fake:
     def __init__(self, leader="c1", broken=None, slow=None, digests=None, newest=1):
         self.leader, self.broken, self.slow = leader, broken, slow
         self.releases = dict.fromkeys(("c1", "c2", "c3"), "1.0")
+        self.before = dict.fromkeys(self.releases, "")
         self.digests = digests or {}
         self.newest = newest
         self.silent = set()
@@ -34,9 +35,14 @@ class Fake:
     def run(self, member, what, where=""):
         if what == "check":
             return f"2.0 ({self.digests.get(member, 'aa')})"
+        if what == "before":
+            return self.before[member]
         self.did.append((what, member, self.leader))
         if member == self.broken and what == "upgrade":
             raise MemberFailed(f"{member}: code_change failed")
+        if what == "rollback" and not self.before[member]:
+            raise MemberFailed(f"{member}: there is no release before")
+        self.before[member] = self.releases[member] if what == "upgrade" else ""
         self.releases[member] = "2.0" if what == "upgrade" else "1.0"
         return f"release {self.releases[member]} runs"
 
@@ -105,3 +111,35 @@ def test_back_goes_the_same_way():
         ("rollback", "c1"), ("rollback", "c3"), ("rollback", "c2"),
     ]  # fmt: skip
     assert set(cluster.releases.values()) == {"1.0"}
+
+
+def upgraded_and_restarted(member, installed):
+    cluster = Fake()
+    rolling(cluster)[0].upgrade("2.0")
+    cluster.releases[member], cluster.before[member] = installed, ""
+    cluster.did.clear()
+    return cluster
+
+
+@pytest.mark.parametrize("member", ["c1", "c2", "c3"])
+def test_one_that_was_restarted_on_the_release_before_is_left_out_on_the_way_back(member):
+    cluster = upgraded_and_restarted(member, "1.0")
+    rolling(cluster)[0].rollback()
+    assert set(cluster.releases.values()) == {"1.0"}
+    assert all(who not in (member, leader) for _, who, leader in cluster.did)
+
+
+@pytest.mark.parametrize("member", ["c1", "c2"])
+def test_one_that_was_restarted_on_the_release_before_is_brought_up_to_the_others(member):
+    cluster = upgraded_and_restarted(member, "1.0")
+    rolling(cluster)[0].upgrade("2.0")
+    assert [(who, who == leader) for _, who, leader in cluster.did] == [(member, False)]
+    with pytest.raises(RollingFailed, match=r"release 2\.0 runs already"):
+        rolling(cluster)[0].upgrade("2.0")
+
+
+def test_none_goes_back_where_one_was_restarted_on_the_new_release():
+    cluster = upgraded_and_restarted("c3", "2.0")
+    with pytest.raises(RollingFailed, match=r"c3 \(runs 2.0\) cannot go back .* Install 1.0 there and restart it"):
+        rolling(cluster)[0].rollback()
+    assert cluster.did == []

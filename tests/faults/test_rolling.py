@@ -165,3 +165,16 @@ def test_controllers_are_restarted_one_by_one_on_a_newer_release_and_an_older_on
         )
         assert added.exit == 1 and f"c4 knows {OLDEST} to {NOW}: upgrade it first" in added.stderr
         assert cluster.command("squeue -h | head -1")
+
+
+@pytest.mark.timeout(400)
+def test_a_controller_that_was_restarted_since_an_upgrade_bars_neither_way(tmp_path):
+    newer = release(tmp_path / "9.0", "9.0", CHANGES)
+    with Controllers() as cluster:
+        cluster.await_leader()
+        for words in (str(newer), str(newer)):
+            assert upgrade(cluster, words).exit == 0
+            assert versions(cluster) == dict.fromkeys(cluster.members, "9.0")
+            restart(cluster, "c2")
+        assert upgrade(cluster, "--rollback").exit == 0
+        assert versions(cluster) == dict.fromkeys(cluster.members, flurm.__version__)
