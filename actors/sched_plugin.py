@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import importlib
 import sys
+import threading
 from collections.abc import Iterable, Mapping
 from importlib.metadata import entry_points
 from pkgutil import resolve_name
@@ -33,11 +34,14 @@ REMEMBERING = ("flurm.sched.", "flurm.core.places.", "flurm.core.policy.")
 """Packages of whose work a policy keeps something from one pass to the next."""
 
 log = structlog.get_logger(__name__)
+_invalidating = threading.Lock()
+"""Python raises KeyError where two threads do that at once."""
 
 
 def installed() -> dict[str, str]:
     """The policies of other packages, by name (entry point group `flurm.schedulers`)."""
-    importlib.invalidate_caches()  # one may have been installed since this process began
+    with _invalidating:
+        importlib.invalidate_caches()  # one may have been installed since this process began
     return {point.name: point.value for point in entry_points(group="flurm.schedulers")}
 
 
