@@ -22,6 +22,7 @@ from actors.net.introductions import Introductions
 from actors.net.lateness import Lateness
 from actors.net.listener import Listener
 from actors.net.members import Members
+from actors.net.odd_key import OddKey
 from actors.net.peers import Answer, Peers
 from flurm.config import Config, TlsFiles, tls_files
 from flurm.console import fleet
@@ -81,15 +82,16 @@ class Peering:
         system, published = self._system, self._system.env.published
         gate = Gate(self._config.member_name, self._listener, self.peers, published)
         others = Introductions(self.peers, published, lambda told: system.cast(CONSENSUS, told))
-        lateness = Lateness(published)
+        lateness, odd_key = Lateness(published), OddKey(system)
         gate.look()
-        helper("looks whether clients are served", lambda: self._watch(lateness, gate, others)).start()
+        helper("looks whether clients are served", lambda: self._watch(lateness, gate, others, odd_key)).start()
 
-    def _watch(self, lateness: Lateness, gate: Gate, others: Introductions) -> None:
+    def _watch(self, lateness: Lateness, gate: Gate, others: Introductions, odd_key: OddKey) -> None:
         while not self._closed.wait(WATCH_S if self._listener.is_open else OPEN_S):
             lateness.look()
             gate.look()
             others.look()
+            odd_key.look()
 
     def close(self) -> None:
         """Hang up."""

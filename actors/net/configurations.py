@@ -72,11 +72,16 @@ class Configurations:
 
     def with_other_keys(self, members: tuple[str, ...]) -> list[str]:
         """Those that sign with another key than this controller, as far as they say."""
-        own, found = self._keys(), []
+        own = self._keys()
+        return [name for name, key in self.keys_of(members).items() if key != own]
+
+    def keys_of(self, members: tuple[str, ...]) -> dict[str, bytes]:
+        """Of this controller and those that answer: what is the same where their keys are."""
+        found = {self._member: self._keys()}
         for name in members:
             with contextlib.suppress(PeerError):
-                if self._peers and name != self._member and self._peers.call(name, KEYS_CALL, b"", ASK_S) != own:
-                    found.append(name)
+                if self._peers and name != self._member:
+                    found[name] = self._peers.call(name, KEYS_CALL, b"", ASK_S)
         return found
 
     def _keys(self) -> bytes:

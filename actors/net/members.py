@@ -83,15 +83,15 @@ class Members:
         """Hand leadership over, and return who leads then. Raises Refused, OtpError."""
         return self._carry_out(Wish("transfer", to)).leader or "nobody"
 
-    def hand_over(self, patience_s: float) -> str | None:
-        """Where this controller leads, have the follower lead that has most of the log; returns who leads then.
+    def hand_over(self, patience_s: float, to: str | None = None) -> str | None:
+        """Where this controller leads, have another lead, else the one with most of the log; returns who does then.
 
         None where it does not lead, is the only one, or nobody took over: raises nothing, and is over in `patience_s`.
         """
         if self._published.leader != self._member or self._peers is None:
             return None
         try:
-            answer = self._system.call(CONSENSUS, TransferLeadership(), patience_s)
+            answer = self._system.call(CONSENSUS, TransferLeadership(to), patience_s)
         except OtpError as error:
             log.warning("leadership not handed over", reason=str(error))
             return None

@@ -9,6 +9,7 @@ from actors.environment import ControllerSystem
 from actors.net import members
 from actors.net.configurations import Configurations
 from actors.net.members import Members
+from actors.net.odd_key import outvoting
 from flurm.console.fleet import About, Fleet
 from flurm.console.refused import Refused
 from flurm.console.show import plain
@@ -61,11 +62,11 @@ class Consensus:
 
     def transfer_leadership(self, to: str | None = None) -> str:
         """Hand leadership over to a member, or to whoever has most of the log."""
-        return self._change(lambda: f"{self._members.transfer(to)} leads")
+        return self._change(lambda: self._leads(self._members.transfer(to)))
 
     def force_election(self) -> str:
         """Have this controller stand for election now, whoever leads."""
-        return self._change(lambda: f"{self._members.take_over()} leads")
+        return self._change(lambda: self._leads(self._members.take_over()))
 
     def add_member(self, name: str, address: str) -> str:
         """Take a controller in: it gets the log first, then it votes. `address` is host:port of its raft_port."""
@@ -82,6 +83,11 @@ class Consensus:
     @property
     def _fleet(self) -> Fleet:
         return Fleet(self._system)
+
+    def _leads(self, member: str) -> str:
+        voters = self._system.env.published.members.voters
+        majority = outvoting(member, Configurations(self._system.env).keys_of(voters), voters)
+        return f"{member} leads" + (f", and hands over again: {', '.join(majority)} have another key" * bool(majority))
 
     def _change(self, change: Callable[[], str]) -> str:
         try:

@@ -9,6 +9,8 @@ import pytest
 
 from actors.net import proposals
 from actors.net.forwarding import Forwarded, Forwarder, NobodyInCharge, TooLong
+from actors.net.members import Members
+from actors.net.odd_key import outvoting
 from actors.net.peers import FrameError
 from actors.published import Published
 from flurm.application import Application
@@ -124,15 +126,56 @@ def test_the_console_of_any_controller_drains_and_without_a_majority_says_so_at_
         assert any("waits for a majority" in str(finding) for finding in doctor.check(place))
 
 
-@thorough_only
-def test_a_controller_with_another_key_is_named_before_it_leads(tmp_path):
-    cluster, key = Three(tmp_path, raft_election_timeout=[1000, 2000]), tmp_path / "other.key"
+def with_an_odd_key(place):
+    """Three controllers, of which c3 has another key."""
+    cluster, key = Three(place, raft_election_timeout=[1000, 2000]), place / "other.key"
     key.touch(0o600)
     key.write_bytes(KEY[::-1])
-    path = cluster.controllers["c3"].config_path
-    path.write_text(path.read_text().replace("/munge.key", "/other.key"))
+    path = give_the_other_key(cluster, "c3")
     cluster.controllers["c3"] = Application(load(path), path)
-    with cluster:
+    return cluster
+
+
+def give_the_other_key(cluster, name):
+    path = cluster.controllers[name].config_path
+    path.write_text(path.read_text().replace("/munge.key", "/other.key"))
+    return path
+
+
+@thorough_only
+def test_a_controller_with_another_key_is_named_before_it_leads(tmp_path):
+    with with_an_odd_key(tmp_path) as cluster:
         status = namespace(cluster.controllers["c1"].system)["consensus"].cluster_status
         until(lambda: [each["configuration"] for each in status()["members"]] == ["same", "same", "OTHER KEY"])
         until(lambda: "the key of c3 is not this controller's" in status().get("warning", ""))
+
+
+@pytest.mark.parametrize(
+    ("keys", "majority"), [("xyy", "bc"), ("xxy", ""), ("xyz", ""), ("xy?", ""), ("xyyx", ""), ("xyzyy", "bde")]
+)
+def test_a_controller_yields_only_to_a_majority_that_has_one_key(keys, majority):
+    voters = "abcde"[: len(keys)]
+    known = {name: key.encode() for name, key in zip(voters, keys, strict=True) if key != "?"}
+    assert outvoting("a", known, voters) == list(majority)
+
+
+@thorough_only
+def test_a_controller_with_another_key_hands_over_also_while_one_of_the_majority_is_dead(tmp_path):
+    with with_an_odd_key(tmp_path) as cluster:
+        odd = cluster.controllers["c3"].system
+        assert "hands over again" in namespace(odd)["consensus"].transfer_leadership("c3")
+        until(lambda: cluster.leader("c3") in ("c1", "c2"))
+        cluster.controllers.pop("c1").stop()
+        until(lambda: cluster.leader("c3") == "c2", 20)
+        term = cluster.term("c3")
+        Members(odd).transfer("c3")
+        until(lambda: cluster.leader("c3") == "c2" and cluster.term("c3") > term, 20)
+        assert cluster.client("c2").submit("true", priority=0)
+
+
+@thorough_only
+def test_a_key_that_is_changed_one_by_one_counts_when_the_majority_has_it(tmp_path):
+    with with_an_odd_key(tmp_path) as cluster:
+        give_the_other_key(cluster, "c2")
+        cluster.restart("c2")
+        until(lambda: cluster.leader("c1") in ("c2", "c3"), 20)
