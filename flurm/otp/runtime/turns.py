@@ -131,10 +131,17 @@ class Turns:
         while True:
             while self._runner is me and self._take_turns(me):
                 pass
-            if self._due:
-                self._wake()  # the bell that was for its successor may have been answered here
+            self._pass_on()
             if not self._stand_by(me):
                 return
+
+    def _pass_on(self) -> None:
+        """A runner that was relieved may have answered the bell that was for its successor, and nobody rings twice."""
+        runner = self._runner
+        if runner is not None and runner.waits and not runner.wants_bell:
+            self._bell.ring()
+        elif self._due:
+            self._wake()
 
     def _take_turns(self, me: _Runner) -> bool:
         """Some turns, then a look at the files; False at the end of all."""
