@@ -10,7 +10,7 @@
 used: daemons and commands pass through here too.
 """
 
-__version__ = "0.1.0"
+__version__ = "0.2.0.dev0"
 
 TYPE_CHECKING = False  # importing `typing` takes longer than all else here
 if TYPE_CHECKING:
