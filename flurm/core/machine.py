@@ -54,6 +54,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
   (`flurm.core.nodes.registration`);
 - several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
+- a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);

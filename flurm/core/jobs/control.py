@@ -361,7 +361,7 @@ def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
 
 
 def requeue(cluster: Cluster, command: RequeueJob) -> Outcome:
-    """Put a job back in the queue, held where asked for."""
+    """Put a job back in the queue, held where asked for; also by its own trap of SIGTERM, or by an epilog."""
     return on_target(cluster, command.target, lambda c, job: _requeue_one(c, job, command))
 
 
@@ -372,7 +372,7 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.BATCH_ONLY if job.is_awaited else Refusal.DISABLED)
     if command.incomplete and job.state.is_finished:
         return Outcome(cluster)
-    if job.flags & JobFlag.COMPLETING:
+    if job.is_completing and (cluster.machine_version < 2 or command.launch_failed):
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)

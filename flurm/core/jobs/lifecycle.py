@@ -142,7 +142,7 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
         return rejected(cluster, Refusal.ALREADY_DONE)  # of a run that the node has lost; it need not ask again
     if job.state.is_finished or job.flags & JobFlag.COMPLETING:
         if job.flags & JobFlag.COMPLETING and job.state in _ENDED_FROM_OUTSIDE and not job.exit_status:
-            cluster = put(cluster, job.with_(exit_status=command.exit_status)).with_(jobs_changed_s=command.now_s)
+            cluster = _ended_late(cluster, job.with_(exit_status=command.exit_status), command.now_s)
         elif job.is_completing and cluster.touched is not None:
             cluster = put(cluster, job)  # the history wants to know what the script has used
         return rejected(cluster, Refusal.ALREADY_DONE)
@@ -169,16 +169,30 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
     return finish(cluster, job, "fail", command.now_s, reason=Reason.NON_ZERO_EXIT_CODE)
 
 
+def _ended_late(cluster: Cluster, job: Job, now_s: int) -> Cluster:
+    """Note the status of a script that has outlived its job. One whose time was up may ask for another run by it."""
+    cluster = put(cluster, job).with_(jobs_changed_s=now_s)
+    again = _as_its_code_says(cluster, job) if job.state is JobState.TIMEOUT and cluster.machine_version >= 2 else None
+    if again is None:
+        return cluster
+    return waiting_anew(cluster, again, now_s, hold=again is not job, delay=True, is_news=False)
+
+
 def _requeued_for_its_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | None:
-    """A job with an exit code of RequeueExit begins anew, one of RequeueExitHold once its user has released it."""
-    settings = cluster.settings
+    if (again := _as_its_code_says(cluster, job)) is None:
+        return None
+    return requeue(cluster, again, now_s, hold=again is not job, is_news=False)
+
+
+def _as_its_code_says(cluster: Cluster, job: Job) -> Job | None:
+    """The job itself where its exit code has it begin anew (RequeueExit), one marked SPECIAL_EXIT where its user is to
+    release it first (RequeueExitHold)."""
     if not job.may_begin_anew or not os.WIFEXITED(job.exit_status & 0xFFFF):
         return None
     code = exit_parts(job.exit_status)[0]
-    if code in settings.requeue_exit_hold:
-        job = job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
-        return requeue(cluster, job, now_s, hold=True, is_news=False)
-    return requeue(cluster, job, now_s) if code in settings.requeue_exit else None
+    if code in cluster.settings.requeue_exit_hold:
+        return job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
+    return job if code in cluster.settings.requeue_exit else None
 
 
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
@@ -256,9 +270,10 @@ def requeue_ended(cluster: Cluster, job: Job, now_s: int, *, hold: bool) -> Outc
     return Outcome(cluster, effects=(ScheduleSoon(),))
 
 
-def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool) -> Cluster:
+def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: bool, is_news: bool = True) -> Cluster:
     """The same without a word to anybody."""
     again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
+    again = again if is_news else again.with_(requeue_held=False)
     again = again if job.is_completing else again.with_(allocation=None)
     return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
 
