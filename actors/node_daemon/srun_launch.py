@@ -21,7 +21,7 @@ from flurm.node.cpu_bind import CpuBindError
 from flurm.node.programs import prolog_environment
 from flurm.node.spank import wishes
 from protocol.auth import CredentialError, MalformedCredential
-from protocol.constants import MessageType
+from protocol.constants import LaunchFlag, MessageType
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.errors import DecodeError
@@ -146,6 +146,8 @@ def _check_wishes(record: LaunchTasks) -> None:
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmix or pmi2")
     if mpi == "pmix" and sum(map(len, record.het_job_tids or ())) > record.ntasks:
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no PMIx across parts: use --mpi=pmi2 or none")
+    if record.flags & LaunchFlag.WAIT_FOR_CHILDREN:
+        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no --wait-for-children: let the task wait for them")
 
 
 def host_of(exchange: Exchange, system: NodeSystem) -> str:

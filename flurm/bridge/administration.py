@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+from flurm.bridge import unbuilt
 from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
@@ -50,6 +51,7 @@ from protocol.constants import (
 )
 from protocol.dbd_constants import UpdateType
 from protocol.field_constants import RebootFlag
+from protocol.versions import Version
 
 __all__ = [
     "create_nodes",
@@ -90,6 +92,8 @@ def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
     """REQUEST_UPDATE_NODE: scontrol update nodename."""
     if not (names := without_sets(record.node_names, context)):
         return Rejected(Refusal.INVALID_NODE_NAME)
+    if refusal := unbuilt.refusal(record, context.cluster.settings):
+        return refusal
     state: str | None = None
     if record.node_state != NO_VAL:
         state = _NODE_ORDERS.get(record.node_state)  # type: ignore[call-overload]
@@ -121,7 +125,7 @@ def _lack(gres: str, names: str, context: Context) -> str | None:
 
 def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
     """REQUEST_REBOOT_NODES: scontrol reboot [ASAP] [nextstate=] [reason=] NODES."""
-    return for_jobs(
+    return unbuilt.refusal(record, context.cluster.settings) or for_jobs(
         RebootNodes(
             now_s=context.now_s,
             user_id=context.uid,
@@ -201,6 +205,8 @@ def delete_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
 
 def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
     """REQUEST_CREATE_PARTITION: scontrol create partitionname."""
+    if refusal := _refusal_of_partition(record, context):
+        return refusal
     partition = Partition(name=record.name or "").with_(**_partition_changes(record, context))
     if record.state_up != NO_VAL16:
         partition = partition.with_(state=PartitionState(record.state_up))
@@ -210,6 +216,8 @@ def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
 
 def update_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
     """REQUEST_UPDATE_PARTITION: scontrol update partitionname."""
+    if refusal := _refusal_of_partition(record, context):
+        return refusal
     command = UpdatePartition(
         now_s=context.now_s,
         user_id=context.uid,
@@ -262,6 +270,16 @@ _PARTITION_FLAGS = {
 }
 
 
+_JOB_DEFAULT = re.compile(r"def(cpu|mem)pergpu=([0-9]{1,9})")
+
+
+def _refusal_of_partition(record: wire.PartitionUpdate, context: Context) -> Rejected | None:
+    defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
+    if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
+        return Rejected(Refusal.INVALID_JOB_DEFAULTS)
+    return unbuilt.refusal(record, context.cluster.settings)
+
+
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
     """The Partition fields that the request gives a value for."""
     changes: dict[str, object] = {}
@@ -288,12 +306,22 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
         changes["preempt_mode"] = ",".join(_preemption(record.preempt_mode)) or "OFF"
     if record.max_share != NO_VAL16:
         changes |= _sharing(record.max_share)
+    elif _gives_up_whole_nodes(record, context):
+        changes |= _sharing(1)
     if record.job_defaults_str is not None:
-        given = dict(re.findall(r"def(cpu|mem)pergpu=([0-9]{1,9})", record.job_defaults_str.lower()))
+        given = dict(_JOB_DEFAULT.findall(record.job_defaults_str.lower()))
         changes |= {"cpus_per_gpu": int(given.get("cpu", 0)), "memory_per_gpu_mib": int(given.get("mem", 0))}
     changes |= _partition_memory("default", record.def_mem_per_cpu)
     changes |= _partition_memory("max", record.max_mem_per_cpu)
     return changes
+
+
+def _gives_up_whole_nodes(record: wire.PartitionUpdate, context: Context) -> bool:
+    """Exclusive=NO and USER, which scontrol 26.05 sends as two flags, take the place of Exclusive=NODE."""
+    known = context.cluster.partitions.get(record.name or "")
+    of_users = record.flags & (PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXC_USER_CLR)
+    is_said = context.version >= Version.V26_05 and of_users and record.flags & PartitionFlag.EXC_TOPO_CLR
+    return bool(is_said and known and known.over_subscribe.upper() == "EXCLUSIVE")
 
 
 def _partition_nodes(text: str, context: Context) -> dict[str, object]:
@@ -305,8 +333,8 @@ def _partition_nodes(text: str, context: Context) -> dict[str, object]:
 
 
 def _preemption(value: int) -> list[str]:
-    """The words of a preemption mode; bits that mean nothing are left out."""
-    return [mode.name for mode in PreemptMode if mode.name and value & mode]
+    """The words of a preemption mode; left out are bits that mean nothing, and GANG, which is the cluster's."""
+    return [mode.name for mode in PreemptMode if mode.name and value & mode and mode is not PreemptMode.GANG]
 
 
 def _sharing(value: int) -> dict[str, object]:

@@ -154,7 +154,8 @@ def test_where_an_srun_hears_of_its_step_is_where_it_asked_from():
 def test_what_a_step_cannot_have_is_refused(fields, refusal):
     cluster, job_id = a_job_of_two_nodes()
     cluster, reply = asked(plain(**fields), cluster, job_id)
-    assert (reply, len(cluster.steps)) == (Rejected(refusal), 0)
+    assert (reply.code, len(cluster.steps)) == (refusal, 0)
+    assert (refusal is Refusal.NOT_SUPPORTED) == ("FLURM does not support" in (reply.text or ""))
 
 
 def test_there_are_no_steps_while_a_controller_of_an_older_release_may_lead():

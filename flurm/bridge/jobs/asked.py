@@ -6,10 +6,12 @@ than people bring. Numbers, which cost nothing, are the core's to judge.
 
 from __future__ import annotations
 
+import re
 from operator import attrgetter, gt
 
 import msgspec
 
+from flurm.bridge import unbuilt
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, given
 from flurm.core.effects import Rejected
@@ -48,6 +50,7 @@ _NAMES = tuple(
 _TEXTS, _MOST = attrgetter(*_NAMES), tuple(LONGEST.get(name, LINE) for name in _NAMES)
 _LEAST = min(_MOST)
 """Where all texts together are no longer, none is too long."""
+_OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 
 
 def asked(record: JobDescription, context: Context) -> Changes | Rejected:
@@ -55,7 +58,7 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
     if is_too_long(record):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     fields = given(record)
-    refusal = _fold_nodes(fields)
+    refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields)
     if refusal is not None:
         return refusal
     if fields.get("features") and not is_expression(str(fields["features"])):
@@ -66,6 +69,8 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.INVALID_LICENSES)
     if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
         return Rejected(code)
+    if record.tres_per_task and not all(map(_OF_A_TASK.match, record.tres_per_task.split(","))):
+        return Rejected(Refusal.INVALID_TRES, "--tres-per-task takes cpu and gres/NAME; licenses go by --licenses")
     bound_wait_for_switches(fields, context.config.max_switch_wait)
     return fields
 

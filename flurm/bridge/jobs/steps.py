@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
+from flurm.bridge import unbuilt
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.asked import PATH
@@ -48,6 +49,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
     if refusal is not None:
         return Rejected(refusal)
+    if option := _unbuilt_option(record, job):
+        return unbuilt.refused(option)
     spec = _spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive(spec, job)
@@ -130,15 +133,16 @@ def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Re
         return Refusal.PATHNAME_TOO_LONG
     if any(len(text) > _SHOWN for text in _of_gres(record).values()):
         return Refusal.INVALID_GRES
-    asks_for_more = (
-        (record.step_id.step_id != NO_VAL and not job.parts)
-        or record.step_id.step_het_comp not in (0, NO_VAL)
-        or record.container_id
-        or (record.step_het_grps and not job.parts)
-        or record.resv_port_cnt != NO_VAL16
-        or record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC)
-    )
-    return Refusal.NOT_SUPPORTED if asks_for_more else None
+    return Refusal.NOT_SUPPORTED if record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC) else None
+
+
+def _unbuilt_option(record: wire.StepCreateRequest, job: Job) -> str | None:
+    is_a_part = record.step_id.step_id != NO_VAL or record.step_het_grps
+    if (is_a_part and not job.parts) or record.step_id.step_het_comp not in (0, NO_VAL):
+        return "`srun a : b` in a job of one part: use --multi-prog, or give the job such parts"
+    if record.container_id:
+        return "--container-id"
+    return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None
 
 
 def _of_gres(record: wire.StepCreateRequest) -> dict[str, Any]:

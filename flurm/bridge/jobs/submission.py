@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge import releases, users
+from flurm.bridge import releases, unbuilt, users
 from flurm.bridge.buffers import directives
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
@@ -49,7 +49,8 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
     if isinstance(request, Rejected):
         return request
     if not record.script:
-        return Rejected(Refusal.JOB_SCRIPT_MISSING)
+        is_external = record.bitflags & JobFlag.EXTERNAL_JOB
+        return unbuilt.refused("--external") if is_external else Rejected(Refusal.JOB_SCRIPT_MISSING)
     array = parse_array(record.array_inx, context.cluster.settings.max_array_size) if record.array_inx else None
     if record.array_inx and array is None:
         return Rejected(Refusal.INVALID_ARRAY)
@@ -117,6 +118,8 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     owner = owner_of(record, context)
     if isinstance(owner, Rejected):
         return owner
+    if record.reboot == 1 and not is_operator(context.cluster, context.uid):
+        return Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
     fields = asked(record, context)
     if isinstance(fields, Rejected):
         return fields
@@ -125,10 +128,6 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         return Rejected(Refusal.INVALID_NICE)
     if record.partition == "":
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
-    if fields.get("reboot"):
-        if not is_operator(context.cluster, context.uid):
-            return Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
-        return Rejected(Refusal.NOT_SUPPORTED)
     refusal = keep_open_partitions(fields, context, owner.uid)
     refusal = refusal or refusal_by_groups(fields.get("reservation"), owner.uid, context.cluster)
     if refusal is not None:
