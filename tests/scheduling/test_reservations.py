@@ -202,3 +202,20 @@ def test_an_end_in_the_past_is_refused_and_ends_no_job():
     )
     site.wait(60)
     assert site.states(job) == "RUNNING"
+
+
+@pytest.mark.parametrize("count", [1, 2, 4])
+def test_a_new_one_has_the_nodes_that_it_names_whatever_their_count_says(count):
+    site = Site(nodes=4)
+    site.reserve(nodes="n[2-4]", node_count=count)
+    assert site.cluster.reservations["r"].nodes == ("n2", "n3", "n4")
+
+
+def test_a_count_beside_named_nodes_does_not_hide_their_jobs():
+    site = Site(nodes=4)
+    site.run(required_nodes="n2")
+    assert site.reserve(nodes="n[2-3]", node_count=2).code is Refusal.NODES_BUSY
+    site.reserve(nodes="n1")
+    assert site.do(c.Reserve(0, "r", Wish(nodes="n[2-3]", node_count=2), now_s=site.now_s)).code is Refusal.NODES_BUSY
+    site.do(c.Reserve(0, "r", Wish(nodes="n[3-4]", node_count=1), now_s=site.now_s))
+    assert site.cluster.reservations["r"].nodes == ("n3",)

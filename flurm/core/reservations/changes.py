@@ -159,6 +159,10 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
         raise _Refused(Refusal.INVALID_NODE_NAME, _REPLACED)
     if new.has("PART_NODES") and new.partition is None:
         raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
+    if wish.nodes and wish.node_count and not (wish.core_counts or new.core_counts or new.gres):
+        new = _with_resources(cluster, new, was, wish.with_(nodes=None, node_count=None), now_s)
+        if not was.end_s:  # as in Slurm, a new one has the nodes that it names; one that is changed, then the count
+            return new
     new = new.with_(node_count=wish.node_count or new.node_count, core_counts=wish.core_counts or new.core_counts)
     if wish.is_per_node and wish.core_counts:
         new = new.with_(node_count=new.node_count or 1, core_counts=(wish.core_counts[0] * (new.node_count or 1),))
