@@ -57,3 +57,10 @@ def test_with_no_kill_a_job_outlives_any_node_but_that_of_its_script(lost, state
     job = Job(kill_on_node_fail=False)
     job.do(c.NodesMissing(now_s=job.now_s, names=(lost,), down=True))
     assert (job.state(job.id), job.node(lost).jobs, job.node(lost).lost) == (state, (), (job.id,))
+
+
+def test_a_step_ends_with_a_node_that_its_job_outlives_unless_it_has_no_kill_too():
+    job = Job(kill_on_node_fail=False)
+    plain, _ = (job.step(nodes=2, tasks=2, overlap=True, outlives_nodes=flag) for flag in (False, True))
+    job.do(c.NodesMissing(now_s=job.now_s, names=("n2",), down=True))
+    assert [each.step_id for each in job.effects if isinstance(each, SignalJob)] == [plain.id]

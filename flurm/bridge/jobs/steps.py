@@ -177,6 +177,7 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         distribution=record.task_dist,
         plane_size=_given(record.plane_size, 0),
         immediate=bool(record.immediate),
+        outlives_nodes=bool(flags & StepFlag.NO_KILL),
         time_limit_min=_limit(record.time_limit),
         network=_shown(record.network),
         container=_shown(record.container),

@@ -5,7 +5,7 @@ A node that a job has left is treated as one that has lost it: it is told to end
 until it has said that it is clean.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 
 from flurm.core.commands import StepEnded
 from flurm.core.effects import Effect, TerminateJob
@@ -17,7 +17,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.occupancy import vacate
-from flurm.core.records.steps import NO_STEPS
+from flurm.core.records.steps import NO_STEPS, Step
 from flurm.core.records.tables import put
 
 __all__ = ["SIZES", "give_back", "is_asked_for", "leave", "outlives", "to_give_back"]
@@ -55,14 +55,23 @@ def outlives(cluster: Cluster, job: Job, node: str) -> bool:
 
 def give_back(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
     """Leave nodes; steps that have tasks there are killed everywhere."""
-    running = cluster.steps.get(job.id, NO_STEPS).running
-    hit = (step for step in running if any(share.node in names for share in step.shares))
-    kills = tuple(effect for step in hit for effect in steps.signalled(job.id, step, steps.SIGKILL))
-    left = leave(cluster, job, names, now_s)
-    return left._replace(effects=(*kills, *left.effects))
+    return _killing(cluster.steps.get(job.id, NO_STEPS).running, cluster, job, names, now_s)
 
 
 def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
+    """The same for nodes that have failed, which a step may outlive as its job does."""
+    running = cluster.steps.get(job.id, NO_STEPS).running
+    return _killing((step for step in running if not step.spec.outlives_nodes), cluster, job, names, now_s)
+
+
+def _killing(running: Iterable[Step], cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
+    hit = (step for step in running if any(share.node in names for share in step.shares))
+    kills = tuple(effect for step in hit for effect in steps.signalled(job.id, step, steps.SIGKILL))
+    left = _without(cluster, job, names, now_s)
+    return left._replace(effects=(*kills, *left.effects))
+
+
+def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
     """The job without these nodes, on which its steps count as over."""
     assert job.allocation is not None
     nodes = [cluster.nodes[name] for name in sorted(names)]

@@ -64,6 +64,8 @@ class StepSpec(Record, frozen=True):
     plane_size: int = 0
     immediate: bool = False
     """It does not wait."""
+    outlives_nodes: bool = False
+    """Its other tasks go on when one of its nodes fails, if its job does (--no-kill)."""
     time_limit_min: int | None = None
     """Minutes from its start; None: as long as its job."""
     network: str | None = None
