@@ -10,6 +10,7 @@ from flurm.bridge import users
 from flurm.bridge.nodes import gres
 from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
+from flurm.core.places.wanted import tasks_follow_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -21,7 +22,7 @@ from protocol.credential import NodeCores, credential_body
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = ["credential_of", "sluid_of", "step_credential"]
+__all__ = ["credential_of", "sluid_of", "step_credential", "task_count"]
 
 _A_YEAR_S = 365 * 24 * 3600
 
@@ -83,7 +84,7 @@ def _body(
         step_nodes=step_nodes,
         cores=cores,
         ctime_s=now_s,
-        ntasks=spec.num_tasks or 0,
+        ntasks=task_count(job),
         account=spec.account,
         partition=job.partition,
         start_time_s=job.start_s,
@@ -108,6 +109,12 @@ def _body(
     elif spec.exclusive is not None:
         body.job_oversubscribe = spec.exclusive
     return body
+
+
+def task_count(job: Job) -> int:
+    """How many tasks a job has on the nodes that it has got; 0 where it has not said."""
+    spec = job.spec
+    return len(job.node_names) * (spec.ntasks_per_node or 0) if tasks_follow_nodes(spec) else spec.num_tasks or 0
 
 
 def sluid_of(job: Job | None, version: int) -> int:

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from flurm.bridge import releases, users
 from flurm.bridge.nodes import gres
-from flurm.bridge.nodes.credentials import credential_of, sluid_of
+from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
 from flurm.bridge.readable import as_given
@@ -115,7 +115,7 @@ def batch_launch(
         partition=job.partition,
         alias_list=aliases(cluster, job),
         het_job_id=job.parts[0] if job.parts else 0,
-        ntasks=spec.num_tasks or 0,
+        ntasks=task_count(job),
         pn_min_memory=memory,
         job_mem=memory,
         open_mode=spec.open_mode,
@@ -221,7 +221,7 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     items = [_text(item) for item in data.split(b"\0") if item]
     if job.buffer is not None:
         items = list({item.partition("=")[0]: item for item in (*items, *job.buffer.variables)}.values())
-    items = [_as_it_is_now(item, job.spec) if item.startswith(_OF_SIZES) else item for item in items]
+    items = [_as_it_is_now(item, job) if item.startswith(_OF_SIZES) else item for item in items]
     if job.array is not None:
         items += [
             f"SLURM_ARRAY_TASK_COUNT={job.array.count}",
@@ -238,19 +238,19 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
     if (job.spec.ntasks_per_node or job.parts) and job.spec.num_tasks and "SLURM_NTASKS" not in given:
-        items += [f"SLURM_NTASKS={job.spec.num_tasks}", f"SLURM_NPROCS={job.spec.num_tasks}"]
+        items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
 
 
-def _as_it_is_now(item: str, spec: JobSpec) -> str:
+def _as_it_is_now(item: str, job: Job) -> str:
     """sbatch has written down what was asked then, or by the job in which it ran; srun goes by it."""
     name, _, value = item.partition("=")
-    cpus = spec.cpus_per_task or 1
+    cpus = job.spec.cpus_per_task or 1
     now = {
         "SLURM_CPUS_PER_TASK": cpus,
-        "SLURM_NTASKS_PER_NODE": spec.ntasks_per_node,
+        "SLURM_NTASKS_PER_NODE": job.spec.ntasks_per_node,
         "SLURM_TRES_PER_TASK": with_cpus_of_a_task(value, cpus),
-    }.get(name, spec.num_tasks)
+    }.get(name, task_count(job))
     return f"{name}={now or value}"
 
 
@@ -264,7 +264,7 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
             "JOB_NAME": part.script.name, "JOB_NODELIST": fold(part.node_names), "JOB_NUM_NODES": len(cpus),
             "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
-            "TASKS_PER_NODE": compress_counts(tasks_per_node(spec.num_tasks or 0, spec.cpus_per_task or 1, cpus)),
+            "TASKS_PER_NODE": compress_counts(tasks_per_node(task_count(part), spec.cpus_per_task or 1, cpus)),
         }  # fmt: skip
         yield from (f"SLURM_{key}_HET_GROUP_{job.parts.index(part.id)}={value}" for key, value in told.items() if value)
 

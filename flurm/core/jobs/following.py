@@ -18,7 +18,9 @@ _CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 
 def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     """`spec` is `was` with the `named` fields changed."""
-    if "num_tasks" not in named and was.num_tasks and was.num_tasks == _tasks_of_nodes(was):
+    has_followed = was.num_tasks and was.num_tasks == _tasks_of_nodes(was)
+    is_decided = "ntasks_per_node" in named and (not was.num_tasks or spec.max_nodes == spec.min_nodes)
+    if "num_tasks" not in named and (has_followed or is_decided):
         spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
     if (spec.num_tasks, spec.cpus_per_task) != (was.num_tasks, was.cpus_per_task):
         spec = _with_cpus(was, spec, named)

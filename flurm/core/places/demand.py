@@ -11,7 +11,7 @@ from flurm.core.places import features, names, oversubscription
 from flurm.core.places.asks import Ask, asks_of
 from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
-from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted
+from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted, tasks_follow_nodes
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
@@ -192,7 +192,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     target = max(min_nodes, wanted.max_nodes or 0)
     if wanted.spreads is not None:
         target = max(min_nodes, min(tasks or 1, max_nodes)) if wanted.spreads else min_nodes
-    if tasks and target > min_nodes:
+    if tasks and target > min_nodes and not tasks_follow_nodes(wanted):
         target = max(min_nodes, min(target, tasks))
     required = names.node_mask(cluster, wanted.required_nodes) if wanted.required_nodes else 0
     threads = min(wanted.threads_per_core or UNLIMITED, UNLIMITED)

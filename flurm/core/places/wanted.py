@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 from flurm.core.records.jobs import JobSpec
 
-__all__ = ["Wanted", "wanted_of"]
+__all__ = ["Wanted", "tasks_follow_nodes", "wanted_of"]
 
-ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x80000
+ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, NTASKS_SET, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x4000, 0x80000
 """Of `JobSpec.bit_flags`."""
 
 
@@ -62,3 +62,13 @@ _FIELDS = attrgetter(*Wanted._fields)
 def wanted_of(spec: JobSpec) -> Wanted:
     """What the job wants."""
     return Wanted._make(_FIELDS(spec))
+
+
+def tasks_follow_nodes(wanted: Wanted | JobSpec) -> bool:
+    """Whether its number of tasks is only that of its fewest nodes (`-N 1-4 --ntasks-per-node=2`), and grows with them.
+
+    srun sends that number as if it had been typed; but beside one that has, no command leaves more nodes than tasks.
+    """
+    tasks, most = wanted.num_tasks, wanted.max_nodes or 0
+    is_of_fewest = most > wanted.min_nodes and tasks == wanted.min_nodes * (wanted.ntasks_per_node or 0)
+    return is_of_fewest and ((tasks or 0) < most or not wanted.bit_flags & NTASKS_SET)
