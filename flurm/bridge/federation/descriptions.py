@@ -60,6 +60,8 @@ def changes_of(job: Job, names: Collection[str], version: int) -> JobDescription
             setattr(record, field.asked, int(value) + field.offset)
         elif value is not None or getattr(record, field.asked) is None:
             setattr(record, field.asked, value or "")
+    if "node_counts" in names:
+        record.job_size_str = ",".join(map(str, spec.node_counts)) or None
     if "partitions" in names:
         record.partition = ",".join(spec.partitions)
     if any(name in names and getattr(spec, name) is not None for name in _MEMORY):

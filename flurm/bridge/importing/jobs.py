@@ -13,6 +13,7 @@ from collections.abc import Callable
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.jobs.fields import split, told
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, REQUEUED_HELD, TOO_MANY_LAUNCHES_HELD
+from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import NO_PAUSE, ArrayTask, Job, JobSpec, Pause, Script
@@ -94,6 +95,7 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     return {
         "min_nodes": _number(asked.get("node")) or max(info.num_nodes, 1),
         "max_nodes": _given(info.max_nodes, (0, NO_VAL)) if waits else None,
+        "node_counts": tuple(bits_of(info.job_size_str.mask)) if waits and info.job_size_str else (),
         "min_cpus": _number(asked.get("cpu")) or max(info.num_cpus, 1),
         "num_tasks": tasks,
         "cpus_per_task": cpus_per_task,

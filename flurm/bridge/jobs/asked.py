@@ -16,9 +16,11 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, given
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
+from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places import asks
 from flurm.core.places.features import is_expression
 from flurm.core.places.licenses import are_valid, configured
+from flurm.core.records.bits import bits_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
 from protocol.hostlist import HostlistError, expand, fold_sorted
@@ -50,6 +52,7 @@ _NAMES = tuple(
 _TEXTS, _MOST = attrgetter(*_NAMES), tuple(LONGEST.get(name, LINE) for name in _NAMES)
 _LEAST = min(_MOST)
 """Where all texts together are no longer, none is too long."""
+_MOST_NODES, _MOST_COUNTS = 65_536, 1024
 _OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 
 
@@ -59,6 +62,8 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     fields = given(record)
     refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields)
+    if refusal is None and record.job_size_str:
+        refusal = _add_node_counts(fields, record.job_size_str)
     if refusal is not None:
         return refusal
     if fields.get("features") and not is_expression(str(fields["features"])):
@@ -113,6 +118,18 @@ def _fold_nodes(fields: Changes) -> Rejected | None:
             return Rejected(Refusal.INVALID_NODE_NAME)
         seen.update(names)
         fields[field] = fold_sorted(set(names))
+    return None
+
+
+def _add_node_counts(fields: Changes, text: str) -> Rejected | None:
+    """`-N 1,2,4`. As slurmctld does, go by the range alone where the command has cut that down to the job's tasks."""
+    mask = parse_tasks(text, _MOST_NODES + 1)
+    if mask is None or mask.bit_count() > _MOST_COUNTS:
+        return Rejected(
+            Refusal.INVALID_NODE_COUNT, f"--nodes lists at most {_MOST_COUNTS} numbers, up to {_MOST_NODES}"
+        )
+    if mask.bit_length() - 1 == fields.get("max_nodes"):
+        fields["node_counts"] = tuple(bits_of(mask))
     return None
 
 

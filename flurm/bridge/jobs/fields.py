@@ -167,6 +167,7 @@ ELSEWHERE = {
     "memory_is_default": "follows from what is not asked",
     "memory_per_cpu_mib": "one number on the wire for both kinds of memory",
     "memory_per_node_mib": "one number on the wire for both kinds of memory",
+    "node_counts": "a list, of which clients are shown a bitmap",
     "notice_port": "where an allocation's end is told",
     "origin_cluster": "where an allocation is answered",
     "partitions": "a list; of a job that runs, one is shown",

@@ -183,6 +183,8 @@ def _form_of(
         info.start_protocol_ver = spec.protocol_version or version
         info.cronspec = spec.cronspec
         info.has_accrue_time = True
+        if counts := spec.node_counts:
+            info.job_size_str = Bits(counts[-1] + 1, sum(1 << count for count in counts))
         info.req_node_inx = _node_request(cluster, spec.required_nodes)
         info.exc_node_inx = _node_request(cluster, spec.excluded_nodes)
         _show_request(info, cluster, job, partition, alike.sizes)

@@ -18,6 +18,8 @@ _CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 
 def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     """`spec` is `was` with the `named` fields changed."""
+    if "node_counts" not in named and ("min_nodes" in named or "max_nodes" in named):
+        spec = spec.with_(node_counts=())
     has_followed = was.num_tasks and was.num_tasks == _tasks_of_nodes(was)
     is_decided = "ntasks_per_node" in named and (not was.num_tasks or spec.max_nodes == spec.min_nodes)
     if "num_tasks" not in named and (has_followed or is_decided):

@@ -22,7 +22,7 @@ from flurm.core.records.tables import put
 
 __all__ = ["SIZES", "give_back", "is_asked_for", "leave", "outlives", "to_give_back"]
 
-SIZES = frozenset({"min_nodes", "max_nodes", "required_nodes"})
+SIZES = frozenset({"min_nodes", "max_nodes", "node_counts", "required_nodes"})
 """The fields of an update that say how large a running job is to be."""
 
 

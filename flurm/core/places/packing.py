@@ -7,10 +7,12 @@ nodes are filled in order, leaving every later node its minimum. Required nodes 
 number of nodes is bounded and filling in order would not do, nodes too small to leave a solution are passed over.
 What each node gives then is in `dealing` and `offers`.
 
-Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N as few as the CPUs need.
+Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N as few as the CPUs need;
+`-N 1,3` takes three or one.
 """
 
 from bisect import bisect_left
+from collections.abc import Iterator
 from itertools import accumulate, chain
 
 from msgspec.structs import replace
@@ -33,6 +35,8 @@ def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     taken from `free`: that is the caller's `free.take(allocation)`. In a tree of switches see `switching`. Who shares
     cores gets free ones where there are enough, else also those of others that do.
     """
+    if demand.node_counts:
+        return next(filter(None, (place(each, free, candidates) for each in _by_count(demand))), None)
     quota = demand.quota
     found = _place_apart(demand, free if quota is None else free.left_to(quota, candidates), candidates)
     if found is None and demand.shared_in is not None:
@@ -41,6 +45,14 @@ def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     if found is None or (quota is None and demand.shared_in is None):
         return found
     return found.with_(shared_in=demand.shared_in, counted_in=None if quota is None else quota.partition)
+
+
+def _by_count(demand: Demand) -> Iterator[Demand]:
+    """The demand for each number of nodes that will do: from its target down, then from there up."""
+    counts = [count for count in demand.node_counts if demand.min_nodes <= count <= demand.max_nodes]
+    within = bisect_left(counts, demand.target_nodes + 1)
+    for count in (*reversed(counts[:within]), *counts[within:]):
+        yield replace(demand, min_nodes=count, max_nodes=count, target_nodes=count, node_counts=())
 
 
 def fits(demand: Demand, free: Free, candidates: int) -> bool:
@@ -134,6 +146,8 @@ def _place_as_is(demand: Demand, free: Free, candidates: int) -> Allocation | No
 
 def fits_when_idle(demand: Demand, layout: Layout, candidates: int) -> bool:
     """Whether `place` would find room on these nodes if nothing ran on them, asked by kinds of nodes if possible."""
+    if demand.node_counts:
+        return any(fits_when_idle(each, layout, candidates) for each in _by_count(demand))
     variants = features.variants(demand.features)
     if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
         return place(demand, Free.empty(layout), candidates) is not None

@@ -18,6 +18,7 @@ class Wanted(NamedTuple):
     num_tasks: int | None
     min_nodes: int
     max_nodes: int | None
+    node_counts: tuple[int, ...]
     min_cpus: int
     cpus_per_task: int | None
     min_cpus_per_node: int | None

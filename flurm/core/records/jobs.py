@@ -72,6 +72,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     num_tasks: int | None = None
     min_nodes: int = 1
     max_nodes: int | None = None
+    node_counts: tuple[int, ...] = ()
+    """Rising: where there are any, it runs on no other number of nodes (`-N 1,2,4`)."""
     min_cpus: int = 1
     max_cpus: int | None = None
     cpus_per_task: int | None = None
