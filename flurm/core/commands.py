@@ -78,6 +78,8 @@ class UpdateJob(Command, frozen=True):
     hold_kind: str | None = None
     """"user" or "admin" for a hold."""
     array_limit: int | None = None
+    resets_age: bool = False
+    """What it has gained by waiting is forgotten (ResetAccrueTime)."""
 
 
 class KillJob(Command, frozen=True):

@@ -17,10 +17,12 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs import futile
+from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.outcome import is_operator
+from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job, JobSpec
@@ -33,6 +35,7 @@ from protocol.constants import (
     BATCH_STEP,
     JOB_STATE_END,
     NO_VAL,
+    JobFlag,
     JobStateFlag,
     KillFlag,
     SuspendOp,
@@ -70,6 +73,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
             priority=None if record.priority == NO_VAL else record.priority,
             hold_kind=_HOLD_KINDS.get(record.alloc_sid),
             array_limit=int(limit[1]) if limit else None,
+            resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         )
     )
 
@@ -110,6 +114,10 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
         return Rejected(Refusal.JOB_NOT_FEDERATED)
     if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):
         return Rejected(Refusal.NOT_SUPPORTED)
+    if changes.get("prefer") and features.check(str(changes["prefer"]), known_features(context.cluster)):
+        return Rejected(Refusal.INVALID_PREFER)
+    if "cluster_features" in changes and not all(job.tie for job in jobs):
+        return Rejected(Refusal.JOB_NOT_FEDERATED)
     refusal = _check_times(changes, jobs, context)
     for job in jobs[:1]:
         refusal = refusal or refusal_by_groups(changes.get("reservation"), job.spec.user_id, context.cluster)

@@ -34,12 +34,12 @@ MOST = 4096
 
 _IN_HOLES = {
     *("id", "array", "priority", "script", "dependencies", "allocation", "node_names", "planned_nodes"),
-    *("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "tie"),
+    *("submit_s", "eligible_s", "ageless_s", "start_s", "end_s", "last_evaluated_s", "tie"),
 }
 """Fields of `Job` that fill holes; what else follows from them is in the key of a mould."""
 _NOT_SHOWN = {
     *("hold", "launch", "completing", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
-    *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "ageless_s", "revision"),
+    *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "revision"),
     "is_drawn",
 }
 _SHARED = attrgetter(*(name for name in Job.__struct_fields__ if name not in _IN_HOLES | _NOT_SHOWN))
@@ -112,7 +112,7 @@ class Moulds:
                 blank, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
                 job.priority if mould.shows_priority else 0,
-                job.submit_s, eligible_s, eligible_s, start_s,
+                job.submit_s, eligible_s, job.ageless_s if 0 < eligible_s < job.ageless_s else eligible_s, start_s,
                 job.end_s if mould.expected_s is None else start_s and start_s + mould.expected_s,
                 job.last_evaluated_s or job.submit_s,
                 0 if mould.exempt_s is None else start_s + mould.exempt_s,

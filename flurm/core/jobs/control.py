@@ -12,7 +12,7 @@ from flurm.core.jobs.following import followed
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
-from flurm.core.places import asks, licenses
+from flurm.core.places import licenses
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
@@ -38,6 +38,7 @@ _PENDING_ONLY = frozenset(
         "work_dir", "std_out", "std_err", "std_in", "exclusive", "contiguous", "min_cpus_per_node",
     }
 )  # fmt: skip
+_DECIDED_AT_START = frozenset({*Wanted._fields, "prefer", "reservation", "wckey", "mcs_label"} - {"time_limit_min"})
 _HIS_FILES = frozenset({"work_dir", "std_out", "std_err", "std_in", "name", "container"})
 """Who could change these could have anything read and written as the owner; the name is %x in those of files."""
 _FIELD_TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgspec.structs.fields(kind)}
@@ -80,6 +81,8 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         job = job.with_(dependencies=dependencies.on(cluster, command.dependencies))
     if command.array_limit is not None and job.array is not None:
         job = job.with_(array=job.array.with_(max_running=command.array_limit))
+    if command.resets_age:
+        job = job.with_(ageless_s=command.now_s)
     if command.priority is not None:
         cluster, job = _with_priority(cluster, job, command)
     cluster = dependencies.stir(
@@ -114,7 +117,7 @@ def _is_too_late(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> bo
     """A job keeps the terms that it was started on; it may give licenses back, and an operator may change its QOS."""
     changes = command.spec_changes
     return bool(
-        not changes.keys().isdisjoint(("reservation", *asks.TEXTS))
+        not changes.keys().isdisjoint(_DECIDED_AT_START)
         or ("account" in changes and cluster.accounting.enforced)
         or ("qos" in changes and cluster.accounting.is_named and not is_operator(cluster, command.user_id))
         or not licenses.wanted(job.spec.licenses).fits(licenses.wanted(was.spec.licenses))
@@ -141,7 +144,8 @@ def _is_released_in_vain(cluster: Cluster, job: Job, command: UpdateJob) -> bool
 
 def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected | None:
     changes, operator = command.spec_changes, is_operator(cluster, command.user_id)
-    if job.state is not JobState.PENDING and (set(changes) & _PENDING_ONLY or command.dependencies is not None):
+    is_of_waiting = set(changes) & _PENDING_ONLY or command.dependencies is not None or command.resets_age
+    if is_of_waiting and job.state is not JobState.PENDING:
         return Rejected(Refusal.JOB_NOT_PENDING)
     for name in changes.get("partitions", ()):  # type: ignore[attr-defined]
         if name not in cluster.partitions:

@@ -1,0 +1,208 @@
+"""Nothing that a request can say is passed over unawares: it is read, refused, or named here with the reason."""
+
+import re
+from functools import cache
+from pathlib import Path
+
+import pytest
+
+from flurm.bridge import unbuilt
+from flurm.bridge.jobs.fields import FIELDS
+from flurm.bridge.shown.jobs import job_info
+from flurm.core.effects import Done
+from flurm.core.places import asks
+from flurm.core.records.enums import Refusal
+from flurm.core.records.nodes import Switch
+from protocol import messages as wire
+from protocol.constants import CpuBind, JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
+from protocol.constants import MessageType as M
+from protocol.versions import NEWEST
+from tests.bridge.sent import description
+from tests.scheduling.site import Site
+
+FLURM = Path(unbuilt.__file__).parents[1]
+READERS = {
+    wire.JobDescription: "jobs/fields jobs/asked jobs/submission jobs/allocations jobs/control jobs/owner",
+    wire.StepCreateRequest: "jobs/steps nodes/step_launch",
+    wire.NodeUpdate: "administration",
+    wire.RebootRequest: "administration",
+    wire.PartitionUpdate: "administration",
+    wire.ReservationUpdate: "reservations",
+}
+UNREAD = {
+    wire.JobDescription: {
+        "read with a crontab": "crontab_entry",
+        "between siblings": "fed_siblings_active fed_siblings_viable restart_cnt",
+        "nothing without a plugin that FLURM has not": "alloc_tls_cert power_flags req_context select_jobinfo",
+    },
+    wire.StepCreateRequest: {
+        "the credential says it": "user_id",
+        "read by the names in asks.TEXTS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
+        "srun tells the nodes": "container_type cwd std_err std_in std_out tres_freq",
+        "its parts are the job's": "step_het_comp_cnt",
+    },
+    wire.NodeUpdate: {"the credential says it": "reason_uid"},
+}
+FLAG_READERS = {
+    JobFlag: "jobs/submission jobs/control ../core/places/wanted",
+    StepFlag: "jobs/steps nodes/step_launch",
+    PartitionFlag: "administration",
+    ReservationFlag: "reservations",
+}
+UNREAD_FLAGS = {
+    JobFlag: {
+        "slurmctld's own notes": """ACCRUE_OVER BACKFILL_LAST BACKFILL_SCHED BACKFILL_TEST BF_WHOLE_NODE_TEST CRON_JOB
+            DEPENDENT HAS_STATE_DIR HETJOB_PURGE HET_JOB_FLAG IMPLICIT_MAX_NODES KILL_HURRY MAGNETIC NEED_MORE_FEATURES
+            PART_ASSIGNED RESET_LIC_JOB RESET_LIC_TASK RESIZED SEND_ENV SEND_SCRIPT SIB_JOB_FLUSH TASKS_CHANGED
+            TEST_NOW_ONLY TOP_PRIO_TMP TRES_STR_CALC WAS_RUNNING""",
+        "the field says it": "CPUS_SET USE_DEFAULT_ACCT USE_DEFAULT_PART USE_DEFAULT_QOS USE_DEFAULT_WCKEY",
+        "read as ENFORCE_BINDING and DISABLE_BINDING": "GRES_DISABLE_BIND GRES_ENFORCE_BIND",
+        "always so": "GRES_ALLOW_TASK_SHARING GRES_MULT_TASKS_PER_SHARING",
+    },
+    StepFlag: {
+        "srun tells the nodes": "GRES_ALLOW_TASK_SHARING NO_SIG_FAIL WAIT_FOR_CHILDREN",
+        "the field says it": "MEM_ZERO",
+    },
+    PartitionFlag: {"slurmctld's own notes": "SCHED_CLEARED SCHED_FAILED"},
+    ReservationFlag: {
+        "slurmctld's own notes": "GRES_REQ SCHED_FAILED",
+        "read by the name of the flag that they take away": """NO_ANY_NODES NO_DAILY NO_FLEX NO_HOURLY NO_IGN_JOB
+            NO_MAGNETIC NO_MAINT NO_PART_NODES NO_PURGE_COMP NO_STATIC NO_USER_DEL NO_WEEKDAY NO_WEEKEND NO_WEEKLY""",
+    },
+}
+ONLY_KEPT = {
+    "says what a job is, and asks for nothing": "extra submit_line submit_host submit_sid",
+    "of plugins that FLURM has not": "delay_boot_s mcs_label network",
+    "no command has an option for it": "boards_per_node ntasks_per_board sockets_per_board",
+    "sbatch tells srun by a variable": "mem_bind mem_bind_type",
+    "a job always waits for all its nodes": "wait_all_nodes",
+    "a job gets what it needs, or whole nodes": "max_cpus",
+    "refused": "reboot",
+}
+
+
+@cache
+def source(modules):
+    return "".join((FLURM / "bridge" / f"{name}.py").read_text() for name in modules.split())
+
+
+def named(reasons):
+    return {name for names in reasons.values() for name in names.split()}
+
+
+@pytest.mark.parametrize("kind", READERS, ids=lambda kind: kind.__name__)
+def test_every_field_of_a_request_is_read_or_refused_or_known_not_to_matter(kind):
+    read = {*re.findall(r'(?:\b(?:record|request)\.|")(\w+)', source(READERS[kind]))}
+    refused = {row.field for row in unbuilt.UNBUILT.get(kind, ())}
+    assert {*kind.__struct_fields__} - read - refused == named(UNREAD.get(kind, {})) - read
+
+
+@pytest.mark.parametrize("kind", FLAG_READERS, ids=lambda kind: kind.__name__)
+def test_every_flag_of_a_request_is_read_or_refused_or_known_not_to_matter(kind):
+    read = {*re.findall(r"\w+", source(f"{FLAG_READERS[kind]} unbuilt"))}
+    assert kind.__members__.keys() - read == named(UNREAD_FLAGS[kind])
+
+
+def test_every_field_that_a_job_keeps_is_acted_on_or_known_not_to_be():
+    folders = ("core", "sched", "bridge/nodes", "bridge/jobs")
+    text = "".join(path.read_text() for folder in folders for path in (FLURM / folder).rglob("*.py"))
+    used = {*re.findall(r"\b(?:spec|script|wanted)\.(\w+)", text), *asks.TEXTS}
+    assert {field.name for field in FIELDS} - used <= named(ONLY_KEPT)
+
+
+JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQUEST_UPDATE_PARTITION
+
+
+@pytest.mark.parametrize(
+    ("message", "record", "option"),
+    [
+        (JOB, description(mem_update_margin=10), "--mem-update"),
+        (JOB, description(bitflags=JobFlag.EXPEDITED_REQUEUE), "--requeue=expedite"),
+        (JOB, description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
+        (JOB, description(resv_port_cnt=2), "--resv-ports"),
+        (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
+        (NODE, wire.NodeUpdate(node_names="n1", cpu_bind=CpuBind.TO_CORES), "CpuBind"),
+        (NODE, wire.NodeUpdate(node_names="n1", topology_str="a:b"), "Topology"),
+        (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
+        (PARTITION, wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO, max_share=0), "Topo"),
+        (M.REQUEST_CREATE_PARTITION, wire.PartitionUpdate(name="new", cpu_bind=CpuBind.TO_CORES), "CpuBind"),
+    ],
+)
+def test_what_is_not_built_is_refused_by_its_name(message, record, option):
+    reply = Site().ask(message, record, 0)
+    assert reply.code is Refusal.NOT_SUPPORTED and option in reply.text
+
+
+@pytest.mark.parametrize("asked", [{"segment_size": 2}, {"shared": JobShared.TOPO}])
+def test_wishes_about_blocks_are_refused_only_where_there_are_some(asked):
+    flat = Site().cluster.settings
+    assert unbuilt.refusal(description(**asked), flat) is None
+    assert unbuilt.refusal(description(**asked), flat.with_(switches=(Switch("b", block_size=2),)))
+
+
+@pytest.mark.parametrize("text", ["license/matlab=1", "cpu=2,bogus=1"])
+def test_a_task_gets_nothing_but_cpus_and_generic_resources(text):
+    assert Site().ask(JOB, description(tres_per_task=text)).code is Refusal.INVALID_TRES
+
+
+def changed(site, **fields):
+    return site.ask(PARTITION, wire.PartitionUpdate(name="debug", **fields), 0)
+
+
+def test_a_slip_in_job_defaults_does_not_take_those_away_that_there_are():
+    site = Site()
+    assert changed(site, job_defaults_str="DefCpuPerGPU=2") == Done()
+    assert changed(site, job_defaults_str="DefCpusPerGPU=4").code is Refusal.INVALID_JOB_DEFAULTS
+    assert site.cluster.partitions["debug"].cpus_per_gpu == 2
+
+
+@pytest.mark.parametrize(
+    ("flags", "before", "after"),
+    [(0x24000, 0, "NO"), (0x20040, 0, "NO"), (0x4000, 0, "EXCLUSIVE"), (0x24000, 0x8002, "FORCE")],
+    ids=["Exclusive=NO", "Exclusive=USER", "ExclusiveUser=NO", "shared"],
+)
+def test_exclusive_no_and_user_take_the_place_of_exclusive_node(flags, before, after):
+    site = Site()
+    changed(site, max_share=before)
+    changed(site, flags=flags)
+    assert site.cluster.partitions["debug"].over_subscribe == after
+
+
+def test_a_partition_is_not_given_gang():
+    site = Site()
+    changed(site, preempt_mode=PreemptMode.GANG | PreemptMode.SUSPEND)
+    assert site.cluster.partitions["debug"].preempt_mode == "SUSPEND"
+
+
+def update(site, job_id, **fields):
+    return site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, **fields), 0)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        {"ntasks_per_node": 2}, {"pn_min_tmp_disk": 5}, {"prefer": "big"}, {"core_spec": 1}, {"wckey": "w"},
+        {"bitflags": JobFlag.RESET_ACCRUE_TIME},
+    ],
+)  # fmt: skip
+def test_what_is_decided_at_its_start_is_not_changed_in_a_job_that_runs(fields):
+    site = Site("NodeName=b1 Feature=big")
+    assert update(site, site.run(), **fields).code is Refusal.JOB_NOT_PENDING
+
+
+def test_an_update_names_no_features_that_nothing_has():
+    site = Site()
+    job_id = site.submit()
+    assert update(site, job_id, prefer="nope").code is Refusal.INVALID_PREFER
+    assert update(site, job_id, cluster_features="x").code is Refusal.JOB_NOT_FEDERATED
+
+
+def test_reset_accrue_time_takes_away_what_a_job_has_gained_by_waiting():
+    site = Site("PriorityType=priority/multifactor", "PriorityWeightAge=1000", "PriorityMaxAge=60")
+    site.run(4, 60)
+    job_id = site.run()
+    site.wait(1800)
+    assert site.job(job_id).priority > 400
+    update(site, job_id, bitflags=JobFlag.RESET_ACCRUE_TIME)
+    assert site.job(job_id).priority == 1
+    assert job_info(site.cluster, site.job(job_id), NEWEST, 0, str).accrue_time == site.now_s
