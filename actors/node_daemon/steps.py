@@ -277,6 +277,7 @@ class Steps(GenServer[NodeEnvironment]):
             conf_dir=now.conf_dir,
             login_required=now.login_required,
             appends=now.appends,
+            vsize_percent=now.vsize_percent,
             ram_percent=self.system.env.settings.ram_percent,
             least_ram_mib=self.system.env.settings.least_ram_mib,
             swap_percent=self.system.env.settings.swap_percent,

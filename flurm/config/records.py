@@ -228,6 +228,7 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     propagate_prio_process: int = 0
     propagate_resource_limits: str = "ALL"
     propagate_resource_limits_except: str | None = None
+    vsize_factor: int = 0
     kill_on_bad_exit: bool = False
     disable_root_jobs: bool = False
     kill_wait: int = 30

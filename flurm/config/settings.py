@@ -97,6 +97,7 @@ CLUSTER = (
     Key("propagate_prio_process", v.integer(0, 2)),
     Key("propagate_resource_limits", v.words_of(*v.RLIMITS)),
     Key("propagate_resource_limits_except", v.words_of(*v.RLIMITS)),
+    Key("vsize_factor", v.integer(0, 65533)),
     Key("kill_on_bad_exit", v.flag),
     Key("disable_root_jobs", v.flag),
     Key("kill_wait", BOUNDED),

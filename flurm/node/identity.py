@@ -21,7 +21,8 @@ from flurm.portable import files, kernel
 
 __all__ = [
     "UNUSUAL",
-    "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limits_of", "reset_signals", "set_oom_score",
+    "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limit_address_space", "limits_of",
+    "reset_signals", "set_oom_score",
 ]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
@@ -86,6 +87,13 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     for kind, soft, hard in limits_of(plan):
         with contextlib.suppress(OSError, ValueError):
             resource.setrlimit(kind, (soft, hard))
+
+
+def limit_address_space(plan: dict[str, Any]) -> None:
+    """VSizeFactor. The last thing before a program is executed: this process may itself be larger."""
+    if size := (plan["memory_mib"] << 20) * plan.get("programs", {}).get("vsize_percent", 0) // 100:
+        with contextlib.suppress(OSError, ValueError, OverflowError):  # the daemon's own is lower
+            resource.setrlimit(resource.RLIMIT_AS, (size, size))
 
 
 def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:

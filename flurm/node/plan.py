@@ -41,6 +41,8 @@ class StepPrograms(msgspec.Struct, frozen=True, kw_only=True):
     ram_percent: float = 100.0
     least_ram_mib: int = 0
     swap_percent: float | None = 0.0
+    vsize_percent: int = 0
+    """Of its memory each process may have so much as address space; 0: any amount."""
     private_dirs: dict[str, str] = {}
     topology: dict[str, str] = {}
     """Variables for all tasks, where the node is in a tree of switches."""

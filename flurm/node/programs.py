@@ -65,6 +65,7 @@ class Programs(msgspec.Struct, frozen=True, kw_only=True):
     holds: bool = True
     login_required: bool = False
     appends: bool = False
+    vsize_percent: int = 0
     propagation: Propagation = Propagation()
     spank: dict[str, Any] = {}
     """Where the site has plugins: `plugins` (see `flurm.config.plugstack`), `slurm_conf`, the `level` of the log."""
@@ -124,6 +125,7 @@ def programs_of(config: Config) -> Programs:
         holds=not config.nohold_on_prolog_fail,
         login_required=config.no_env_cache or config.requeue_setup_env_fail,
         appends=config.job_file_append,
+        vsize_percent=config.vsize_factor,
         propagation=Propagation(
             strings(config.propagate_resource_limits.upper()),
             strings((config.propagate_resource_limits_except or "").upper()),

@@ -30,7 +30,7 @@ from flurm.node import containers, scratch, task_programs
 from flurm.node.bcast import file_in
 from flurm.node.cgroups import StepGroup
 from flurm.node.error_numbers import ESLURMD_SETUP_ENVIRONMENT_ERROR
-from flurm.node.identity import become_user, enter_job, fork, let_go
+from flurm.node.identity import become_user, enter_job, fork, let_go, limit_address_space
 from flurm.node.labels import label_files
 from flurm.node.login import LOGIN_PATIENCE_S, NoLoginError, login_environment
 from flurm.node.mem_bind import bind_memory
@@ -195,6 +195,7 @@ class _Task:
         if plan.get("container"):
             argv, environment = _in_container(plan, self.own, argv, environment)
         self.program = find_program(argv[0], environment)
+        limit_address_space(plan)
         os.execve(self.program, [self.program, *argv[1:]], environment)  # noqa: S606 the user's, as in Slurm
 
 

@@ -132,7 +132,7 @@ class Node:
 
 def launch(
     job_id: int, script: str, work_dir: str, uid: int, gid: int, restarts: int = 0, cores: int = 1, start_s: int = 0,
-    **changes: Any,
+    memory_mib: int = 0, **changes: Any,
 ) -> BatchLaunch:  # fmt: skip
     """A batch launch as a controller makes it, for a core of node n1 and its `cores`."""
     identity = UserIdentity(uid=uid, gid=gid, pw_name=None, pw_dir="/", pw_shell="/bin/sh", gids=[gid])
@@ -141,7 +141,9 @@ def launch(
         identity=identity,
         job_nodes="n1",
         step_nodes="n1",
-        cores=[NodeCores(sockets=1, cores_per_socket=cores, job_mask=1, step_mask=1, cpus=1)],
+        cores=[
+            NodeCores(sockets=1, cores_per_socket=cores, job_mask=1, step_mask=1, cpus=1, job_memory_mib=memory_mib)
+        ],
         ctime_s=int(time.time()),
         ntasks=1,
         restart_count=restarts,

@@ -223,3 +223,14 @@ def test_job_file_append_decides_where_a_job_says_nothing_of_its_open_mode(stopp
         cluster.launch(job_id, f"echo {text}", std_out=str(cluster.work / "log"))
         cluster.ended(job_id)
     assert (cluster.work / "log").read_text() == left
+
+
+@pytest.mark.keys("VSizeFactor")
+@thorough_only
+def test_vsize_factor_limits_the_address_space_of_a_job(stopped_cluster):
+    cluster = stopped_cluster
+    cluster.config.write_text(f"{cluster.config.read_text()}vsize_factor = 150\n")
+    cluster.start()
+    cluster.launch(1, "ulimit -Hv; ulimit -Hm", std_out=str(cluster.work / "log"), memory_mib=200)
+    cluster.ended(1)
+    assert (cluster.work / "log").read_text().split() == ["307200", "204800"]

@@ -122,6 +122,7 @@ ACTED_ON = (
         Key("TaskProlog", PROGRAM, "task_prolog", sets="task_prolog"),
         Key("UnkillableStepProgram", PROGRAM, "unkillable_program", sets="unkillable_step_program"),
         Key("UnkillableStepTimeout", LIMIT, "unkillable_timeout", 60, sets="unkillable_step_timeout"),
+        Key("VSizeFactor", U16, "vsize_factor", 0, sets="vsize_factor"),
     ),
     *block(
         State.ACTS, "for SPANK plugins, on FLURM's own nodes and in its commands, see spank.md",

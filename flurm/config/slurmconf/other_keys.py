@@ -31,6 +31,10 @@ DIFFERING = (
         Key("NodeFeaturesPlugins", TEXT, "node_features_plugins"),
     ),
     *block(
+        State.DIFFERS, "flurmd opens no PAM session for a job, so limits.conf does not count; a real slurmd does",
+        Key("UsePam", YES_NO, same=("0", "no", "false", "down")),
+    ),
+    *block(
         State.ACTS, "see burst-buffers.md",
         Key("BurstBufferType", TEXT, "bb_type", sets="burst_buffer_type"),
     ),
@@ -131,8 +135,6 @@ TAKEN = (
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
         Key("SlurmdSyslogDebug", LEVEL, "slurmd_syslog_debug", 10, told=NEVER),
         Key("TmpFS", TEXT, "tmp_fs", "/tmp"),  # noqa: S108 TmpFS as Slurm has it
-        Key("UsePam", YES_NO),
-        Key("VSizeFactor", U16, "vsize_factor", 0),
         Key("X11Parameters", TEXT, "x11_params"),
     ),
     *block(
