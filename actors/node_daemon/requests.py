@@ -32,7 +32,7 @@ from flurm.node.programs import JobFacts, epilog_environment, prolog_environment
 from flurm.node.spank import wishes
 from flurm.node.spec import EXTERN_STEP, SignalTarget
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
-from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType
+from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType, Signal
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -218,9 +218,10 @@ def _forward_data(exchange: Exchange, system: NodeSystem) -> Response | Later:
 
 
 def _signal_tasks(exchange: Exchange, system: NodeSystem) -> Response:
+    """Also REQUEST_TERMINATE_TASKS, which kills whatever its signal: `scancel -s KILL` of a step names none."""
     record: SignalTasks = exchange.record
-    target = signal_target(record)
-    request = m.Signal(record.step_id.job_id, record.signal, target, _signalled_step(record))
+    signum = int(Signal.KILL) if exchange.frame.msg_type == MessageType.REQUEST_TERMINATE_TASKS else record.signal
+    request = m.Signal(record.step_id.job_id, signum, signal_target(record), _signalled_step(record))
     reached = system.call(m.STEPS, request, CALL_TIMEOUT_S)
     return code(0 if reached else Errno.ESLURM_INVALID_JOB_ID)
 

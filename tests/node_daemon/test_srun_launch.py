@@ -118,6 +118,20 @@ def test_a_request_that_contradicts_itself_is_refused(cluster, srun, changes):
     assert ask(cluster, srun.request("true", **changes)) == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET
 
 
+def test_a_step_that_is_terminated_is_killed_though_the_request_names_no_signal(cluster, srun):
+    assert ask(cluster, srun.request("sh", "-c", "trap '' TERM; echo begun; exec sleep 600")) == 0
+    srun.connect()
+    srun.event()
+    as_scancel_sends_it = SignalTasks(step_id=srun.step, signal=0xFFFF)
+    stranger, owner = (
+        Node(cluster.node.address, Signer(cluster.signer.key, uid, uid)) for uid in (SOMEBODY, USER.pw_uid)
+    )
+    assert stranger.code(MessageType.REQUEST_TERMINATE_TASKS, as_scancel_sends_it) == MISSING
+    assert owner.code(MessageType.REQUEST_TERMINATE_TASKS, as_scancel_sends_it) == 0
+    srun.output()
+    assert srun.ended().return_code == signal.SIGKILL
+
+
 @pytest.fixture
 def own(stopped_cluster):
     """A node daemon that may be killed, and an srun with a step on it."""
