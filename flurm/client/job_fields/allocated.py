@@ -1,4 +1,4 @@
-"""Which cores and how much memory a job has on each of its nodes, as `scontrol -d show job` tells it."""
+"""Which cores, memory and cards a job has on each of its nodes, as `scontrol -d show job` tells it."""
 
 from __future__ import annotations
 
@@ -19,10 +19,11 @@ def allocated_lines(job: JobInfo, view: View) -> list[str]:
     if not view.details or held.nhosts in (0, NO_VAL):
         return []
     alike: list[tuple[list[str], str]] = []
+    gres_on_each = iter(job.gres_detail_str or ())
     for node in on_nodes(held):
         per_core = view.threads.get(node.name, 1)
         cpus = [core * per_core + thread for core in node.cores for thread in range(per_core)]
-        text = f"CPU_IDs={_ranges(cpus)} Mem={node.memory_allocated} GRES="
+        text = f"CPU_IDs={_ranges(cpus)} Mem={node.memory_allocated} GRES={next(gres_on_each, None) or ''}"
         if alike and alike[-1][1] == text:
             alike[-1][0].append(node.name)
         else:
