@@ -27,7 +27,8 @@ NOT_KEPT_IN_STATE = {
     "two": {"max_nodes"},
 }
 """slurmctld counts the age of array tasks apart from their eligibility, and leaves traces of an allocation that a job
-has lost with its node; the core keeps neither."""
+has lost with its node; the core keeps neither. Nor how a waiting array was cancelled: slurmctld forgets its tasks
+where scancel has named them, which it does for a filter, and keeps them otherwise."""
 
 
 @pytest.mark.parametrize(("release", "version", "moment"), CASES)
@@ -38,7 +39,8 @@ def test_every_field_of_every_job_is_what_slurmctld_sends(release, version, mome
     for seen in recorded.reply(release, moment, query, version).record.jobs:
         shown = job_info(cluster, cluster.jobs[seen.job_id], version, int(query[-1]), {1001: "alice"}.get)
         sent = recorded.as_sent(shown, version)
-        if found := recorded.differences(sent, seen, *NOT_KEPT_IN_STATE.get(seen.name, ())):
+        struck_out = ["array_task_str"] if (seen.name, moment) == ("holes", "mixed") else []
+        if found := recorded.differences(sent, seen, *NOT_KEPT_IN_STATE.get(seen.name, ()), *struck_out):
             wrong[seen.job_id, seen.name] = found
     assert not wrong
 

@@ -17,6 +17,7 @@ from operator import attrgetter
 from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
 from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
+from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import describe as describe_dependencies
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.names import BadNodeList, node_mask
@@ -150,9 +151,10 @@ def of_place(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple
         return job.batch_host, node_list(cluster, job.planned_nodes), None, None, JobResources(), None, []
     resources = job_resources(cluster, job, requested_cpus(job)) if show_flags & _SHOW_DETAIL else JobResources()
     in_all, on_each = None, []
+    if allocation.gres and (first := cluster.nodes.get(job.batch_host or "")):
+        in_all = gres.in_all(first, allocation.gres)
     if allocation.gres and job.id in cluster.active:
-        held = [(cluster.node_at(share.node), share.gres) for share in allocation.shares]
-        in_all, on_each = gres.in_all(held[0][0], allocation.gres), [gres.held_on(*each, version) for each in held]
+        on_each = [gres.held_on(cluster.node_at(share.node), share.gres, version) for share in allocation.shares]
     return (
         job.batch_host,
         None,
@@ -178,6 +180,8 @@ def _form_of(
         info.user_id = spec.user_id
         info.group_id = spec.group_id
         info.cluster = cluster.settings.cluster_name
+        if association := association_of(cluster, spec, job.partition):
+            info.assoc_id = association.id
         info.select_jobinfo = SELECT_CONS_TRES
         info.show_flags = show_flags
         info.start_protocol_ver = spec.protocol_version or version
@@ -361,7 +365,7 @@ def _show_array(info: JobInfo, job: Job) -> None:
     info.array_job_id = array.job_id
     info.array_task_id = NO_VAL if array.task_id is None else array.task_id
     info.array_max_tasks = array.max_running
-    if array.task_id is None and array.waiting and job.state is JobState.PENDING:
+    if array.task_id is None and array.waiting:
         info.array_task_str = f"0x{array.waiting:0{array.highest // 4 + 1}X}"
 
 

@@ -1,0 +1,31 @@
+"""What is shown of jobs as accounts are kept and jobs end; the values are those of slurmctld 22.05 with a slurmdbd."""
+
+from flurm.bridge.shown.jobs import job_info
+from flurm.core.jobs.targets import ArrayRequest
+from protocol.constants import ShowFlag
+from protocol.versions import Version
+from tests.resources.gpu_site import GpuSite
+from tests.scheduling.site import BOB, Site
+
+
+def shown(site, job_id):
+    return job_info(site.cluster, site.job(job_id), Version.V22_05, ShowFlag.DETAIL, lambda uid: None)
+
+
+def test_an_array_that_is_cancelled_while_it_waits_still_names_its_tasks():
+    site = Site()
+    array = site.submit(array=ArrayRequest(0b1110))
+    site.cancel(array)
+    assert (site.states(array), shown(site, array).array_task_str) == ("CANCELLED", "0xE")
+
+
+def test_a_job_names_the_association_that_it_is_charged_to():
+    site = Site()
+    assert [shown(site, each).assoc_id for each in (site.submit(), site.submit(user=BOB))] == [5, 6]
+
+
+def test_a_job_that_is_over_tells_the_cards_that_it_had_but_not_where():
+    site = GpuSite()
+    job = site.run(tres_per_node="gres/gpu:a:2")
+    site.cancel(job)
+    assert (shown(site, job).gres_total, shown(site, job).gres_detail_str) == ("gpu:a:2", [])
