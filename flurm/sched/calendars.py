@@ -12,6 +12,7 @@ from flurm.core.jobs import recurring, suspension
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.crontabs import Recurrence
+from flurm.core.records.reservations import Reservation
 from flurm.core.reservations.upkeep import tended
 
 _LONGEST_GAP_DAYS = 8 * 366
@@ -20,7 +21,7 @@ _LONGEST_GAP_DAYS = 8 * 366
 
 def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReservations]:
     """What time has brought to reservations, crontabs and suspended jobs."""
-    offsets = ((each, utc_offset_s(each.start_s)) for _, each in sorted(cluster.reservations.items()))
+    offsets = ((each, _offset_at_start_s(each)) for _, each in sorted(cluster.reservations.items()))
     if changed := {each.name: offset for each, offset in offsets if tended(cluster, each, now_s, offset) != each}:
         yield TendReservations(changed, now_s=now_s)
     entries = (each for user_id in sorted(cluster.crontabs) for each in recurring.jobs_of(cluster, user_id))
@@ -35,6 +36,14 @@ def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReserv
 def utc_offset_s(moment_s: int) -> int:
     """How far clocks here are ahead at a moment."""
     return time.localtime(moment_s).tm_gmtoff
+
+
+def _offset_at_start_s(known: Reservation) -> int:
+    """That of the clocks at its start. Where they skip its time of day it keeps its own, and so begins an hour later:
+    moved by the other, it would lie before the change, and be moved back."""
+    offset_s = utc_offset_s(known.start_s)
+    is_skipped = utc_offset_s(known.start_s + known.utc_offset_s - offset_s) != offset_s
+    return known.utc_offset_s if is_skipped else offset_s
 
 
 def period_of(kind: str, moment_s: int) -> int:
