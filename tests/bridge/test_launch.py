@@ -12,6 +12,7 @@ from flurm.bridge.shown.steps import step_layout
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
+from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.resources import Resources
 from flurm.node.from_wire import launch_spec
 from protocol.codec import decode_body, encode_body
@@ -280,3 +281,18 @@ def test_who_asks_about_a_job_of_another_release_is_told_a_version_that_he_speak
     _, parts = ask(MessageType.REQUEST_HET_JOB_ALLOC_INFO, question, asking)
     layout = step_layout(state, job, EXTERN_STEP, by_name(asker))
     assert {each.start_protocol_ver for each in (alone, *parts.msg, layout)} == {by_name(told)}
+
+
+@pytest.mark.parametrize(
+    ("daemon", "is_flurm", "told"), [("24.11", False, "24.11"), ("24.11", True, "26.05"), ("22.05", False, "26.05")]
+)
+def test_a_new_srun_is_told_to_speak_as_the_oldest_slurmd_of_its_job_where_it_can(daemon, is_flurm, told):
+    theirs = sent("22.05", "sbatch-wrap", "REQUEST_BATCH_JOB_LAUNCH")
+    job, state = job_of("22.05", "sbatch-wrap", theirs.cred.credential, Blobs()), cluster()
+    job = job.with_(spec=job.spec.with_(protocol_version=Version.V26_05), state=JobState.RUNNING)
+    facts = NodeFacts(protocol_version=by_name(daemon), is_flurm=is_flurm)
+    node = state.nodes[job.node_names[0]].with_(facts=facts)
+    state = state.with_(jobs=state.jobs.set(job.id, job), nodes=state.nodes.set(node.name, node))
+    asking = Context(state, Version.V26_05, ALICE, ALICE, 1, CONFIG)
+    _, given = ask(MessageType.REQUEST_JOB_ALLOCATION_INFO, AllocationInfoRequest(job.id), asking)
+    assert given.start_protocol_ver == by_name(told)

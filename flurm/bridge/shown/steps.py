@@ -253,10 +253,21 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         qos=spec.qos,
         resv_name=spec.reservation,
         select_jobinfo=SELECT_CONS_TRES,
-        start_protocol_ver=spoken_by(version or spec.protocol_version, spec.protocol_version),
+        start_protocol_ver=_spoken_to_its_nodes(cluster, job, version or spec.protocol_version),
         tres_per_node=spec.tres_per_node,
         tres_per_task=spec.tres_per_task,
     )
+
+
+def _spoken_to_its_nodes(cluster: Cluster, job: Job, asker: int) -> int:
+    """The version in which an srun from 25.11 on asks for steps and launches them. flurmd takes any, slurmd none that
+    is newer than its own."""
+    usual = spoken_by(asker, job.spec.protocol_version)
+    if asker < Version.V25_11:
+        return usual
+    facts = (node.facts for name in job.node_names if (node := cluster.nodes.get(name)) is not None)
+    slurmds = (each.protocol_version for each in facts if each and each.protocol_version and not each.is_flurm)
+    return spoken_by(asker, min([usual, *slurmds]))
 
 
 def ready_bits(job: Job) -> int:
