@@ -9,6 +9,7 @@ from functools import cached_property
 
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
+from flurm.client.nodes import load_nodes
 from flurm.net import rpc
 from flurm.threads import pool
 from protocol import messages as wire
@@ -22,6 +23,8 @@ from protocol.versions import Version
 __all__ = ["Nodes"]
 
 AT_ONCE = 32
+FEW = 16
+"""The controller is asked about so many one by one; for more it lists all nodes."""
 NEWEST = Version.V24_11
 """The newest release whose node daemons these commands were tried with; the next three speak it too."""
 
@@ -35,10 +38,13 @@ class Nodes:
 
     @cached_property
     def version(self) -> int:
-        """The release of the first of them: a slurmd speaks but few older ones."""
+        """The oldest release among them: a slurmd speaks no newer one, and but few older ones."""
         with contextlib.suppress(Refused):
-            told = self._told_of(self.names[0]).version or ""
-            return min(next((each for each in Version if told.startswith(versions.name(each))), VERSION), NEWEST)
+            names = set(self.names)
+            nodes = map(self._told_of, names) if len(names) <= FEW else load_nodes(self._controller)
+            told = {node.version or "" for node in nodes if node.name in names}
+            spoken = (each for each in Version if any(text.startswith(versions.name(each)) for text in told))
+            return min(min(spoken, default=VERSION), NEWEST)
         return VERSION
 
     def ask(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | Refused:
