@@ -281,7 +281,7 @@ class Service:
             await_process(call.manager, system, self._clock)
             backlog.check(system, call.manager)
             system.cast(call.manager, m.Request(command))
-            return None
+            return self._framer.return_code(frame, 0) if frame.version >= Version.V24_05 else None
         with self.pool.waiting(system), self.door.admitted(call.manager):
             reply = yield from ask(call.manager, m.Request(command), system, self._clock)
         if isinstance(reply, m.Unavailable):

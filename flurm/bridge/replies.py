@@ -40,7 +40,7 @@ class Form(Enum):
     """A number. A node daemon of 22.05 takes any error as the end of the matter, and a connection that closes as a
     failure to be tried again: so it closes where the controller is too busy."""
     NONE = auto()
-    """The sender closes the connection without reading an answer."""
+    """Nobody waits for the outcome. Newer senders want a 0 at once; older ones close without reading an answer."""
 
 
 def number(code: int) -> Answer:

@@ -354,6 +354,11 @@ def test_a_report_of_a_node_gets_no_error_number_that_would_be_the_end_of_it(clu
         assert cluster.metric("flurm_protocol_refused_total", kind="overloaded") == refused + 2
 
 
+def test_a_newer_slurmd_is_answered_when_it_tells_of_an_epilog(cluster):
+    """Else it logs an error for every job."""
+    assert cluster.client.ask(MessageType.MESSAGE_EPILOG_COMPLETE, EpilogComplete(job_id=1)).return_code == 0
+
+
 def test_clients_that_announce_huge_requests_cost_bounded_memory_while_others_are_served(cluster):
     process = psutil.Process(cluster.controller.pid)
     chunk = bytes(MIB)

@@ -222,7 +222,7 @@ def allocation_complete(record: wire.AllocationComplete, context: Context) -> Ma
 
 
 def epilog_complete(record: wire.EpilogComplete, context: Context) -> Mapped:
-    """MESSAGE_EPILOG_COMPLETE; the daemon does not wait for an answer."""
+    """MESSAGE_EPILOG_COMPLETE; the daemon does not wait for what comes of it."""
     command = EpilogDone(
         now_s=context.now_s,
         job_id=record.job_id or record.step_id.job_id,
