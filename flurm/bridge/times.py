@@ -46,7 +46,8 @@ def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
     """A point in time in seconds since the epoch: `now+1hour`, or a day, a time of day or both, in any order.
 
     A time without a day is the next one there is, and so is a day without a year; today is now. For who
-    `looks_back` they are today's and this year's, and today has begun at midnight. Raises ValueError.
+    `looks_back` they are today's and this year's, but last year's in a month that is still to come, and today has
+    begun at midnight. Raises ValueError.
     """
     if match := _FROM_NOW.fullmatch(text):
         sign, count, unit = match.groups()
@@ -66,7 +67,8 @@ def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
         match item.lastgroup:
             case "iso" | "date" | "digits":
                 year, *rest = _date(item)
-                day, has_year = (year or today[0], *rest), bool(year)  # type: ignore[assignment]
+                usual = today[0] - (looks_back and rest[0] > today[1])
+                day, has_year = (year or usual, *rest), bool(year)  # type: ignore[assignment]
             case "clock":
                 clock = _clock(item)
             case "word" if (word := item["word"].lower()) in _CLOCKS:

@@ -215,6 +215,12 @@ def test_a_moment_in_the_history_is_never_put_off_to_the_next_day_or_year(text, 
         assert time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(when_s)) == meant
 
 
+@pytest.mark.parametrize(("text", "meant"), [("12/31", "2026-12-31"), ("0201", "2026-02-01"), ("01/15", "2027-01-15")])
+def test_in_january_a_later_month_of_the_history_is_last_years(text, meant):
+    when_s = parse_moment(text, time.mktime((2027, 1, 2, 10, 0, 0, 0, 0, -1)), looks_back=True)
+    assert time.strftime("%Y-%m-%d", time.localtime(when_s)) == meant
+
+
 @pytest.mark.parametrize("name", ["sacct", "sacctmgr", "sbatch", "sdiag", "srun", "sstat"])
 def test_h_asks_for_help_where_it_means_nothing_else(name, capsys):
     assert run(name, ["-h"]) == 0
