@@ -22,7 +22,7 @@ from flurm.client.steps.terminal import Window
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import MessageType, Signal
-from protocol.errno import errno_text
+from protocol.errno import Errno, errno_text
 from protocol.hostlist import expand
 
 __all__ = ["PASSED_ON", "Manners", "NotLaunched", "Watch"]
@@ -99,6 +99,8 @@ class Watch:
             case NotLaunched(node, error):
                 self._voice.complain(error.message)
                 self._voice.complain(f"Task launch for {self._name} failed on node {node}: {error}")
+                if error.number == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET:
+                    self._voice.complain(f"{node} cannot read the request, as when its flurmd is of the first release")
                 self._not_launched(node, error.number)
             case wire.SrunNodeFail(nodelist=nodes):
                 self._lost([node for node in expand(nodes) if node in self._nodes])
