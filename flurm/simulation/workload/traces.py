@@ -42,6 +42,8 @@ def read(path: Path) -> tuple[list[Past], int]:
         parse, lines = _for_sacct(lines)
     every = list(_parsed(lines, parse))
     ran = [each for each in every if each.run_s > 0 and each.cpus > 0 and each.submit_s >= 0]
+    if lines and not every:
+        raise NoTrace("it has no job: lines whose id has a dot, such as 7.0, are steps")
     if not ran:
         raise NoTrace("it has no job that has run")
     return ran, len(every) - len(ran)
