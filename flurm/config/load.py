@@ -124,7 +124,7 @@ class _Loader:
         return {"state_dir": state} | found | files
 
     def _path(self, text: str) -> str:
-        folder = Path.cwd() if self.file.name == "defaults" else Path(self.file.name).parent
+        folder = Path() if self.file.name == "defaults" else Path(self.file.name).parent
         return os.path.normpath((folder / Path(text).expanduser()).absolute())
 
     def _slurmd(self, base: Mapping[str, Any]) -> SlurmdConfig:

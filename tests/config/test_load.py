@@ -286,3 +286,11 @@ def test_a_file_that_begins_with_a_byte_order_mark_is_read(tmp_path):
     (tmp_path / "slurm.conf").write_bytes(b"\xef\xbb\xbfClusterName=marked\nNodeName=a\n")
     (tmp_path / "flurm.toml").write_bytes(b'\xef\xbb\xbf[flurm]\nslurm_conf = "slurm.conf"\n')
     assert load(tmp_path / "flurm.toml", machine=HOST).cluster_name == "marked"
+
+
+def test_the_defaults_need_no_working_directory(tmp_path, monkeypatch):
+    """squeue works in one that was removed."""
+    (gone := tmp_path / "gone").mkdir()
+    monkeypatch.chdir(gone)
+    gone.rmdir()
+    assert Path(load(None).state_dir).is_absolute()
