@@ -67,7 +67,7 @@ def test_jobs_go_on_while_the_database_is_away_and_stand_in_it_once_afterwards(k
             office.does(f"{OWN}; flurmdbd")
         office.start_database()
         await_completed(office, 3)
-        assert office.does('flurm sacct -nPX --name "$(cat name)" -o jobname') == f"{ODD}\n"
+        assert office.does('flurm sacct -nPX -S now-1day --name "$(cat name)" -o jobname') == f"{ODD}\n"
         assert office.does("sacct -n --name '%'") == ""
         assert ODD in office.does('flurm sacctmgr -iQ add account "$(cat name)"; sacctmgr -P list account')
 

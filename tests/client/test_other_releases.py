@@ -19,7 +19,7 @@ READS = (
     "sinfo -T",
     "scontrol show licenses",
     "scontrol show config | grep '^Prolog[ []' | cut -d= -f2",
-    "sacct -Xo jobid,state,alloctres%50",
+    "sacct -S now-1day -Xo jobid,state,alloctres%50",
     "sshare -o account,user,rawshares",
 )
 

@@ -31,7 +31,7 @@ def test_three_controllers_are_reached_whoever_leads_and_our_srun_goes_on_with_t
         campus.does("touch /mnt/alice/over")
         campus.until("[ -s /mnt/alice/status ]")
         assert (campus.read("/mnt/alice/status"), campus.read("/mnt/alice/out")) == ("0\n", "")
-        campus.until("sacct -M beta -anX --name long -o state | grep -q COMPLETED")
+        campus.until("sacct -S now-1day -M beta -anX --name long -o state | grep -q COMPLETED")
         second = campus.leader_of("beta")
         campus.start(first)
         campus.until(f"flurm cluster transfer-leadership {first} --config /mnt/cluster/{second}.toml")

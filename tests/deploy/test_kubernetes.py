@@ -147,5 +147,5 @@ def test_its_containers_come_up_in_any_order_run_a_job_and_a_node_is_replaced_by
         machine.do("docker compose up --force-recreate node-1")
         machine.within("node-1", hooks["postStart"])
         assert sorted(machine.within("login", "timeout 250 srun -N2 hostname", "user").split()) == ["node-1", "node-2"]
-        until(lambda: machine.within("login", "sacct -nXPo state || true", "user") == "COMPLETED\n", 300)
+        until(lambda: machine.within("login", "sacct -S now-1day -nXPo state || true", "user") == "COMPLETED\n", 300)
         assert machine.within("login", "find /keys /run/flurm -type f -readable", "user") == ""
