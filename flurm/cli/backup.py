@@ -14,7 +14,7 @@ import click
 from flurm.accounting.books import Books
 from flurm.accounting.errors import Away
 from flurm.cli.common import NotRunning, alone, ask, evaluate, json_option, read_config
-from flurm.cli.daemons.daemon import DaemonError, User
+from flurm.cli.daemons.daemon import DaemonError, User, keep_files_from_others
 from flurm.cli.main import config_option
 from flurm.config import Config
 from flurm.storage import backup, trusted_paths
@@ -77,6 +77,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
     all where a controller is running or the state directory holds a state already.
     """
     config = read_config(config_path)
+    keep_files_from_others()
     try:
         manifest = backup.restore(file, Path(config.state_dir), force, alone(config))
     except StorageError as error:

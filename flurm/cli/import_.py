@@ -20,6 +20,7 @@ from flurm.bridge.importing import saved
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.cluster import Imported, cluster_of
 from flurm.cli.common import alone
+from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.client.connection import own_signer
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, tls_files
@@ -100,6 +101,7 @@ def command(
             answers = msgspec.structs.replace(answers, saved=saved.read(spool.job_state(kept_in)))
         imported = _translated(answers, config)
         if not dry_run:
+            keep_files_from_others()
             founding.found(directory, imported.cluster, imported.blobs, force, alone(config))
     except ConfigError as error:
         raise click.ClickException("\n".join(str(each) for each in error.all)) from error

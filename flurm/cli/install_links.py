@@ -27,6 +27,7 @@ from pathlib import Path
 
 import click
 
+from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 CHECK_TIMEOUT_S = 60.0
@@ -44,6 +45,7 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
     """Put slurmctld and slurmd into DIR, such as /usr/local/sbin. Done again after an update of Python or FLURM."""
     if clients and (slurmdbd or libexec):
         raise click.UsageError("--slurmdbd and --libexec are for the daemons: leave out --clients, or them")
+    keep_files_from_others()
     directory = directory.absolute()
     libexec = (libexec or directory.parent / "libexec" / "flurm").absolute()
     daemons = {name: module for name, module in DAEMON_COMMANDS.items() if slurmdbd or name != "slurmdbd"}

@@ -15,6 +15,7 @@ import click
 
 from flurm import client_conf
 from flurm.cli.common import CONTROLLER_LOG, NotRunning, ask, read_config, refuse_root_on_slurm_users_state
+from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import config_option
 from flurm.cli.mistakes import fault_in_words
 from flurm.cli.status import page_of
@@ -49,6 +50,7 @@ def command(config_path: Path | None) -> None:
     else:
         raise click.ClickException(f"already running: pid {running['pid']} holds {config.state_dir}")
     refuse_root_on_slurm_users_state(config)
+    keep_files_from_others()
     log_path = Path(config.log_dir) / CONTROLLER_LOG
     status = _up(config, _begun(config, config_path, log_path), log_path)
     if _serves(status):

@@ -168,6 +168,10 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     backup is not what was written; nothing has been touched then. Job ids that the replaced state has given out are
     not given again: users have files by those names.
     """
+    try:
+        directory.mkdir(0o755, parents=True, exist_ok=True)  # as a controller makes it: clients read a slurm.conf there
+    except OSError as error:
+        raise from_os_error("creating directory", directory, error) from error
     with StateDirLock(directory):
         if not force:
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")

@@ -62,6 +62,18 @@ def test_nobody_else_reads_the_logs_or_writes_what_the_daemons_make_whatever_the
         flurm("stop", config=config)
 
 
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root's daemons serve others")
+def test_roots_cluster_is_open_to_its_users_under_a_umask_of_077(tmp_path):
+    config = write_config(tmp_path, embedded_node=True)
+    start = [sys.executable, "-m", "flurm.cli.main", "start", "--config", str(config)]
+    try:
+        subprocess.run(start, umask=0o077, check=True, capture_output=True, timeout=TIMEOUT_S)
+        assert (tmp_path / "state" / "slurm.conf").stat().st_mode & 0o004
+        assert [each.name for each in tmp_path.iterdir() if each.is_dir() and not each.stat().st_mode & 0o001] == []
+    finally:
+        flurm("stop", config=config)
+
+
 def test_a_second_start_says_who_runs(started):
     pid = json.loads(flurm("status", "--json", config=started).stdout)["pid"]
     again = flurm("start", config=started)

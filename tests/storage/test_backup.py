@@ -91,6 +91,13 @@ def test_what_root_restores_belongs_to_the_owner_of_the_directory_and_links_ther
     assert (elsewhere.stat().st_uid, list(elsewhere.iterdir())) == (0, [])
 
 
+def test_a_restore_onto_a_new_machine_leaves_the_way_to_the_clients_slurm_conf_open(tmp_path, file):
+    backup.restore(file, state := tmp_path / "lib" / "flurm")
+    (usual := tmp_path / "usual").mkdir(0o755)
+    assert state.stat().st_mode == usual.stat().st_mode
+    assert [each.name for each in state.iterdir() if each.is_dir() and each.stat().st_mode & 0o077] == []
+
+
 def test_a_snapshot_and_the_log_after_it_make_the_state(tmp_path, world):
     whole = state_directory(tmp_path / "log", world)
     split = state_directory(tmp_path / "split", world, snapshot_at=5)

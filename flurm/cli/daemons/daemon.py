@@ -302,8 +302,13 @@ def prepare(nice: int) -> None:
 
 
 def keep_files_from_others() -> None:
-    """Let nobody else write what this daemon and the site's programs that it runs make, whatever its caller's umask."""
-    os.umask(os.umask(0o022) | 0o022)
+    """Let nobody else write what this program and the site's programs that it runs make, whatever its caller's umask.
+
+    What root makes is for all users, who must get at the clients' slurm.conf and their scripts. Secrets have own modes.
+    """
+    callers = os.umask(0o022)
+    if os.geteuid():
+        os.umask(callers | 0o022)
 
 
 def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:
