@@ -25,6 +25,8 @@ from actors.environment import ControllerEnvironment
 from actors.published import Page
 from flurm.config import Config
 from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
+from flurm.config.records import bracketed
+from flurm.net.ports import listening
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve
 
@@ -76,10 +78,10 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
 
     def _opened(self, config: Config) -> Iterator[socket.socket]:
         """The sockets to serve on, but for those that cannot be had; what became of the page is told by then."""
-        page = (config.http_host or THIS_HOST, config.http_port)
+        host = config.http_host or THIS_HOST
         if config.http_port:
-            where = "{}:{}".format(*page)
-            found = _tried(where, lambda: socket.create_server(page))
+            where = f"{bracketed(host)}:{config.http_port}"
+            found = _tried(where, partial(listening, host, config.http_port))
             self.system.env.published.page = Page(where, found if isinstance(found, str) else None)
             if not isinstance(found, str):
                 yield found
@@ -137,7 +139,7 @@ def _tried(where: str, open_one: Callable[[], socket.socket]) -> socket.socket |
     try:
         return open_one()
     except OSError as error:
-        reason = os.strerror(error.errno) if error.errno else str(error)
+        reason = os.strerror(error.errno) if error.errno and error.errno > 0 else error.strerror or str(error)
         log.error("http address not available", address=where, reason=reason)
         return reason
 

@@ -21,6 +21,7 @@ from actors.sched_plugin import BUILT_IN, installed
 from actors.tracing.export import Export
 from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
+from flurm.config.addresses import uses_ipv6
 from flurm.config.munge_key import read_key
 from flurm.config.records import bracketed
 from flurm.extras import lacking
@@ -109,6 +110,7 @@ def listen(config: Config, turns: Turns) -> Reception:
             config.slurmctld_host,
             config.slurmctld_port,
             ports=config.slurmctld_port_count,
+            in_each_family=uses_ipv6(config),
             max_message=config.max_message_size,
             max_connections=make_room(config.max_connections),
             max_memory=config.max_request_memory,

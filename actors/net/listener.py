@@ -75,6 +75,7 @@ class Listener:
         port: int,
         *,
         ports: int = 1,
+        in_each_family: bool = False,
         max_message: int,
         max_connections: int = 8192,
         max_memory: int = 1 << 30,
@@ -87,7 +88,8 @@ class Listener:
         self._idle = 0
         self._closed = self._leaving = False
         self._open = threading.Event()
-        self._sockets = {each.fileno(): each for each in bound(host, range(port, port + ports))}
+        sockets = bound(host, range(port, port + ports), in_each_family=in_each_family)
+        self._sockets = {each.fileno(): each for each in sockets}
         self._listens = False
         if waits:
             self._listen()

@@ -5,21 +5,24 @@ from __future__ import annotations
 import select
 import socket
 from collections.abc import Iterable, Sequence
+from itertools import product
 
+from flurm.net.ports import families_of
 from flurm.threads import step_aside
 
 __all__ = ["accepted", "bound", "has_hung_up", "received", "send_all"]
 
 
-def bound(host: str, ports: Iterable[int]) -> list[socket.socket]:
+def bound(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
     """Sockets that have the ports, and do not listen yet. Raises OSError.
 
-    `::` stands for every address, of IPv4 too.
+    `::` stands for every address, of IPv4 too. A name that has addresses of both families stands for that of IPv4,
+    unless it is to be bound `in_each_family`.
     """
     made: list[socket.socket] = []
     try:
-        for port in ports:
-            each = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET)
+        for family, port in product(families_of(host)[: None if in_each_family else 1], ports):
+            each = socket.socket(family)
             made.append(each)
             each.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             if each.family == socket.AF_INET6:

@@ -17,6 +17,7 @@ from flurm.client.errors import Refused
 from flurm.client.login import NoToken, lifespan_s, login_token
 from flurm.client.texts import span
 from flurm.config.addresses import is_loopback
+from flurm.config.records import bracketed
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
@@ -48,6 +49,6 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
 
 
 def _page_of(controller: Controller) -> str:
-    config = controller.config
-    known = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": controller.addresses[0][0]}  # noqa: S104 a key
-    return f"http://{known.get(config.http_host, config.http_host)}:{config.http_port}"
+    config, own = controller.config, controller.addresses[0][0]
+    known = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": own, "::": own}  # noqa: S104 a key
+    return f"http://{bracketed(known.get(config.http_host, config.http_host))}:{config.http_port}"

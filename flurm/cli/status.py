@@ -65,5 +65,6 @@ def page_of(status: dict[str, Any]) -> str | None:
     host, _, port = address.rpartition(":")
     if failure is not None:
         return f"none, and no metrics: http_port = {port}: {failure}; free the port or name another, and start again"
-    here = {"127.0.0.1": "localhost", "0.0.0.0": socket.gethostname()}  # noqa: S104 what http_host may name
+    own = socket.gethostname()
+    here = {"127.0.0.1": "localhost", "0.0.0.0": own, "[::]": own}  # noqa: S104 what http_host may name
     return f"http://{here.get(host, host)}:{port}/"

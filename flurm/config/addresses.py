@@ -7,14 +7,21 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["every_address", "is_loopback"]
+__all__ = ["every_address", "is_loopback", "uses_ipv6"]
 
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
 
+def uses_ipv6(config: Config) -> bool:
+    """Whether CommunicationParameters=EnableIPv6 says so, or a controller or a node has such an address."""
+    controllers = (*config.all_controllers, *config.slurmd.controllers)
+    hosts = (*(each.host for each in controllers), *(each.address for each in config.nodes))
+    return config.enable_ipv6 or any(":" in each for each in hosts if each != "::")
+
+
 def every_address(config: Config) -> str:
-    """Every address of this host: with CommunicationParameters=EnableIPv6 those of IPv6 too, where the host has any."""
-    return "::" if config.enable_ipv6 and _IPV6_INTERFACES.exists() else "0.0.0.0"  # noqa: S104 Slurm's default
+    """Every address of this host: those of IPv6 too where the cluster uses that, and the host has any."""
+    return "::" if uses_ipv6(config) and _IPV6_INTERFACES.exists() else "0.0.0.0"  # noqa: S104 Slurm's default
 
 
 def is_loopback(host: str) -> bool:

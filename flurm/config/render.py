@@ -11,6 +11,7 @@ from itertools import groupby
 import msgspec
 
 from flurm.config.accounting import texts_for_clients
+from flurm.config.addresses import uses_ipv6
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.plugstack import plugstack_file
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
@@ -92,8 +93,7 @@ def _made_of_several(config: Config) -> dict[str, str | None]:
 def _communication(config: Config) -> str | None:
     """Slurm's programs go to an IPv6 address only where they are told to."""
     given = config.slurm.get("CommunicationParameters", "")
-    hosts = (*(each.host for each in config.all_controllers), *(each.address for each in config.nodes))
-    is_missing = not config.enable_ipv6 and any(":" in each for each in hosts if each not in _ANYWHERE)
+    is_missing = uses_ipv6(config) and not config.enable_ipv6
     return ",".join(filter(None, (given, "EnableIPv6" if is_missing else ""))) or None
 
 

@@ -1,4 +1,4 @@
-"""Listening on one of several ports, and who connects from this host. Standard library only."""
+"""Listening at a host, or on one of several ports, and who connects from this host. Standard library only."""
 
 from __future__ import annotations
 
@@ -6,11 +6,10 @@ import contextlib
 import errno
 import socket
 import struct
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-__all__ = ["first_free", "local_user_between", "local_user_of", "socket_between"]
+__all__ = ["families_of", "first_free", "listening", "local_user_between", "local_user_of", "socket_between"]
 
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
@@ -18,6 +17,18 @@ _STATE_AND_UID = struct.Struct("=4xH11xB62xI")
 """Of the answer: its type, and from an inet_diag_msg these two."""
 _TABLE_READINGS = 3
 """It may skip a row while others change."""
+
+
+def families_of(host: str) -> list[socket.AddressFamily]:
+    """Those in which an address or a name can be listened at, IPv4 first. Raises OSError where a name has none."""
+    if not host:
+        return [socket.AF_INET]
+    return sorted({each[0] for each in socket.getaddrinfo(host.encode(), None, type=socket.SOCK_STREAM)})
+
+
+def listening(host: str, port: int, backlog: int | None = None) -> socket.socket:
+    """A socket that listens there; `::` stands for every address, of IPv4 too. Raises OSError."""
+    return socket.create_server((host, port), family=families_of(host)[0], backlog=backlog, dualstack_ipv6=host == "::")
 
 
 def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
@@ -31,7 +42,7 @@ def first_free(ports: Sequence[int], host: str = "") -> socket.socket:
 
 
 def local_user_of(connection: socket.socket) -> int | None:
-    """Whose the other end of a connection over IPv4 is, by the kernel's table; None where it is not on this host."""
+    """Whose the other end of a connection is, by the kernel's table; None where it is not on this host."""
     with contextlib.suppress(OSError):
         return local_user_between(connection.getpeername(), connection.getsockname())
     return None
@@ -39,35 +50,40 @@ def local_user_of(connection: socket.socket) -> int | None:
 
 def local_user_between(theirs: tuple[str, int], ours: tuple[str, int]) -> int | None:
     """The same of the connection between two addresses."""
-    with contextlib.suppress(OSError, AttributeError):
-        return _asked_of_the_kernel(theirs, ours)
+    hosts = [host.removeprefix("::ffff:") if "." in host else host for host in (theirs[0], ours[0])]
+    family = socket.AF_INET6 if ":" in hosts[0] else socket.AF_INET
     with contextlib.suppress(OSError):
-        ends = (theirs, ours)
-        wanted = [f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{port:04X}" for host, port in ends]
-        rows = (line.split() for line in Path("/proc/net/tcp").read_text().splitlines())
-        return next((int(row[7]) for row in rows if row[1:4] == [*wanted, "01"]), None)
+        here, there = (socket.inet_pton(family, hosts[0]), theirs[1]), (socket.inet_pton(family, hosts[1]), ours[1])
+        with contextlib.suppress(OSError, AttributeError):
+            return _asked_of_the_kernel(family, here, there)
+        return int(row[7]) if (row := _row_of(family, here, there)) else None
     return None
 
 
 def socket_between(family: int, here: tuple[bytes, int], there: tuple[bytes, int]) -> int:
     """The inode of this host's end of a connection over TCP, whose addresses are packed; 0 where there is none."""
-    table, size = ("tcp6", 16) if family == socket.AF_INET6 else ("tcp", 4)
     with contextlib.suppress(OSError, struct.error):
-        wanted = [
-            "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", host[:size])) + f":{port:04X}"
-            for host, port in (here, there)
-        ]
         for _ in range(_TABLE_READINGS):
-            rows = (line.split() for line in Path("/proc/net", table).read_text().splitlines())
-            if inode := next((int(row[9]) for row in rows if row[1:4] == [*wanted, "01"]), 0):
+            if (row := _row_of(family, here, there)) and (inode := int(row[9])):
                 return inode
     return 0
 
 
-def _asked_of_the_kernel(theirs: tuple[str, int], ours: tuple[str, int]) -> int | None:
+def _row_of(family: int, here: tuple[bytes, int], there: tuple[bytes, int]) -> list[str] | None:
+    """That of an established connection in the kernel's table."""
+    table, size = ("tcp6", 16) if family == socket.AF_INET6 else ("tcp", 4)
+    wanted = [
+        "".join(f"{word:08X}" for (word,) in struct.iter_unpack("=I", host[:size])) + f":{port:04X}"
+        for host, port in (here, there)
+    ]
+    rows = (line.split() for line in Path("/proc/net", table).read_text().splitlines())
+    return next((row for row in rows if row[1:4] == [*wanted, "01"]), None)
+
+
+def _asked_of_the_kernel(family: int, theirs: tuple[bytes, int], ours: tuple[bytes, int]) -> int | None:
     """By sock_diag(7), where there is that: the table takes long to read, and may skip a row while others change."""
-    ends = struct.pack("!HH16s16s", theirs[1], ours[1], socket.inet_aton(theirs[0]), socket.inet_aton(ours[0]))
-    asked = struct.pack("=BBxxI36sI8s", socket.AF_INET, socket.IPPROTO_TCP, 1 << _ESTABLISHED, ends, 0, b"\xff" * 8)
+    ends = struct.pack("!HH16s16s", theirs[1], ours[1], theirs[0], ours[0])
+    asked = struct.pack("=BBxxI36sI8s", family, socket.IPPROTO_TCP, 1 << _ESTABLISHED, ends, 0, b"\xff" * 8)
     with socket.socket(socket.AF_NETLINK, socket.SOCK_DGRAM, _NETLINK_SOCK_DIAG) as kernel:
         kernel.send(struct.pack("=IHHII", 16 + len(asked), _SOCK_DIAG_BY_FAMILY, 1, 0, 0) + asked)
         answer = kernel.recv(1 << 12, socket.MSG_DONTWAIT)

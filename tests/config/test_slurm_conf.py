@@ -5,6 +5,7 @@ from pathlib import Path
 import pytest
 
 from flurm.config import Config, ConfigError, Machine, load, load_or_create_munge_key, render_slurm_conf, show
+from flurm.config.addresses import every_address
 
 HOST = Machine(hostname="ctl1")
 
@@ -77,6 +78,7 @@ def test_slurms_programs_are_told_to_use_ipv6_where_a_controller_has_no_other_ad
     assert there.warnings == ()
     for config in (missing, there):
         assert "CommunicationParameters=NoAddrCache,EnableIPv6\n" in render_slurm_conf(config)
+    assert every_address(missing) == every_address(there), "node daemons listen where those programs go"
     assert "EnableIPv6" not in render_slurm_conf(site(tmp_path))
 
 

@@ -14,6 +14,7 @@ from tests.slurm.real_slurmd import await_job, await_text
 from tests.slurm.sandbox import MUNGE_KEY, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 RELEASES = ["22.05", pytest.param("24.11", marks=pytest.mark.trixie)]
@@ -78,3 +79,18 @@ def test_clients_go_on_at_once_from_a_controller_that_says_that_it_stands_by(rel
             done = made.run(command, env=env, foreign=foreign, timeout_s=5)
             assert done.exit == 0, done
         assert made.read("/mnt/cluster/first.log").count("asked") == 3
+
+
+@thorough_only
+@pytest.mark.parametrize("addresses", ["::1", "127.0.0.1 ::1"])
+def test_the_controller_and_its_page_listen_at_a_name_that_has_an_address_of_ipv6(addresses: str) -> None:
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    conf = slurm_conf(more=("SlurmctldHost=ctl(six)", "CommunicationParameters=EnableIPv6"))
+    with Sandbox() as made:
+        made.run(f"printf '%s six\\n' {addresses} >> /etc/hosts")
+        start_flurm(made, conf, nodes=(), settings='http_host = "::1"\njoin_port = 6815\n')
+        await_up(made, foreign=False)
+        listening = made.run("ss -Hltn").stdout
+        assert ("[::1]:6817 " in listening, "[::1]:9090 " in listening) == (True, True)
+        assert ("127.0.0.1:6817 " in listening) == ("127.0.0.1" in addresses)

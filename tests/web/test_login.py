@@ -13,12 +13,13 @@ import msgspec
 import pytest
 
 from actors.net.peers import PeerTimeout
+from actors.net.sockets import bound
 from flurm.cli.main import main
 from flurm.core import logins
 from flurm.core.apply import apply
 from flurm.core.commands import EndLogin
 from flurm.core.records.cluster import Cluster
-from flurm.net.ports import local_user_between
+from flurm.net.ports import families_of, local_user_between
 from flurm.web import asking
 from flurm.web.page import FORMS
 from flurm.web.pages import sessions
@@ -199,15 +200,21 @@ def test_a_site_can_do_without_local_logins(controller, visitor, as_a_person, mo
 
 
 @pytest.mark.parametrize("by_netlink", [True, False])
-def test_the_kernel_tells_whose_a_connection_is_and_of_no_other(monkeypatch, by_netlink):
+@pytest.mark.parametrize("served", ["127.0.0.1", "::1", "::ffff:127.0.0.1"])
+def test_the_kernel_tells_whose_a_connection_is_and_of_no_other(monkeypatch, by_netlink, served):
+    asked = served.removeprefix("::ffff:")
+    if ":" in served and not socket.has_dualstack_ipv6():
+        pytest.skip("this machine has no IPv6")
     uid = pwd.getpwnam("nobody").pw_uid if os.getuid() == 0 else os.getuid()
     if not by_netlink:
         monkeypatch.delattr(socket, "AF_NETLINK")
-    with socket.create_server(("127.0.0.1", 0)) as server, socket.socket() as theirs:
+    with bound(served, [0])[0] as server, socket.socket(families_of(asked)[0]) as theirs:
         os.fchown(theirs.fileno(), uid, -1)
-        theirs.connect(ours := server.getsockname())
-        assert until(lambda: {local_user_between(theirs.getsockname(), ours)} - {None}) == {uid}
-        assert local_user_between(ours, ("127.0.0.1", 1)) is None, "who listens has not connected"
+        server.listen()
+        theirs.connect((asked, (ours := server.getsockname()[:2])[1]))
+        seen = served, theirs.getsockname()[1]
+        assert until(lambda: {local_user_between(seen, ours)} - {None}) == {uid}
+        assert local_user_between(ours, (served, 1)) is None, "who listens has not connected"
 
 
 @thorough_only

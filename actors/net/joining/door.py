@@ -31,6 +31,7 @@ from flurm import tls
 from flurm.config import Config, TlsFiles
 from flurm.core.commands import UseJoinToken
 from flurm.core.effects import Rejected
+from flurm.net.ports import listening
 from flurm.otp import OtpError
 from flurm.threads import helper
 from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError, read_certificate
@@ -78,8 +79,7 @@ class JoinDoor:
         self._system = system
         self._places = Places(AT_ONCE)
         self._closed = False
-        family = socket.AF_INET6 if ":" in config.slurmctld_host else socket.AF_INET
-        self._socket = socket.create_server((config.slurmctld_host, config.join_port), family=family)
+        self._socket = listening(config.slurmctld_host, config.join_port)
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
         helper("waits for nodes that join", self._accept).start()
 

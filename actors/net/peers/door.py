@@ -21,6 +21,7 @@ import actors.net.peers.wire as wire
 from actors.net.peers.frames import OLDEST, VERSION, FrameError, Hello, Lane, Welcome
 from actors.net.peers.identity import Stranger
 from actors.net.peers.link import Own
+from flurm.net.ports import listening
 from flurm.threads import helper
 
 MOST_STRANGERS = 32
@@ -41,8 +42,7 @@ class Door:
         self._strangers: dict[socket.socket, str] = {}
         self._guard = threading.Lock()
         self._closed = False
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        self._socket = socket.create_server((host, port), family=family, backlog=BACKLOG)
+        self._socket = listening(host, port, BACKLOG)
         self.address: tuple[str, int] = self._socket.getsockname()[:2]
         self._thread = helper("waits for other controllers", self._run)
 

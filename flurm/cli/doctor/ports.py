@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import socket
 from collections.abc import Iterator
 
 import psutil
@@ -13,6 +12,7 @@ from flurm.cli.doctor.findings import Finding, failure, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.config import Config
 from flurm.console.visible import visible
+from flurm.net.ports import listening
 from flurm.node import daemon
 
 _HERE = "127.0.0.1"
@@ -50,7 +50,7 @@ def _wanted(place: Place) -> list[tuple[str, str, int]]:
 
 def _refused(config: Config, key: str, host: str, port: int) -> Finding | None:
     try:
-        socket.create_server((host, port), family=socket.AF_INET6 if ":" in host else socket.AF_INET).close()
+        listening(host, port).close()
     except OSError as error:
         if key == "slurmd_port" and daemon.is_serving(config):
             return None

@@ -30,7 +30,7 @@ __all__ = ["begin", "comes_from_a_page", "end", "local_user", "token_of"]
 
 OF_SERVICES = (range(1000), range(60_000, 65_536))
 """Uids of root and of services: a proxy that runs as one of them would lend its name to everybody."""
-_THIS_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3})(:\d+)?")
+_THIS_HOST = re.compile(r"(localhost|127(\.\d{1,3}){3}|\[::1\])(:\d+)?")
 _OF_PROXIES = ("forwarded", "x-forwarded-for", "x-forwarded-host", "x-real-ip", "via")
 _NONCE = 12
 
@@ -106,4 +106,6 @@ def _sender(request: Request) -> bytes:
 
 def _local_uid(request: Request) -> int | None:
     client, server = request.scope.get("client"), request.scope.get("server")
-    return local_user_between(client, server) if client and server and is_loopback(client[0]) else None
+    if not (client and server and is_loopback(client[0].removeprefix("::ffff:"))):
+        return None
+    return local_user_between(client, server)
