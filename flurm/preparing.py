@@ -12,7 +12,7 @@ from pathlib import Path
 
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net import job_submit
-from actors.net.descriptors import make_room
+from actors.net.descriptors import FEWEST, are_too_few, make_room
 from actors.net.joining.door import JoinDoor, own_files
 from actors.net.listener import Listener
 from actors.net.reception import Reception
@@ -104,6 +104,8 @@ def runtime() -> Dispatcher[ControllerEnvironment]:
 
 def listen(config: Config, turns: Turns) -> Reception:
     """Where clients connect, once it is opened. Raises StartFailed."""
+    if are_too_few():
+        raise StartFailed(f"a process may have fewer than {FEWEST} files open here; raise `ulimit -Hn`")
     try:
         return Reception(
             turns,

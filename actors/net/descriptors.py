@@ -10,6 +10,13 @@ import resource
 
 RESERVED = 512
 """For the log, blobs, handlers with their epolls and connections, agents, the HTTP server."""
+FEWEST = 64
+"""With fewer a controller does not get as far as to say what it lacks."""
+
+
+def are_too_few() -> bool:
+    """Whether the hard limit leaves no room for a controller."""
+    return 0 <= resource.getrlimit(resource.RLIMIT_NOFILE)[1] < FEWEST
 
 
 def make_room(connections: int) -> int:

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.application.controllers import write_config
+from tests.thorough import thorough_only
 
 TIMEOUT_S = 60
 
@@ -72,6 +73,14 @@ def test_roots_cluster_is_open_to_its_users_under_a_umask_of_077(tmp_path):
         assert [each.name for each in tmp_path.iterdir() if each.is_dir() and not each.stat().st_mode & 0o001] == []
     finally:
         flurm("stop", config=config)
+
+
+@thorough_only
+def test_a_controller_that_may_open_too_few_files_says_so_and_does_not_start(tmp_path):
+    start = [sys.executable, "-m", "flurm.cli.main", "start", "--config", str(write_config(tmp_path))]
+    limited = ["sh", "-c", 'ulimit -n 32; exec "$@"', "sh", *start]
+    done = subprocess.run(limited, capture_output=True, text=True, check=False, timeout=TIMEOUT_S)
+    assert (done.returncode, "raise `ulimit -Hn`" in done.stderr) == (1, True)
 
 
 def test_a_second_start_says_who_runs(started):
