@@ -14,7 +14,15 @@ from flurm.core.records.enums import Refusal
         ("a&b", {"a"}, False),
         ("a,b", {"a", "b"}, True),
         ("a|b", {"b"}, True),
-        ("a|b&c", {"a"}, True),
+        ("a|b&c", {"a"}, False),
+        ("a|b,c", {"a", "c"}, True),
+        ("(a|b&c)", {"a"}, False),
+        ("a|(b&c)", {"a"}, True),
+        ("a&b|c", {"c"}, True),
+        ("a&b|c", {"b"}, False),
+        ("a&b|c&d", {"a", "b"}, False),
+        ("a&b|c&d", {"a", "b", "d"}, True),
+        ("a|b&c|d", {"a"}, False),
         ("(a|b)&c", {"a"}, False),
         ("(a|b)&c", {"b", "c"}, True),
         ("[a|b]", {"b"}, True),
@@ -69,3 +77,8 @@ def test_a_group_may_be_counted():
     assert variants("[(a&c)*2&b*1]") == (Variant(None, ((both, 2), ("b", 1))),)
     assert check("(a|c)*2", {"a", "c"}) is None
     assert matches("(a&c)*2", {"a", "c"}) and not matches("(a&c)*2", {"a"})
+
+
+def test_operators_may_take_turns_for_as_long_as_a_text_may_be():
+    assert matches("a&b|" * 1000 + "c", {"c"})
+    assert not matches("a&b|" * 1000 + "c", {"a"})

@@ -1,9 +1,10 @@
 """Feature expressions of `--constraint` (sbatch(1)): ``fast&(rack1|rack2)``, ``[rack1|rack2]``, ``big*2&fast*1``.
 
-`parse` gives a tree. `&` and `,` mean both, `|` means either and binds less tightly, parentheses group. A count,
-`big*2` or `(big&fast)*2`, wants that many nodes with it and says nothing of the others. Brackets hold alternatives one
-of which all nodes must share, or counts that are to be met together. So a request comes down to a few `Variant`s, tried
-in order: what every node must match, and how many nodes with what are needed beside that.
+`parse` gives a tree. `&` and `,` mean both, `|` means either, parentheses group. Without them a text is read from left
+to right: `a|b&c` is `(a|b)&c`. A count, `big*2` or `(big&fast)*2`, wants that many nodes with it and says nothing of
+the others. Brackets hold alternatives one of which all nodes must share, or counts that are to be met together. So a
+request comes down to a few `Variant`s, tried in order: what every node must match, and how many nodes with what are
+needed beside that.
 """
 
 import re
@@ -41,6 +42,13 @@ class Any(msgspec.Struct, frozen=True, tag=True):
     parts: "tuple[Expression, ...]"
 
 
+class InTurn(msgspec.Struct, frozen=True, tag=True):
+    """Each part is joined to all before it, by `|` where its `are_either` says so. As a tree that might be too deep."""
+
+    parts: "tuple[Expression, ...]"
+    are_either: tuple[bool, ...]
+
+
 class Same(msgspec.Struct, frozen=True, tag=True):
     """One part holds, the same on all nodes."""
 
@@ -54,7 +62,7 @@ class Counted(msgspec.Struct, frozen=True, tag=True):
     count: int
 
 
-Expression = Feature | All | Any | Same | Counted
+Expression = Feature | All | Any | InTurn | Same | Counted
 
 
 class Variant(msgspec.Struct, frozen=True):
@@ -77,7 +85,7 @@ def parse(text: str) -> Expression:
 def read(text: str) -> Expression:
     """The same for any text; nothing is kept."""
     parser = _Parser(text)
-    tree = parser.either()
+    tree = parser.in_turn()
     if parser.kind is not None:
         raise BadExpression(f"unexpected {parser.token!r} in feature expression {text!r}")
     return tree
@@ -122,6 +130,12 @@ def matches(expression: "Expression | str | None", node_features: Collection[str
             return all(matches(part, node_features) for part in parts)
         case Any(parts=parts) | Same(parts=parts) | Counted(parts=parts):
             return any(matches(part, node_features) for part in parts)
+        case InTurn(parts=parts, are_either=are_either):
+            holds = False
+            for part, is_either in zip(parts, are_either, strict=True):
+                if holds != is_either:
+                    holds = matches(part, node_features)
+            return holds
     raise TypeError(f"no feature expression: {expression!r}")
 
 
@@ -198,12 +212,22 @@ class _Parser:
         operator, name, self.count = match.groups()
         self.kind, self.token = (operator, operator) if operator else (")", name) if name == ")" else ("name", name)
 
-    def either(self, kind: type[Any] | type[Same] = Any) -> Expression:
+    def in_turn(self) -> Expression:
+        parts, are_either = [self.one()], [True]
+        while self.kind in ("&", ",", "|"):
+            are_either.append(self.kind == "|")
+            self.advance()
+            parts.append(self.one())
+        end = len(parts) - are_either[::-1].index(True)  # what follows the last alternative holds for all of them
+        head, joints = parts[:end], tuple(are_either[:end])
+        return _of(All, [_of(Any, head) if all(joints) else InTurn(tuple(head), joints), *parts[end:]])
+
+    def alternatives(self) -> Expression:
         parts = [self.both()]
         while self.kind == "|":
             self.advance()
             parts.append(self.both())
-        return _of(kind, parts)
+        return _of(Same, parts)
 
     def both(self) -> Expression:
         parts = [self.one()]
@@ -222,9 +246,9 @@ class _Parser:
         self.depth += 1
         if self.depth > MOST_DEPTH:
             raise BadExpression(f"feature expression {self.text[:40]!r} is nested too deeply")
-        closing, kind = (")", Any) if self.kind == "(" else ("]", Same)
+        closing, inside = (")", self.in_turn) if self.kind == "(" else ("]", self.alternatives)
         self.advance()
-        inner = self.either(kind)
+        inner = inside()
         if self.kind != closing:
             raise BadExpression(f"{closing!r} is missing in feature expression {self.text!r}")
         count = self.count
