@@ -55,6 +55,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.nodes.registration`);
 - several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
+- a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);

@@ -6,9 +6,11 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.effects import Done
+from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Cluster, Settings
-from flurm.core.records.enums import JobFlag, JobState, Refusal
-from tests.core.world import BOB, World, code
+from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
+from flurm.core.records.record import UNLIMITED
+from tests.core.world import BOB, ROOT, World, code
 
 AGAIN, AGAIN_LATER = 85, 86
 SITE = Settings(
@@ -64,3 +66,27 @@ def test_no_exit_code_brings_back_a_job_that_was_cancelled():
     world.kill(job)
     world.end(job, AGAIN << 8)
     assert world.state(job) is JobState.CANCELLED
+
+
+@pytest.mark.parametrize("asked", [{"time_limit_min": 6}, {"time_limit_min": 30, "time_min_min": 6}, {}])
+def test_a_job_that_cannot_end_by_its_deadline_does_not_begin(asked):
+    world = World(default_time_min=10)
+    job = world.submit(deadline_s=world.now_s + 300, **asked)
+    assert world.schedule() == []
+    for command in due(world.cluster, world.now_s).commands(world.now_s):
+        world.do(command)
+    ended = world.job(job)
+    assert (ended.state, ended.reason, ended.exit_status) == (JobState.DEADLINE, Reason.DEADLINE, 1 << 8)
+
+
+def test_a_job_without_a_limit_has_until_its_deadline():
+    world = World()
+    job = world.start(partition="long", time_limit_min=UNLIMITED, deadline_s=world.now_s + 300)
+    assert world.job(job).time_limit_min == 5
+
+
+def test_a_job_whose_node_fails_does_not_look_like_a_success():
+    world = World()
+    job = world.start(requeue=False)
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="down", reason="dead"))
+    assert (world.state(job), world.job(job).exit_status) == (JobState.NODE_FAIL, 1 << 8)

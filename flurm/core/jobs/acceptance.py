@@ -6,7 +6,7 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies, entitlement, futile
-from flurm.core.jobs.defaults import least_minutes, partition_names
+from flurm.core.jobs.defaults import misses_its_deadline, partition_names
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
@@ -43,8 +43,8 @@ def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         check_features(spec.batch_features, known) or not names_in(spec.batch_features) <= names_in(spec.features)
     ):
         return Rejected(Refusal.BATCH_CONSTRAINT)
-    out_of_reach = spec.deadline_s and command.now_s + 60 * least_minutes(cluster, spec) > spec.deadline_s
-    return Rejected(Refusal.INVALID_TIME_LIMIT) if out_of_reach and command.strict else None
+    out_of_reach = command.strict and misses_its_deadline(cluster, spec, command.now_s)
+    return Rejected(Refusal.INVALID_TIME_LIMIT) if out_of_reach else None
 
 
 def _check_count(cluster: Cluster, command: SubmitJob) -> Rejected | None:

@@ -9,7 +9,7 @@ from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.buffers import answers as buffer_answers
 from flurm.core.jobs import step_times, warning
-from flurm.core.jobs.defaults import least_minutes
+from flurm.core.jobs.defaults import misses_its_deadline
 from flurm.core.jobs.lifecycle import is_woken
 from flurm.core.nodes import reboots
 from flurm.core.nodes.power import rounds as power
@@ -94,12 +94,8 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
     wake = False
     for job_id in cluster.timed:
         job = cluster.jobs[job_id]
-        if (
-            job.spec.deadline_s
-            and not job.is_elsewhere
-            and now_s + 60 * least_minutes(cluster, job.spec) > job.spec.deadline_s
-        ):
-            past_deadline.append(job_id)  # it cannot end in time any more
+        if job.spec.deadline_s and not job.is_elsewhere and misses_its_deadline(cluster, job.spec, now_s):
+            past_deadline.append(job_id)
         else:
             wake = wake or is_woken(cluster, job, now_s)
     purgeable: tuple[int, ...] = ()

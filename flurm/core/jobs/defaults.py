@@ -81,14 +81,19 @@ def _within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> Job
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:
     """Minutes the job may run if it starts now: no longer than to its deadline, where it takes less."""
     limit, room = time_limit_of(job, partition), (job.spec.deadline_s - now_s) // 60
-    takes_less = job.spec.time_limit_min is None or job.spec.time_min_min is not None
+    takes_less = job.spec.time_limit_min in (None, UNLIMITED) or job.spec.time_min_min is not None
     return max(1, room) if job.spec.deadline_s and takes_less and room < limit else limit
 
 
-def least_minutes(cluster: Cluster, spec: JobSpec) -> int:
+def misses_its_deadline(cluster: Cluster, spec: JobSpec, now_s: int) -> bool:
+    """Whether a job that starts now cannot end in time any more."""
+    return bool(spec.deadline_s) and now_s + 60 * _least_minutes(cluster, spec) > spec.deadline_s
+
+
+def _least_minutes(cluster: Cluster, spec: JobSpec) -> int:
     """What the job is worth starting for."""
     if (known := spec.time_min_min or spec.time_limit_min) is not None:
-        return known
+        return 1 if known == UNLIMITED else known
     partition = cluster.partitions.get(next(iter(partition_names(cluster, spec)), ""))
     return (partition.default_time_min if partition else None) or 1
 

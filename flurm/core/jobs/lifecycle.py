@@ -64,6 +64,8 @@ _OWN_ENDS = ("succeed", "fail")
 """Who works in an allocation ends it so himself."""
 OUT_OF_MEMORY = 253
 """What nodes tell in place of the wait status of what was killed for its memory."""
+_NO_SUCCESS = 1 << 8
+"""The wait status of a job that has failed where no script tells one: `sbatch --wait` goes by nothing else."""
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
 _OF_PLUGINS = (1011, 4020)
@@ -215,6 +217,7 @@ def finish(
     """End a job that holds resources: COMPLETING until its nodes are clean."""
     assert job.allocation is not None
     mask = job.allocation.node_mask
+    job = _without_success(cluster, job) if event == "lose node" else job
     ended = job.with_(
         state=next_state(job.state, event),
         flags=job.flags | JobFlag.COMPLETING,
@@ -340,10 +343,15 @@ def settled(cluster: Cluster, job: Job, now_s: int) -> Job:
 def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "cancel") -> Outcome:
     """End a job that never started."""
     state = next_state(job.state, event)
+    job = job if event == "cancel" else _without_success(cluster, job)
     ended = job.with_(state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0)
     cluster = put(cluster, ended).with_(jobs_changed_s=now_s)
     cluster = mail.ended(cluster, ended, now_s)
     return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.told(job)))
+
+
+def _without_success(cluster: Cluster, job: Job) -> Job:
+    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=_NO_SUCCESS)
 
 
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
@@ -357,6 +365,8 @@ def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
         if job.state is JobState.PENDING:
             if event != "deadline":
                 continue
+            if cluster.machine_version >= 2:
+                job = job.with_(reason=Reason.DEADLINE, reason_text=None)
             outcome = cancel_pending(cluster, job, command.now_s, event=event)
         elif job.preempted_s:
             outcome = evict(cluster, job, command.now_s)

@@ -7,7 +7,7 @@ from flurm.core.buffers import stages
 from flurm.core.commands import ApplyPlan, Outlook, Preemption, Start
 from flurm.core.effects import Effect, LaunchBatch, ScheduleSoon, SignalJob
 from flurm.core.jobs import arrays, batch_host, suspension, warning
-from flurm.core.jobs.defaults import as_it_runs, time_limit_at, time_limit_of
+from flurm.core.jobs.defaults import as_it_runs, misses_its_deadline, time_limit_at, time_limit_of
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
@@ -67,8 +67,8 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     effects: list[Effect] = []
     changed = False
     for start in command.starts:
-        job = _startable(cluster, start)
-        if job is None or (job.parts and not _is_with_the_others(cluster, job, command.starts)):
+        job = _startable(cluster, start, command.now_s)
+        if job is None or (job.parts and not _is_with_the_others(cluster, job, command)):
             continue
         if job.array is not None and job.array.task_id is None:
             assert start.task_id is not None
@@ -101,16 +101,18 @@ def told(job: Job, outlook: Outlook, now_s: int) -> Job:
     )
 
 
-def _is_with_the_others(cluster: Cluster, job: Job, starts: tuple[Start, ...]) -> bool:
+def _is_with_the_others(cluster: Cluster, job: Job, plan: ApplyPlan) -> bool:
     """Whether all parts that still wait start too; a plan has them in a row."""
-    starting = {each.job_id for each in starts if each.job_id in job.parts and _startable(cluster, each)}
+    starting = {e.job_id for e in plan.starts if e.job_id in job.parts and _startable(cluster, e, plan.now_s)}
     return all(each.id in starting or each.state is JobState.RUNNING for each in cluster.parts_of(job))
 
 
-def _startable(cluster: Cluster, start: Start) -> Job | None:
+def _startable(cluster: Cluster, start: Start, now_s: int) -> Job | None:
     job = cluster.jobs.get(start.job_id)
     if job is None or not job.is_pending or job.priority == 0 or job.dependencies:
         return None
+    if job.spec.deadline_s and cluster.machine_version >= 2 and misses_its_deadline(cluster, job.spec, now_s):
+        return None  # it ends with the next look at the clock
     if start.revision not in (None, job.revision) or job.buffer_stage not in (None, Stage.STAGED_IN):
         return None
     if job.array is not None and job.array.task_id is None:
