@@ -45,6 +45,13 @@ def test_who_asks_for_more_time_than_there_is_is_warned_as_soon_as_the_script_ru
     assert list(warnings(world, 30)) == [10]
 
 
+@pytest.mark.parametrize("notice_s", [60, 3600])
+def test_a_script_is_not_killed_by_its_warning_before_it_has_set_its_trap(notice_s):
+    world = World()
+    world.start(time_limit_min=1, warn_signal=USR1, warn_time_s=notice_s)
+    assert list(warnings(world, 50)) == [20]
+
+
 def test_a_job_that_gets_more_time_is_warned_of_the_later_end_too():
     world = World()
     job = world.start(time_limit_min=2, warn_signal=USR1, warn_time_s=60)

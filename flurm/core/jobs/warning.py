@@ -8,6 +8,8 @@ from flurm.core.records.record import UNLIMITED
 
 TO_BATCH_SHELL = 1
 """Of `JobSpec.warn_flags`: the batch shell gets the signal, else the steps and not the shell."""
+SETTLING_S = 15
+"""What a job has to set its traps and start its steps, whose whole time is no more than the notice that it asks for."""
 
 
 def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
@@ -17,7 +19,9 @@ def is_due(cluster: Cluster, job: Job, now_s: int) -> bool:
         return False
     if not job.is_launched:
         return False  # nothing is there yet that could hear it
-    return now_s >= job.end_s - spec.warn_time_s and job.end_s > job.warned_s and cluster.machine_version >= 2
+    due_s = job.end_s - spec.warn_time_s
+    due_s = due_s if due_s > job.start_s else job.start_s + SETTLING_S
+    return now_s >= due_s and job.end_s > job.warned_s and cluster.machine_version >= 2
 
 
 def warn(job: Job) -> tuple[Job, Effect]:
