@@ -66,6 +66,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
 - to resume a node takes back the reboot that it waits for (`flurm.core.nodes.registration`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
+- a run that fails is told under FAIL also where the job is requeued (the same);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);

@@ -52,6 +52,7 @@ def submit(w, mail_type=ALL, **asked):
         "1001",
         "root@[10.0.0.1]",
         "alice, bob@example.org",
+        "alice@example.org bob@example.org",
         "Alice B. <alice@example.org>",
         "<alice@example.org>",
     ],
@@ -78,6 +79,7 @@ def test_users_and_addresses_are_written_to(recipient):
         "@",
         "a@b@c",
         "alice -bbob",
+        "alice@example.org -bbob@example.org",
         " -x",
         "<-x@example.org>",
         '"-x"@example.org',
@@ -237,3 +239,12 @@ def test_the_mails_of_one_user_take_nobody_elses_nor_any_trigger():
     assert waiting == {(MAIL, 1): MOST_MAILS_OF_ONE_USER, (MAIL, 2): 1, (TRIGGER, None): 1}
     assert calls_of(lambda: decide(cluster, MAIL, ("/bin/mail",), 0, job=jobs[1])) < 50
     assert len(decide(forget(cluster, 1), MAIL, ("/bin/mail",), 0, job=jobs[1]).programs) == len(cluster.programs)
+
+
+def test_a_run_that_fails_is_told_though_the_job_is_requeued():
+    w = World(settings=Settings(default_memory_per_cpu_mib=100, mail_program="/bin/mail", requeue_exit_hold=(86,)))
+    held, moved = (start(w, int(M.FAIL), required_nodes=node) for node in ("n1", "n2"))
+    w.end(held, 86 << 8)
+    assert sent(w) == [f"Slurm Job_id={held} Name=hello Failed, Run time 00:00:00, FAILED, ExitCode 86"]
+    w.do(c.UpdateNode(now_s=w.now_s, user_id=0, names="n2", state="down", reason="dead"))
+    assert sent(w) == [f"Slurm Job_id={moved} Name=hello Failed, Run time 00:00:00, NODE_FAIL, ExitCode 0"]

@@ -26,8 +26,10 @@ LIMIT_S = 300
 """A mail program that takes longer is killed."""
 
 _ADDRESS = r"\w[\w.+=~%&'\\-]*(?:@[\w.-]+|@\[[0-9A-Fa-f:.]+\])?"
-_RECIPIENT = re.compile(rf" *(?:{_ADDRESS}|(?:\w[\w.' -]*)?<{_ADDRESS}>) *")
-"""A user's name, or an address, which may stand behind somebody's name; several may be joined by commas."""
+_SEVERAL = rf"(?=\S+@){_ADDRESS}(?: +(?=\S+@){_ADDRESS})+"
+_RECIPIENT = re.compile(rf" *(?:{_ADDRESS}|{_SEVERAL}|(?:\w[\w.' -]*)?<{_ADDRESS}>) *")
+"""A user's name, or an address, which may stand behind somebody's name; several may be joined by commas, and bare
+addresses by blanks."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]+")
 
 
@@ -101,6 +103,13 @@ def ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         *exit_variables(job), ("SLURM_JOB_EXIT_CODE_MAX", str(code)), ("SLURM_JOB_RUN_TIME", _run_time(job, now_s)),
     )  # fmt: skip
     return _send(cluster, job, kind, text, variables, now_s)
+
+
+def run_failed(cluster: Cluster, job: Job, state: JobState, now_s: int) -> Cluster:
+    """A run has come to this state, though the job is to have another: who wants to hear of failures does."""
+    if not job.spec.mail_type & MailType.FAIL or _is_summary(job) or cluster.machine_version < 2:
+        return cluster
+    return ended(cluster, job.with_(state=state, end_s=now_s), now_s)
 
 
 def _last(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:

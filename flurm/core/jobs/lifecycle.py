@@ -183,6 +183,7 @@ def _ended_late(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 def _requeued_for_its_code(cluster: Cluster, job: Job, now_s: int) -> Outcome | None:
     if (again := _as_its_code_says(cluster, job)) is None:
         return None
+    cluster = mail.run_failed(cluster, job, JobState.FAILED, now_s) if job.exit_status else cluster
     return requeue(cluster, again, now_s, hold=again is not job, is_news=False)
 
 

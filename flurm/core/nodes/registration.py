@@ -1,5 +1,6 @@
 """The rules of nodes: registration, silence, draining, and what happens to the jobs on a node that is lost."""
 
+from flurm.core.around import mail
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import NodesMissing, NodesResponded, RegisterNode, UpdateNode
 from flurm.core.effects import (
@@ -24,7 +25,7 @@ from flurm.core.nodes.power.ceiling import Ceiling
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeFlag, NodeState, Reason, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import vacate
@@ -175,6 +176,7 @@ def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bo
         saving is not None and saving.requeues_always and job.awaits_nodes and node.sleep and not job.is_awaited
     )
     if (job.may_begin_anew or never_began) and may_requeue:
+        cluster = cluster if job.awaits_nodes else mail.run_failed(cluster, job, JobState.NODE_FAIL, now_s)
         return lifecycle.requeue(cluster, job, now_s, reason=Reason.NONE, delay=False)
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
 
