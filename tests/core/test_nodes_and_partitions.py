@@ -350,3 +350,11 @@ def test_nodes_are_added_to_a_partition_and_taken_out(change, names):
     has = " ".join(world.cluster.names_in(world.cluster.partitions["debug"].node_mask))
     assert has == (names or "n1 n2 n3")
     assert names or code(reply) is Refusal.INVALID_NODE_NAME
+
+
+def test_a_failing_node_that_is_undrained_takes_jobs_again():
+    world = World(nodes=1)
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="fail", reason="fan"))
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="undrain"))
+    job = world.submit()
+    assert world.schedule() == [job]

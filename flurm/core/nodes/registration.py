@@ -306,6 +306,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
             node = node.with_(flags=node.flags & ~NodeFlag.POWER_DRAIN | NodeFlag.DRAIN)
         case "undrain":
             node = node.with_(flags=node.flags & ~(NodeFlag.DRAIN | NodeFlag.POWER_DRAIN))
+            node = node.with_(flags=node.flags & ~NodeFlag.FAIL) if cluster.machine_version >= 2 else node
         case "fail":
             node = node.with_(flags=node.flags | NodeFlag.FAIL)
         case "cancel_reboot":
