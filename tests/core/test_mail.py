@@ -248,3 +248,14 @@ def test_a_run_that_fails_is_told_though_the_job_is_requeued():
     assert sent(w) == [f"Slurm Job_id={held} Name=hello Failed, Run time 00:00:00, FAILED, ExitCode 86"]
     w.do(c.UpdateNode(now_s=w.now_s, user_id=0, names="n2", state="down", reason="dead"))
     assert sent(w) == [f"Slurm Job_id={moved} Name=hello Failed, Run time 00:00:00, NODE_FAIL, ExitCode 0"]
+
+
+def test_an_earlier_run_is_no_time_in_the_queue():
+    w = world()
+    job_id = start(w, int(M.BEGIN))
+    w.now_s += 600
+    w.requeue(job_id)
+    w.clean(job_id)
+    w.now_s += 5
+    w.schedule()
+    assert sent(w)[-1] == f"Slurm Job_id={job_id} Name=hello Began, Queued time 00:00:05"

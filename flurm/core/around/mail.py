@@ -84,7 +84,7 @@ def began(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         if any(other.restarts or other.node_names for other in _others(cluster, job)):
             return cluster  # another task began before
         return _send(cluster, first, MailType.BEGIN, "", (), now_s, state=JobState.PENDING)
-    queued = _span(job.start_s - job.submit_s)
+    queued = _span(job.start_s - (job.queued_s if job.queued_s and cluster.machine_version >= 2 else job.submit_s))
     return _send(cluster, job, MailType.BEGIN, f", Queued time {queued}", (("SLURM_JOB_QUEUED_TIME", queued),), now_s)
 
 
