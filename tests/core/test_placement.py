@@ -19,6 +19,7 @@ from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 from flurm.core.records.resources import Resources
+from tests.core.world import World
 from tests.sched.builders import TestCluster, cluster_of, node_of, nodes_of, shown, spec_of
 
 
@@ -276,3 +277,12 @@ def test_of_more_required_nodes_than_the_job_may_have_the_first_are_meant():
     cluster = cluster_of(nodes=4, cpus=2)
     spec = wanted_of(spec_of(required_nodes="n[2-4]", max_nodes=2))
     assert demand_of(cluster.state, spec, cluster.state.partitions["debug"]).required == 0b0110
+
+
+def test_no_memory_for_each_cpu_means_all_of_the_node():
+    world = World()
+    submitted, updated = world.submit(memory_per_cpu_mib=0), world.submit()
+    world.update(updated, memory_per_cpu_mib=0, memory_per_node_mib=None)
+    world.schedule()
+    assert [world.job(each).allocation.held.memory_mib for each in (submitted, updated)] == [1000, 1000]
+    assert world.job(submitted).spec.memory_per_cpu_mib is None

@@ -62,6 +62,8 @@ def with_usual_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> 
 
 
 def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    if spec.memory_per_cpu_mib == 0 and cluster.machine_version >= 2:
+        return spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)  # as --mem=0: all that its nodes have
     if spec.memory_per_cpu_mib is not None or spec.memory_per_node_mib is not None:
         return spec
     if cluster.machine_version >= 2:

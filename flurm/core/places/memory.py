@@ -96,6 +96,8 @@ def _times(mib: int, limit: int | None) -> int:
 
 
 def _asked(settings: Settings, wanted: Wanted, partition: Partition) -> tuple[int, int | None]:
+    if wanted.memory_per_cpu_mib == 0:
+        return 0, 0
     for per_cpu, per_node in (
         (wanted.memory_per_cpu_mib, wanted.memory_per_node_mib),
         (partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
