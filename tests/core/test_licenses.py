@@ -21,6 +21,7 @@ from flurm.core.records.tables import put
         ("", {}),
         ("matlab", {"matlab": 1}),
         ("matlab:2,ansys", {"matlab": 2, "ansys": 1}),
+        ("matlab:2;ansys", {"matlab": 2, "ansys": 1}),
         ("matlab=2", {"matlab": 2}),
         ("matlab:2,matlab:3", {"matlab": 5}),
         ("matlab@flex:4", {"matlab@flex": 4}),

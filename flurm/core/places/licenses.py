@@ -1,8 +1,8 @@
 """Licenses: counts that the configuration names and running jobs hold (slurm.conf(5) Licenses, sbatch(1) --licenses).
 
-A text is `name[:count],...`, `=` standing for `:` as well; no count is one, and what is named twice adds up. A job
-holds what it asks for from its start until its end; while it completes, others may have it. Texts are the state, and
-who holds what follows from the jobs, so nothing here can get out of step.
+A text is `name[:count],...`, `=` standing for `:` and `;` for `,` as well; no count is one, and what is named twice
+adds up. A job holds what it asks for from its start until its end; while it completes, others may have it. Texts are
+the state, and who holds what follows from the jobs, so nothing here can get out of step.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 def parse(text: str | None) -> dict[str, int]:
     """Name -> count, in the order of the text. Raises ValueError for what is no list of licenses."""
     found: dict[str, int] = {}
-    for part in (text or "").split(","):
+    for part in (text or "").replace(";", ",").split(","):
         if not part.strip():
             continue
         one = _ONE.fullmatch(part.strip())
