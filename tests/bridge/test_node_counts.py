@@ -73,3 +73,11 @@ def test_the_list_is_shown_and_goes_with_an_update_of_the_number():
     assert job_info(site.cluster, job, NEWEST, 0, str).job_size_str.mask == 0b1010
     assert updated(site, job, min_nodes=2, max_nodes=4, job_size_str="2,4").spec.node_counts == (2, 4)
     assert updated(site, job, min_nodes=3, max_nodes=3).spec.node_counts == ()
+
+
+@pytest.mark.parametrize(("least", "most", "wanted"), [(2, 2, 3), (1, 2, 3), (4, 4, 1)])
+def test_a_job_runs_on_the_nodes_of_an_update_that_names_only_the_least(least, most, wanted):
+    site = Site(nodes=4)
+    job = submitted(site, min_nodes=least, max_nodes=most, min_cpus=least, priority=0)
+    job = updated(site, updated(site, job, min_nodes=wanted), priority=0xFFFFFFFF)
+    assert (len(job.node_names), job.allocation.held.cpus) == (wanted, wanted)

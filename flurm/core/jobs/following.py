@@ -20,11 +20,14 @@ def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[st
     """`spec` is `was` with the `named` fields changed."""
     if "node_counts" not in named and ("min_nodes" in named or "max_nodes" in named):
         spec = spec.with_(node_counts=())
+    if "min_nodes" in named and "max_nodes" not in named and was.max_nodes is not None:  # as scontrol 22.05 sends it
+        is_exact = was.max_nodes == was.min_nodes
+        spec = spec.with_(max_nodes=spec.min_nodes if is_exact else max(spec.min_nodes, was.max_nodes))
     has_followed = was.num_tasks and was.num_tasks == _tasks_of_nodes(was)
     is_decided = "ntasks_per_node" in named and (not was.num_tasks or spec.max_nodes == spec.min_nodes)
     if "num_tasks" not in named and (has_followed or is_decided):
         spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
-    if (spec.num_tasks, spec.cpus_per_task) != (was.num_tasks, was.cpus_per_task):
+    if (spec.num_tasks, spec.cpus_per_task, spec.min_nodes) != (was.num_tasks, was.cpus_per_task, was.min_nodes):
         spec = _with_cpus(was, spec, named)
     return _with_memory(cluster, spec, named)
 
