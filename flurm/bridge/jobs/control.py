@@ -20,6 +20,7 @@ from flurm.core.jobs import futile
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.control import may_touch
+from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.outcome import is_operator
 from flurm.core.places import features
@@ -143,6 +144,8 @@ def _check_times(changes: dict[str, object], jobs: list[Job], context: Context) 
     spec = jobs[0].spec if jobs else JobSpec()
     limits = ("time_min_min", "time_limit_min")
     least, most = (changes.get(name, getattr(spec, name)) for name in limits)
+    if most is None and jobs and (partition := context.cluster.partitions.get(jobs[0].partition)):
+        most = time_limit_of(jobs[0], partition)
     if not changes.keys().isdisjoint(limits) and isinstance(least, int) and isinstance(most, int) and least > most:
         return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     return None
