@@ -7,7 +7,7 @@ taken out and applied. What slurmd 22.05 was seen to add, recorded in tests/data
 Set by the submitting program: SLURM_SUBMIT_DIR, SLURM_SUBMIT_HOST, SLURM_JOB_NAME, SLURM_PRIO_PROCESS, SLURM_NTASKS,
 SLURM_NPROCS, SLURM_CPUS_PER_TASK, SLURM_NTASKS_PER_NODE, SLURM_DISTRIBUTION, SLURM_EXPORT_ENV, SLURM_GET_USER_ENV,
 SLURM_OPEN_MODE. Set by the controller: SLURM_ARRAY_TASK_COUNT, _MIN, _MAX, _STEP, and by `from_wire`:
-SLURM_OOM_KILL_STEP. All else is set here.
+SLURM_OOM_KILL_STEP, SLURM_JOB_LICENSES. All else is set here.
 """
 
 from __future__ import annotations

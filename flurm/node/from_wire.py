@@ -49,6 +49,7 @@ def launch_spec(
     environment = tuple(present(message.environment))
     if message.cred_version >= Version.V24_11:
         environment += (f"SLURM_OOM_KILL_STEP={message.oom_kill_step:d}",)
+        environment += (f"SLURM_JOB_LICENSES={credential.job_licenses}",) if credential.job_licenses else ()
     return LaunchSpec(
         job_id=message.job_id or credential.step_id.job_id,
         uid=uid,

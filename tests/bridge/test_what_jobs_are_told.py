@@ -1,9 +1,15 @@
 """What reaches a job or its user of limits, licenses and lost nodes."""
 
-from flurm.core.records.enums import Refusal
+from flurm.bridge.nodes import launch
+from flurm.core import commands as c
+from flurm.core.records.enums import JobState, Reason, Refusal
+from flurm.node.from_wire import launch_spec
 from protocol import messages as wire
+from protocol.constants import JobStateFlag
 from protocol.constants import MessageType as M
-from tests.bridge.sent import description
+from protocol.versions import NEWEST
+from tests.bridge.sent import description, sent
+from tests.core.world import ROOT, World
 from tests.scheduling.site import Site
 
 
@@ -12,3 +18,19 @@ def test_no_update_puts_the_least_time_beyond_the_partitions_default():
     job_id = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(partition="brief", priority=0)).job_id
     reply = site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, time_min=11))
     assert reply.code is Refusal.INVALID_TIME_MIN_LIMIT
+
+
+def test_the_nodes_of_a_requeued_job_hear_that_one_of_them_has_failed():
+    world = World()
+    job = world.start(min_nodes=2)
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="dead"))
+    _, record = launch.termination(job, world.job(job), world.node("n1"), version=NEWEST, now_s=world.now_s)
+    assert record.job_state == JobState.NODE_FAIL | JobStateFlag.COMPLETING
+    world.clean(job)
+    assert (world.state(job), world.job(job).reason) == (JobState.PENDING, Reason.NONE)
+
+
+def test_a_script_finds_its_licenses_in_its_environment():
+    message = sent("24.11", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
+    message.cred.credential.job_licenses = "matlab:2"
+    assert "SLURM_JOB_LICENSES=matlab:2" in launch_spec(message).environment

@@ -23,7 +23,7 @@ from flurm.config.records import Config
 from flurm.core.effects import SignalJob
 from flurm.core.jobs.following import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.memo import Memo
 from flurm.core.records.nodes import Node
@@ -376,7 +376,10 @@ def step_timeout(job: Job, step_id: int, node: Node, *, now_s: int) -> wire.Kill
 
 
 def _wire_state(job: Job) -> int:
-    """State with flags; a job that is put back in the queue is still seen as requeued until its nodes are clean."""
+    """State with flags; a job that is put back in the queue is still seen as requeued until its nodes are clean, or as
+    failed where it has lost one of them: that is what its output is to say."""
+    if job.state is JobState.PENDING and job.reason is Reason.NODE_DOWN:
+        return int(JobState.NODE_FAIL) | JobStateFlag.COMPLETING
     state = int(job.state) | JobStateFlag.COMPLETING
     return state | JobStateFlag.REQUEUE if job.state is JobState.PENDING else state
 

@@ -337,6 +337,7 @@ def settled(cluster: Cluster, job: Job, now_s: int) -> Job:
         return job
     job = job.with_(flags=job.flags & ~JobFlag.COMPLETING, ending_steps=())
     if job.state is JobState.PENDING:
+        job = job.with_(reason=Reason.NONE) if job.reason is Reason.NODE_DOWN else job
         job = waiting_reason(cluster, job.with_(allocation=None, node_names=()), now_s)
     return job
 

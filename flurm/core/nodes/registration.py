@@ -177,7 +177,8 @@ def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bo
     )
     if (job.may_begin_anew or never_began) and may_requeue:
         cluster = cluster if job.awaits_nodes else mail.run_failed(cluster, job, JobState.NODE_FAIL, now_s)
-        return lifecycle.requeue(cluster, job, now_s, reason=Reason.NONE, delay=False)
+        reason = Reason.NODE_DOWN if cluster.machine_version >= 2 else Reason.NONE  # until its other nodes are clean
+        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=False)
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
 
 
