@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.client.errors import CommandError
 from flurm.client.scancel import command as scancel
 from protocol.constants import NO_VAL, JobState
 from protocol.messages import JobInfo, JobInfoResponse
@@ -31,6 +32,12 @@ def cancelled(*words):
 )
 def test_tasks_are_named_beside_a_filter(state, named, meant):
     assert cancelled("-t", state, named) == [meant]
+
+
+@pytest.mark.parametrize("words", [[""], [","], ["-t", ""], ["-u", ""], ["-w", ""], ["-s", "0"]], ids=str)
+def test_what_an_unset_variable_leaves_does_not_mean_all_jobs(words):
+    with pytest.raises(CommandError):
+        cancelled("-p", "debug", *words)
 
 
 def test_variables_stand_for_options_that_are_not_typed(monkeypatch):

@@ -148,10 +148,12 @@ def understand(argv: list[str]) -> Request:
         flags |= KillFlag.HURRY
     if "cron" in options:
         flags |= KillFlag.CRON
-    if state := options.get("state"):
-        _check_state(state)
-    if user := options.get("user"):
-        options["user"] = str(_uid(user))
+    if "state" in options:
+        _check_state(options["state"] or "")
+    if "user" in options:
+        options["user"] = str(_uid(options["user"] or ""))
+    if "nodelist" in options and not expand(options["nodelist"]):
+        raise CommandError("scancel: error: --nodelist names no node")
     return Request(options, targets, _signal(options.get("signal")), int(flags))
 
 
@@ -166,7 +168,8 @@ def _from_environment() -> dict[str, str | None]:
 
 
 def _split(operand: str) -> list[str]:
-    return [word for word in re.split(r",(?![^\[]*\])", operand) if word]
+    """One that names nothing, as an unset variable does, is kept to be refused: without it a filter means all jobs."""
+    return [word for word in re.split(r",(?![^\[]*\])", operand) if word] or [operand]
 
 
 def _check_state(words: str) -> None:
@@ -186,7 +189,7 @@ def _uid(word: str) -> int:
 def _signal(word: str | None) -> int:
     if word is None:
         return int(signals.SIGKILL)
-    if word.isdecimal():
+    if word.isdecimal() and int(word):
         return int(word)
     name = word.upper().removeprefix("SIG")
     try:
