@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 from importlib import import_module
 from typing import NamedTuple
 
-from flurm.client.options import Argument, Option
+from flurm.client.options import Argument, Option, UsageError, flag, parse
 
-__all__ = ["ABOUT", "CONFIG_HELP", "help_text", "options_of", "spelled"]
+__all__ = ["ABOUT", "CONFIG_HELP", "help_text", "inquiry", "options_of", "spelled"]
 
 
 class About(NamedTuple):
@@ -36,7 +38,10 @@ ABOUT = {
     "scrontab": About("List, edit or remove recurring jobs.", "[FILE]"),
     "sstat": About("Show what the steps of a running job have used so far.", "[JOB[.STEP]...]"),
     "sdiag": About("Show what the controller has counted of jobs, scheduling and requests."),
+    "strigger": About("Have a program run when something happens to a job, a node or a controller."),
 }
+_INQUIRIES = {"help": "h", "usage": "", "version": "V"}
+_INQUIRY = re.compile(r"--[huv]|-\w*[hV]")
 CONFIG_HELP = "The flurm.toml or slurm.conf of the cluster; default $FLURM_CONF, your own cluster, $SLURM_CONF."
 
 
@@ -44,6 +49,22 @@ def options_of(name: str) -> tuple[Option, ...]:
     """Those of a command, which mean what they do in Slurm."""
     options: tuple[Option, ...] = import_module(f"flurm.client.{name}.command").OPTIONS
     return options
+
+
+def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | None:
+    """Which of help and version is asked for anywhere among the options, of which a site has `more`: then the command
+    is to do nothing else. For squeue and a few others -h is an option of their own."""
+    own = options_of(name) + more
+    letters = {each.short for each in own if each.dest not in _INQUIRIES}
+    known = own + tuple(flag(dest, "" if short in letters else short) for dest, short in _INQUIRIES.items())
+    for end in range(1, len(argv) + 1):  # what is wrong behind it does not matter
+        if not _INQUIRY.match(argv[end - 1]):
+            continue
+        with contextlib.suppress(UsageError):
+            given, _ = parse(name, known, argv[:end], operands_end=ABOUT[name].runs_them)
+            if found := next((dest for dest, _ in given if dest in _INQUIRIES), None):
+                return "version" if found == "version" else "help"
+    return None
 
 
 def help_text(name: str) -> str:

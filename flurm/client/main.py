@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from flurm.client import plugins
 from flurm.client.errors import CommandError, NotSetUp
-from flurm.client.help import ABOUT, help_text, options_of
+from flurm.client.help import ABOUT, help_text, inquiry, options_of
 from flurm.client.hints import for_people
 from flurm.client.options import UsageError, parse
 from flurm.client.version import VERSION_TEXT
@@ -53,8 +53,9 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
             print(VERSION_TEXT, flush=True)
             return 0
         with plugins.loaded(name, controller.config() if name in plugins.COMMANDS else None):
-            if argv[:1] in (["--help"], ["--usage"]) or (argv == ["-h"] and _has_no_h(name)):
-                print(help_text(name), *plugins.present().help_lines(), sep="\n", flush=True)
+            if wish := inquiry(name, argv, plugins.present().options):
+                told = [VERSION_TEXT] if wish == "version" else [help_text(name), *plugins.present().help_lines()]
+                print(*told, sep="\n", flush=True)
                 return 0
             if name in _TELLING_TIMES and (wanted := os.environ.get("SLURM_TIME_FORMAT")):
                 _check_time_format(name, wanted)
@@ -83,11 +84,6 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
         return 1
     except KeyboardInterrupt:
         return 130
-
-
-def _has_no_h(name: str) -> bool:
-    """For squeue and sinfo it leaves out the header; elsewhere it asks for help."""
-    return all(each.short != "h" for each in options_of(name))
 
 
 def _without_config(name: str, argv: list[str]) -> list[str]:
