@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import copy
 import re
+from typing import cast
 
 import msgspec
 
@@ -16,7 +17,7 @@ from flurm.client import clusters
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
-from protocol.constants import NO_VAL, NOBODY, MessageType
+from protocol.constants import NO_VAL, NO_VAL16, NOBODY, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import (
@@ -26,10 +27,12 @@ from protocol.messages import (
     JobDescriptionList,
     NodeUpdate,
     Reroute,
+    ReservationUpdate,
     ReturnCode,
 )
 from protocol.schema import Record
 from protocol.versions import Version
+from protocol.versions import name as release_name
 
 __all__ = ["AnyRelease"]
 
@@ -97,7 +100,9 @@ class AnyRelease(Controller):
                 self.version = self._understood()
             if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
                 return self._ask(msg_type, record, address, version)
-            if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+            if error.number in _NOT_UNDERSTOOD and (self.version or spoken) < _first_for(record):
+                error.message = f"what is asked for needs a controller of Slurm {release_name(spoken)} or newer"
+            elif error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 why = "it has another key, or the clocks differ"
                 error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
                 if self._tells_of_the_key:
@@ -148,14 +153,25 @@ def _first_for(record: Record | None) -> int:
     """The first version that is spoken in which nothing of a request is lost."""
     if isinstance(record, NodeUpdate) and (record.resume_after, record.instance_id, record.instance_type) != _UNSAID:
         return Version.V23_11
+    if isinstance(record, JobDescriptionList):
+        return max(map(_first_for, record.job_req_list), default=VERSION)
+    if isinstance(record, JobDescription) and record.oom_kill_step != NO_VAL16:
+        return Version.V24_11
+    if isinstance(record, ReservationUpdate) and record.tres_str:
+        return Version.V24_11
     return VERSION
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:
     """From 23.11 on a job asks for `gres/gpu:1` where it asked for `gres:gpu:1`, and binds `gres/gpu` for `gpu`.
 
-    A change that names no user and no group has NOBODY for them.
+    A change that names no user and no group has NOBODY for them. A reservation has one count of nodes, and of cores.
     """
+    if isinstance(record, JobDescriptionList):
+        return JobDescriptionList([cast(JobDescription, _as_of(version, each)) for each in record.job_req_list])
+    if version >= Version.V23_11 and isinstance(record, ReservationUpdate):
+        nodes, cores = sum(record.node_cnts) or record.node_cnt, sum(record.core_cnts) or record.core_cnt
+        return msgspec.structs.replace(record, node_cnt=nodes, core_cnt=cores)
     if version < Version.V23_11 or not isinstance(record, JobDescription):
         return record
     spelt: dict[str, object]

@@ -10,6 +10,7 @@ from flurm.bridge.times import full_span
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import always, count_from_0, if_any, minutes
 from flurm.client.job_fields.row import Change, Column, JobField, Options, Part, Update, View, line, only
+from flurm.client.job_fields.told import tell
 from flurm.client.options import flag, maybe, takes
 from flurm.client.texts import span, user_name
 from protocol.constants import JobFlag, OpenMode
@@ -120,6 +121,13 @@ def _dependency_part(flags: int) -> str | None:
     return "Yes" if flags & JobFlag.KILL_INV_DEP else "No"
 
 
+def _put_oom_kill(job: JobDescription, options: Options) -> None:
+    """Whether all tasks of a step end when one is killed for its memory; the job's steps are told."""
+    if "oom_kill_step" in options:
+        job.oom_kill_step = {"0": 0, "1": 1}[options["oom_kill_step"] or "1"]
+        tell(job, SLURM_OOM_KILL_STEP=str(job.oom_kill_step))
+
+
 FIELDS = (
     JobField("command", squeue=Column("COMMAND", "o"), show=line("Command")),
     JobField("work_dir", option=takes("chdir", "D", "chdir", "workdir"), put=_put_work_dir, update=Update("Wo[rkDir]"),
@@ -159,6 +167,7 @@ FIELDS = (
     JobField("bitflags", option=flag("use_min_nodes", variable="SBATCH_USE_MIN_NODES"),
         read=always(JobFlag.USE_MIN_NODES)),
     JobField(asked="kill_on_node_fail", option=maybe("no_kill", "k", variable="SBATCH_NO_KILL"), read=_goes_on),
+    JobField(asked="oom_kill_step", option=maybe("oom_kill_step", variable="SBATCH_OOM_KILL_STEP"), put=_put_oom_kill),
     JobField(asked="wait_all_nodes", option=takes("wait_all_nodes", variable="SBATCH_WAIT_ALL_NODES"),
         read=lambda word, now_s: {"0": 0, "1": 1}[word]),
     JobField("select_jobinfo", squeue=Column("", "s", lambda wire: "", words="selectjobinfo")),

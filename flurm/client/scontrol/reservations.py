@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Iterator, Sequence
 
@@ -73,8 +74,18 @@ def _tres(record: ReservationUpdate, pair: Pair, key: str) -> None:
             setattr(record, "core_cnts" if name.lower() == "cpu" else "node_cnts", _counts(count))
         elif name.lower().startswith("license/"):
             record.licenses = f"{record.licenses or ''},{name.partition('/')[2]}:{count}".lstrip(",")
+        elif name.lower().startswith("gres/"):
+            record.tres_str = f"{record.tres_str or ''},{name}={_counts(count)[0]}".lstrip(",")
         else:
             raise ValueError(name)
+
+
+def _tres_per_node(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    """`gres/gpu:2` as well as `gres/gpu=2`."""
+    record.tres_str = re.sub(r":(?=[0-9]+(,|$))", "=", pair.value)
+    record.flags |= F.TRES_PER_NODE
+    if not record.tres_str:
+        raise ValueError(key)
 
 
 def _duration(record: ReservationUpdate, pair: Pair, key: str) -> None:
@@ -101,6 +112,7 @@ _KEYS: dict[str, Setter] = {
     "L[icenses]": text("licenses"),
     "P[artitionName]": text("partition"),
     "T[RES]": _tres,
+    "TRESP[erNode]": _tres_per_node,
     "M[axStartDelay]": _read("max_start_delay", lambda pair: _seconds(pair.value)),
     "Sk[ip]": lambda record, pair, key: setattr(record, "flags", record.flags | F.SKIP),
 }
