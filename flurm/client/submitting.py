@@ -11,6 +11,7 @@ from pathlib import Path
 from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
+from flurm.client.hostfiles import with_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import Given, maybe, takes
 from flurm.client.sbatch.directives import from_script
@@ -46,7 +47,7 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     weaker = dict(from_script(script.text, script.name)) | dict(from_environment(os.environ, OPTIONS))
     if odd := next((name for name in _OF_SBATCH_ALONE if name in weaker), None):
         raise CommandError(f"{script.name}: --{odd.replace('_', '-')} is for sbatch alone")
-    options = settled(weaker, dict(given))
+    options = with_hostfiles(settled(weaker, dict(given)), "sbatch")
     if other := clusters.first_other(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{other}' is another cluster: sbatch alone submits there")
     return describe(options, script, submit_line, time.time())

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import re
 
-__all__ = ["command_of"]
+__all__ = ["command_of", "tasks_named"]
 
 _WORD = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)
 _QUOTED = re.compile(r"""\\(.)|"([^"]*)"|'([^']*)'""", re.DOTALL)
@@ -20,12 +20,22 @@ _QUOTED = re.compile(r"""\\(.)|"([^"]*)"|'([^']*)'""", re.DOTALL)
 
 def command_of(text: str, task_id: int) -> list[str]:
     """The program of a task and its arguments; empty where no line names it."""
-    for line in re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff")).splitlines():
-        tasks, *words = _WORD.findall(line) or ["#"]
+    for tasks, *words in _lines(text):
         place = _place(tasks, task_id)
         if place is not None:
             return [_unquoted(word).replace("%t", str(task_id)).replace("%o", str(place)) for word in words]
     return []
+
+
+def tasks_named(text: str) -> int:
+    """How many tasks it takes for each to run that a line names by its number."""
+    named = (tasks for tasks, *_ in _lines(text) if re.fullmatch(r"[0-9,-]+", tasks))
+    return max((int(number) + 1 for tasks in named for number in re.findall(r"[0-9]{1,9}", tasks)), default=0)
+
+
+def _lines(text: str) -> list[list[str]]:
+    whole = re.sub(r"\\(\r\n?|\n)", " ", text.removeprefix("\ufeff"))
+    return [words for line in whole.splitlines() if (words := _WORD.findall(line))]
 
 
 def _unquoted(word: str) -> str:

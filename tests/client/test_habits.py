@@ -98,3 +98,16 @@ def test_the_status_of_a_step_tells_failed_tasks_from_those_that_ended_well(capf
     watch._tell_of_tasks()
     states = [line.partition(" task ")[2] for line in capfd.readouterr().err.splitlines()[1:]]
     assert states == ["0: running", "1: exited abnormally", "2: exited"]
+
+
+def test_srun_goes_by_the_variables_that_sbatch_and_scripts_set(monkeypatch):
+    told = {"SLURM_GPU_BIND": "closest", "SLURM_STEP_GRES": "gpu:1", "SLURM_WORKING_DIR": "/tmp"}
+    for name, value in told.items():
+        monkeypatch.setenv(name, value)
+    assert srun.in_force([]).items() >= {"gpu_bind": "closest", "gres": "gpu:1", "chdir": "/tmp"}.items()
+
+
+def test_who_wants_details_is_told_the_options_in_force(capfd, monkeypatch):
+    monkeypatch.setenv("SBATCH_PARTITION", "long")
+    submitted("-v", "--wrap=true")
+    assert f"sbatch: {'partition':20}: long\n" in capfd.readouterr().err

@@ -12,8 +12,7 @@ from flurm.client.job_fields.layout import is_arbitrary, shape_of
 from flurm.client.job_fields.reading import NotACount, count, sbatch_complains
 from flurm.client.job_fields.row import Options
 from protocol.constants import JobFlag
-from protocol.hostlist import HostlistError
-from protocol.hostlist import count as count_nodes
+from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription
 
 __all__ = ["put_counts"]
@@ -57,7 +56,7 @@ def put_counts(job: JobDescription, options: Options) -> None:
 def _implied(options: Options, least: int | None, most: int | None) -> int | None:
     """Tasks that nobody has counted, but for what is to be on each node; of a range of nodes nobody knows."""
     if is_arbitrary(options) and least:
-        return least
+        return max(least, len(expand(options.get("nodelist"))))
     if least is not None and most is not None and least < most:
         return None
     per_node = _number(options, "ntasks_per_node")
@@ -82,7 +81,7 @@ def _nodes(options: Options) -> tuple[int | None, int | None]:
     least, most = _range(text) if (text := options.get("nodes")) is not None else (None, None)
     if nodelist := options.get("nodelist"):
         try:
-            least = max(least or 0, count_nodes(nodelist))
+            least = max(least or 0, len(set(expand(nodelist))))
         except HostlistError as error:
             raise CommandError(f"sbatch: error: Invalid node name specification: {error}") from error
         if most is not None and most < least:

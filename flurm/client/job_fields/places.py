@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-from pathlib import Path
-
 from flurm.client import jobs
-from flurm.client.errors import CommandError
+from flurm.client.hostfiles import names_in
 from flurm.client.job_fields.reading import if_any
 from flurm.client.job_fields.row import Column, JobField, Update, also, line, only
 from flurm.client.job_fields.writing import or_empty, or_none, plain
@@ -22,13 +20,7 @@ def _folded(given: str, now_s: float) -> str:
 
 
 def _nodes_in_file(given: str, now_s: float) -> str:
-    try:
-        return fold(expand(",".join(Path(given).read_text().split())))
-    except OSError as error:
-        raise CommandError(
-            f"sbatch: error: slurm_allocate_resources error opening file {given}, {error.strerror}\n"
-            "sbatch: error: Invalid --nodefile node file", 255,
-        ) from None  # fmt: skip
+    return _folded(names_in(given, "sbatch", "--nodefile"), now_s)
 
 
 def _siblings(job: JobInfo) -> str | None:
@@ -56,7 +48,7 @@ FIELDS = (
         show=line("NodeList", or_empty)),
     JobField(squeue=Column("NODELIST(REASON)", "R", jobs.reason_or_nodes, words="reasonlist", cut="nothing")),
     JobField("sched_nodes", squeue=Column("SCHEDNODES", "Y", cut="nothing"), show=also("SchedNodeList", or_none)),
-    JobField("batch_features", option=takes("batch"), show=only("BatchFeatures")),
+    JobField("batch_features", option=takes("batch", variable="SBATCH_BATCH"), show=only("BatchFeatures")),
     JobField("batch_host", squeue=Column("EXEC_HOST", "B", lambda name: name or "n/a", words="batchhost", order=True),
         show=only("BatchHost")),
     JobField(show=line("", text=lambda job, view: _siblings(job))),

@@ -13,6 +13,7 @@ from collections.abc import Callable
 from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused, with_exit_variables
+from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.options import flag, maybe, parse
 from flurm.client.sbatch.options import from_environment, settled
 from flurm.client.sbatch.request import Options
@@ -33,7 +34,7 @@ OPTIONS = options_with(
     (
         flag("bell", variable="SALLOC_BELL"),
         maybe("kill_command", "K", variable="SALLOC_KILL_CMD"),
-        flag("no_bell"),
+        flag("no_bell", variable="SALLOC_NO_BELL"),
         flag("no_shell"),
     ),
     "SALLOC",
@@ -48,10 +49,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the command."""
     given, command = parse("salloc", OPTIONS + plugins.present().options, argv, operands_end=True)
     plugins.present().settle(given)
-    voice = Voice("salloc", "quiet" in dict(given))
+    voice = Voice("salloc", "quiet" in dict(given), "verbose" in dict(given))
     if command[:1] == [":"]:
         raise voice.failure("heterogeneous jobs are not supported by this salloc: use Slurm's own")
-    options = with_enough_tasks(settled(dict(from_environment(os.environ, OPTIONS)), dict(given), "salloc"), voice)
+    said = settled(dict(from_environment(os.environ, OPTIONS)), dict(given), "salloc")
+    options = with_enough_tasks(with_hostfiles(said, "salloc", os.environ.get(VARIABLE)), voice)
+    voice.tell_options(options)
     job = described(options, "no-shell" if "no_shell" in options else "interactive", argv, voice)
     at_end = _signal_at_end(options, voice)
     asked = clusters.choose("salloc", clusters.named("salloc", options, controller), [job], controller)

@@ -13,11 +13,13 @@ from flurm.bridge.users import entry_of
 from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
+from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
 from flurm.client.sbatch.options import OPTIONS, from_environment, settled
 from flurm.client.sbatch.request import Options, Script, describe
+from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
@@ -30,7 +32,7 @@ from protocol.messages import (
     WillRunResponse,
 )
 
-__all__ = ["OPTIONS", "run"]
+__all__ = ["OPTIONS", "foretell", "run"]
 
 _WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
 _FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
@@ -57,6 +59,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         written = [each for text in parts_of(script.text) for each in from_script(text, script.name)]
         plugins.present().settle(written + in_order)
     options = {name: value for part in every[::-1] for name, value in part.items()}
+    Voice("sbatch", is_verbose="verbose" in options).tell_options(options)
     named = clusters.named("sbatch", options, controller)
     for option in ("uid", "gid"):
         if option in options and os.getuid():
@@ -68,7 +71,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         _become(job, options.get("uid"), options.get("gid"))
     chosen = clusters.choose("sbatch", named, jobs, controller)
     if "test_only" in options:
-        return max(_test(job, chosen) for job in jobs)
+        return max(foretell(job, chosen) for job in jobs)
     return _submit(jobs, options, chosen, chosen.cluster if named else None)
 
 
@@ -78,7 +81,7 @@ def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list
     for text, own in zip_longest(parts_of(script.text), typed):
         kept = {name: value for before in found[-1:] for name, value in before.items() if name in _OF_ALL_PARTS}
         told = dict(from_script(text or "", script.name)) | dict(from_environment(os.environ))
-        found.append(settled(kept | told, own or {}))
+        found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))
     return found
 
 
@@ -158,19 +161,25 @@ def _checked(raw: bytes) -> str:
             "sbatch: error: Batch script contains DOS line breaks (\\r\\n)\n"
             "sbatch: error: instead of expected UNIX line breaks (\\n)."
         )
+    if "\r" in text.strip().partition("\n")[0]:
+        raise CommandError("sbatch: error: Batch script has \\r for line breaks instead of \\n: it would be one line.")
     return text
 
 
 def _ask(
-    job: JobDescription | JobDescriptionList, msg_type: MessageType, controller: Controller, failure: str
+    job: JobDescription | JobDescriptionList,
+    msg_type: MessageType,
+    controller: Controller,
+    failure: str,
+    program: str = "sbatch",
 ) -> object:
     try:
         answer = controller.ask(msg_type, job)
     except Refused as error:
         for line in (error.message or "").splitlines():
-            print(f"sbatch: error: {line}", file=sys.stderr)
+            print(f"{program}: error: {line}", file=sys.stderr)
         if error.number == Errno.ESLURM_INVALID_GRES:
-            failure = "sbatch: error: "
+            failure = f"{program}: error: "
         raise CommandError(f"{failure}{error}") from error
     return answer
 
@@ -200,12 +209,13 @@ def _submit(jobs: list[JobDescription], options: Options, controller: Controller
     return 0
 
 
-def _test(job: JobDescription, controller: Controller) -> int:
-    answer = _ask(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ")
+def foretell(job: JobDescription, controller: Controller, program: str = "sbatch") -> int:
+    """--test-only: say when and where the job would start. Raises CommandError."""
+    answer = _ask(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
     if isinstance(answer, WillRunResponse):
         print(
-            f"sbatch: Job {answer.job_id} to start at {moment(answer.start_time)} using {answer.proc_cnt} processors"
-            f" on nodes {answer.node_list} in partition {answer.part_name}",
+            f"{program}: Job {answer.job_id} to start at {moment(answer.start_time)} using {answer.proc_cnt} "
+            f"processors on nodes {answer.node_list} in partition {answer.part_name}",
             file=sys.stderr,
         )
         return 0

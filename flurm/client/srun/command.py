@@ -16,6 +16,7 @@ from flurm.client import clusters, federation, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.options import parse
+from flurm.client.sbatch.command import foretell
 from flurm.client.sbatch.request import Options
 from flurm.client.sbcast.command import Copy
 from flurm.client.srun import launch, mpi, step
@@ -26,7 +27,7 @@ from flurm.client.srun.watch import PASSED_ON, Manners, NotLaunched, Watch
 from flurm.client.steps import allocation, ends, terminal
 from flurm.client.steps.asking import described, number, with_enough_tasks
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import step_id
+from flurm.client.steps.names import name_of, step_id
 from flurm.client.steps.nodes import Nodes
 from flurm.client.steps.streams import Streams
 from flurm.client.steps.voice import Voice
@@ -39,6 +40,7 @@ from protocol.constants import MessageType, OpenMode, ShowFlag
 from protocol.credential import io_key
 from protocol.errno import Errno
 from protocol.hostlist import expand
+from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
@@ -53,7 +55,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the tasks."""
     given, command = parse("srun", OPTIONS + plugins.present().options, argv, operands_end=True)
     plugins.present().settle(given)
-    options, voice = in_force(given), Voice("srun", "quiet" in dict(given))
+    options, voice = in_force(given), Voice("srun", "quiet" in dict(given), "verbose" in dict(given))
     if options.get("mpi") == "list":
         print("MPI plugin types are...", *mpi.PLUGINS, sep="\n\t")
         return 0
@@ -69,10 +71,13 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         asked = clusters.of_the_allocation(dict(given), controller)
         got = _job(_job_id(options, asked, voice), asked, voice)
         options = step.within(got, options, dict(given), voice)
-    options = with_enough_tasks(options, voice)
+    options = with_enough_tasks(launch.with_tasks_of_programs(command, options, voice), voice)
+    voice.tell_options(options)
     name = (got is None and os.environ.get("SLURM_JOB_NAME")) or Path(command[0]).name
     job = described(options, name, argv, voice)
     asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), [job], controller)
+    if "test_only" in options:
+        return foretell(job, asked, "srun")
     srun = _Srun(job, command, options, asked, voice)
     return ends.exit_status(srun.alone() if got is None else srun.within(got))
 
@@ -159,6 +164,9 @@ class _Srun:
         asked = step.request_for(self._job, got, self._options, self._voice)
         program = launch.program_of(self._command, self._options, asked.num_tasks, self._voice)
         nodes = Nodes(self._controller, expand(got.node_list))
+        if self._job.oom_kill_step == 1 and nodes.version < Version.V24_11:
+            raise self._voice.failure("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")
+        self._voice.tell_more(f"jobid {got.job_id}: nodes({got.node_cnt}):`{got.node_list}'")
         made = step.create(asked, nodes.version, self._controller, self._inbox, self._voice, self._patience_s)
         own, layout = step_id(got.job_id, made.job_step_id), made.step_layout
         nodes.names = expand(layout.node_list)
@@ -174,6 +182,8 @@ class _Srun:
         except CommandError:  # no node knows of the step, so none will say that it is over
             self._controller.ask(MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(own, 0, layout.node_cnt - 1, 256))
             raise
+        for name, tasks in zip(nodes.names, layout.tids, strict=True):
+            self._voice.tell_more(f"launching StepId={name_of(own)} on host {name}, {len(tasks)} tasks: {[*tasks]}")
         self._around("prolog", environment)
         wait_status = self._launch(request, layout, nodes, environment, files)
         self._around("epilog", environment)
@@ -200,7 +210,7 @@ class _Srun:
         request.resp_port, request.io_port = [self._inbox.port], [streams.port]
         request.ifname, request.ofname, request.efname = (each.told for each in files)
         request.cred_version, request.mpi_plugin_id = nodes.version, mpi.plugin_id(self._mpi, nodes.version)
-        request.oom_kill_step = os.environ.get("SLURM_OOM_KILL_STEP", f"{self._config.oom_kill_step:d}") == "1"
+        request.oom_kill_step = {0: False, 1: True}.get(self._job.oom_kill_step, self._config.oom_kill_step)
         request.cpu_bind_type, request.cpu_bind = self._cpu_bind
         with terminal.raw("pty" in self._options):
             helper("launches tasks", lambda: self._ask_nodes(request, nodes)).start()

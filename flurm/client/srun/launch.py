@@ -8,13 +8,15 @@ import shutil
 from pathlib import Path
 
 from flurm.client.sbatch.request import Options
+from flurm.client.steps.asking import number
 from flurm.client.steps.voice import Voice
+from flurm.client.text_files import text_of
 from flurm.node.launch_tasks import launch_tasks
-from flurm.node.multi_prog import command_of
+from flurm.node.multi_prog import command_of, tasks_named
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, LaunchFlag
 
-__all__ = ["cpu_bind_of", "launch_request", "program_of"]
+__all__ = ["cpu_bind_of", "launch_request", "program_of", "with_tasks_of_programs"]
 
 _BINDS = {
     "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
@@ -57,10 +59,31 @@ def cpu_bind_of(options: Options, voice: Voice) -> tuple[int, str | None]:
     return int(flags), ",".join(listed) or None
 
 
+def with_tasks_of_programs(command: list[str], options: Options, voice: Voice) -> Options:
+    """The options with a task for each that the file of --multi-prog names. Raises CommandError."""
+    if "multi_prog" not in options:
+        return options
+    needed = tasks_named(_programs(command[0], voice))
+    if tasks := number(options, "ntasks", voice):
+        if tasks < needed:
+            raise voice.failure(f"Configuration file {command[0]} invalid, task id {needed - 1} >= ntasks {tasks}")
+        return options
+    nodes = (options.get("nodes") or "").partition("-")[0]
+    usual = (int(nodes) if nodes.isdecimal() else 1) * (number(options, "ntasks_per_node", voice) or 1)
+    return {**options, "ntasks": str(needed)} if needed > usual else options
+
+
+def _programs(path: str, voice: Voice) -> str:
+    try:
+        return text_of(Path(path).read_bytes())
+    except OSError as error:
+        raise voice.failure(f"Could not open multi_prog config file {path}") from error
+
+
 def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -> list[str]:
     """What the nodes execute: a program without a folder is also looked for here, as PATH may not go along."""
     if "multi_prog" in options:
-        text = os.fsdecode(Path(command[0]).read_bytes())
+        text = _programs(command[0], voice)
         if missing := [task for task in range(tasks) if not command_of(text, task)]:
             raise voice.failure(f"Configuration file {command[0]} invalid, no record for task id {missing[0]}")
         return [command[0], text, *command[1:]]

@@ -63,6 +63,8 @@ def within(got: wire.Allocation, options: Options, typed: Collection[str], voice
         del found["ntasks_per_node"]
     if is_arbitrary(options):
         del found["nodes"]
+        if "ntasks" not in typed:  # the job's count of tasks gives way to the list
+            found.pop("ntasks", None)
     return found
 
 
