@@ -12,12 +12,12 @@ from flurm.client.clusters import federation_of, with_siblings
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_over
-from protocol.constants import JobStateFlag, MessageType, ShowFlag
+from protocol.constants import NO_VAL, JobStateFlag, MessageType, ShowFlag
 from protocol.dbd_constants import FEDERATION_STATE_BASE, FederationState
 from protocol.errno import Errno
-from protocol.messages import DbCluster, JobIdRequest, JobInfo, JobInfoResponse
+from protocol.messages import DbCluster, JobIdRequest, JobInfo, JobInfoResponse, SelectedStep
 
-__all__ = ["STATES", "followed", "from_all", "is_federated", "job", "jobs_of", "member", "show", "state_text"]
+__all__ = ["STATES", "followed", "from_all", "is_federated", "job", "jobs_of", "member", "runs", "show", "state_text"]
 
 T = TypeVar("T")
 _DRAIN, _REMOVE = 16, 32
@@ -106,6 +106,22 @@ def followed(record: JobInfo, controller: Controller) -> JobInfo:
     except Refused:
         copies = []
     return replace(next((each for each in copies if is_over(each) == is_over(record)), plain), cluster=there.cluster)
+
+
+def runs(named: SelectedStep, controller: Controller) -> tuple[int, Controller]:
+    """The own id of a job, a task of an array or a part of a job, and the cluster that has it. Raises Refused."""
+    job_id, which = named.step_id.job_id, (named.array_task_id, named.het_job_offset)
+    is_whole = which == (NO_VAL, NO_VAL)
+    if is_whole and not is_federated(job_id):
+        return job_id, controller
+    for each in job(job_id, controller, ShowFlag.ALL):
+        if (
+            each.job_id == job_id
+            if is_whole
+            else which in ((each.array_task_id, NO_VAL), (NO_VAL, each.het_job_offset))
+        ):
+            return each.job_id, member(each.fed_siblings_active_str, controller) or controller
+    raise Refused(Errno.ESLURM_INVALID_JOB_ID)
 
 
 def member(name: str | None, controller: Controller) -> Controller | None:

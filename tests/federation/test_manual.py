@@ -48,10 +48,12 @@ def test_a_job_is_followed_to_the_sibling_that_runs_it(tried):
         job=$(flurm sbatch --parsable -o /dev/null --wrap 'sleep 600')
         until flurm squeue -h -t revoked -a | grep -q $job; do sleep 0.5; done
         flurm srun --overlap --jobid $job printenv SLURMD_NODENAME
+        flurm sstat -nP -o jobid $job.batch | cut -d. -f2
+        flurm sbcast -j $job /etc/hostname copied && ls copied
         python -c "import flurm; j = flurm.Cluster().job($job); print(j.state); j.cancel(); j.wait(); print(j.state)"
         """,
     )
-    assert printed.split() == ["west", "3", "west1", "RUNNING", "CANCELLED"]
+    assert printed.split() == ["west", "3", "west1", "batch", "copied", "RUNNING", "CANCELLED"]
 
 
 def test_a_sibling_that_hangs_costs_only_its_own_work_and_then_goes_on(tried):

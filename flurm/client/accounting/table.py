@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from flurm.client.accounting.asking import parts
-from flurm.client.options import flag
+from flurm.client.options import Given, flag
 from flurm.console.visible import visible
 
-__all__ = ["LAYOUTS", "Column", "chosen", "named", "show", "show_titles"]
+__all__ = ["LAYOUTS", "Column", "chosen", "named", "options_of", "show", "show_titles"]
 
 T = TypeVar("T")
 LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
@@ -33,6 +34,15 @@ def named(word: str, known: Mapping[str, T], what: str) -> T:
     raise ValueError(f'Invalid {what}: "{word}"; there are {", ".join(plain)}')
 
 
+def options_of(given: Given, *lists: str) -> dict[str, str | None]:
+    """By their names. The last counts, also of -p and -P; those of `lists` add up."""
+    options: dict[str, str | None] = {}
+    for name, value in given:
+        options.pop({"parsable": "parsable2", "parsable2": "parsable"}.get(name, ""), None)
+        options[name] = f"{options[name]},{value}" if name in lists and options.get(name) else value
+    return options
+
+
 def chosen(wanted: str, columns: Iterable[Column], **others: str) -> list[Column]:
     """Those of a format such as `jobid,state%-20`; `others` are further names for some. Raises ValueError."""
     known, found = {each.title: each for each in columns}, list[Column]()
@@ -40,6 +50,10 @@ def chosen(wanted: str, columns: Iterable[Column], **others: str) -> list[Column
         if name.lower() == "all":
             found += known.values()
         else:
+            if not re.fullmatch("([+-]?[0-9]+)?", width):
+                raise ValueError(
+                    f'Invalid width of {name}: "{width}"; expected a number, as in {name}%20 or {name}%-20'
+                )
             column = named(others.get(name.lower(), name), known, "field requested")
             found.append(column._replace(width=max(-9999, min(int(width), 9999))) if width else column)
     return found

@@ -7,13 +7,14 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+from flurm.client import federation
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.options import UsageError, flag, parse, takes
 from flurm.client.sbatch.options import from_environment
 from flurm.client.steps.allocation import confirm
 from flurm.client.steps.asking import number
-from flurm.client.steps.names import name_of, step_named
+from flurm.client.steps.names import name_of, selected, step_id
 from flurm.client.steps.nodes import Nodes
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import user_name
@@ -40,16 +41,36 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     options, voice = dict(from_environment(os.environ, OPTIONS)) | dict(given), Voice("sbcast")
     if len(files) != 2:
         raise UsageError(f'Need two file names, have {len(files)} names\nTry "sbcast --help" for more information')
-    if (step := step_named(options.get("jobid") or "")) is None:
+    if files[1].endswith("/"):
+        raise voice.failure("Target filename cannot be a directory.")
+    if not options.get("jobid"):
         raise voice.failure(
             "Need a job id to run this command.  Run from within a Slurm job or use the --jobid option."
         )
     if not (size := re.fullmatch(r"([1-9][0-9]{0,9})([km]?)", (options.get("size") or str(BLOCK)).lower())):
         raise voice.failure("Invalid --size specification")
     block = min(BLOCK, int(size[1]) << {"": 0, "k": 10, "m": 20}[size[2]])
-    copy = Copy(step, controller(), voice, block, number(options, "timeout", voice) or PATIENCE_S)
+    copy = Copy(
+        *_step(options["jobid"] or "", controller(), voice),
+        voice,
+        block,
+        number(options, "timeout", voice) or PATIENCE_S,
+    )
     copy.send(files[0], str(Path(files[1]).absolute()), replaces="force" in options, keeps_times="preserve" in options)
     return 0
+
+
+def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.StepId, Controller]:
+    """That of --jobid, and the cluster where it runs."""
+    try:
+        job_id, there = federation.runs(named := selected(name), controller)
+    except ValueError as error:
+        raise voice.failure(str(error)) from error
+    except Refused as error:
+        if error.passes and name.isdecimal():  # a copy waits for the controllers, and is sent on by them
+            return named.step_id, controller
+        raise voice.failure(f"Slurm job {name} lookup error: {error}", 255) from error
+    return step_id(job_id, named.step_id.step_id), there
 
 
 class Copy:

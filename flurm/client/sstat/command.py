@@ -71,7 +71,7 @@ COLUMNS = (
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a line for each step, with --pidformat for each of its nodes."""
     given, operands = parse("sstat", OPTIONS, argv)
-    options = dict(given)
+    options = table.options_of(given)
     if "helpformat" in options:
         table.show_titles(COLUMNS)
         return 0
@@ -90,18 +90,20 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
 def _lines(named: list[wire.SelectedStep], options: dict[str, str | None], controller: Controller) -> Iterator[_Line]:
     unit = unit_named(None, converts="noconvert" not in options)
-    for step in (each for one in named for each in _running(one, controller, is_all="allsteps" in options)):
-        answers = _answers(step, controller)
+    for step, there in (each for one in named for each in _running(one, controller, is_all="allsteps" in options)):
+        answers = _answers(step, there)
         for some in [{node: its} for node, its in answers.items()] if "pidformat" in options else [answers]:
             if some:
                 yield _Line(_summed(step, list(some.values())), some, unit)
 
 
-def _running(named: wire.SelectedStep, controller: Controller, *, is_all: bool) -> list[wire.StepInfo]:
-    """The step that is named; of a job all, or the first of those that srun has begun."""
+def _running(
+    named: wire.SelectedStep, controller: Controller, *, is_all: bool
+) -> list[tuple[wire.StepInfo, Controller]]:
+    """The step that is named; of a job all, or the first of those that srun has begun. Each with its cluster."""
     job_id, number = named.step_id.job_id, named.step_id.step_id
     try:
-        job_id = _own_id(named, controller)
+        job_id, controller = federation.runs(named, controller)
         request = wire.StepInfoRequest(step_id=step_id(job_id, number), show_flags=ShowFlag.ALL)
         steps = controller.fetch(wire.StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request).job_steps
     except Refused as error:
@@ -115,20 +117,9 @@ def _running(named: wire.SelectedStep, controller: Controller, *, is_all: bool) 
             if number == NO_VAL
             else f"StepId={name_of(step_id(job_id, number))} not found running."
         )
-    return (
-        steps if is_all or number != NO_VAL else [each for each in steps if each.step_id.step_id < MAX_NORMAL_STEP][:1]
-    )
-
-
-def _own_id(named: wire.SelectedStep, controller: Controller) -> int:
-    """That of the task of an array, or of the part of a job. Raises Refused."""
-    job_id, which = named.step_id.job_id, (named.array_task_id, named.het_job_offset)
-    if which == (NO_VAL, NO_VAL):
-        return job_id
-    for job in federation.job(job_id, controller, ShowFlag.ALL, is_local=True, every_copy=False):
-        if which in ((job.array_task_id, NO_VAL), (NO_VAL, job.het_job_offset)):
-            return job.job_id
-    raise Refused(Errno.ESLURM_INVALID_JOB_ID)
+    if not is_all and number == NO_VAL:
+        steps = [each for each in steps if each.step_id.step_id < MAX_NORMAL_STEP][:1]
+    return [(each, controller) for each in steps]
 
 
 def _answers(step: wire.StepInfo, controller: Controller) -> dict[str, wire.StepStat]:
