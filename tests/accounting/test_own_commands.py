@@ -66,6 +66,26 @@ OTHERS = (
     f"sreport -t percent cluster AccountUtilizationByUser {SPAN} tree",
     f"sreport -t minper -T cpu,mem user top {SPAN} group",
     f"sreport -nP user top {SPAN} topcount=2 format=login,used",
+    f"sreport user top {SPAN} account=physics group",
+    "sreport -a -T mem user top start=2024-01-30T01:29:40 end=2024-01-30T10:29:10 alice users=bob",
+    f"sreport -t percent -T all cluster utilization {SPAN}",
+    f"sreport cluster utilization {SPAN} all_clusters format=cluster,trescount,overcommitted,planneddown",
+    f"sreport cluster UserUtilizationByWckey {SPAN}",
+    f"sreport cluster WckeyUtilizationByUser {SPAN}",
+    f"sreport -t hourper reservation utilization {SPAN}",
+    f"sreport job sizesbyaccount {SPAN}",
+    f"sreport -p job sizes {SPAN} grouping=individual printjobcount flatview",
+    f"sreport -T mem job sizes {SPAN} grouping=2,4 acctasparent",
+    f"sreport -t hourper job sizes {SPAN} grouping=3 accounts=biology users=bob format=account%20",
+    f"sreport job sizesbywckey {SPAN}",
+    f"sreport job sizesbyaccountandwckey {SPAN}",
+    f"sacct -X {THEN} -u alice -a -i 0-1k -P -p",
+    f"sacct -X {THEN} -a -u alice",
+    "sacctmgr list qos id=1 format=name,maxcpusperuser,maxnodesperuser,maxnodes,mincpus",
+    "sacctmgr list assoc qos=high format=acct,user",
+    "sacctmgr list assoc user= parent=root format=account,user",
+    "sacctmgr list account organization=physics",
+    "sacctmgr list user adminlevel=none defaultaccount=physics",
 )
 
 
@@ -102,6 +122,7 @@ def test_our_sshare_prints_what_slurms_prints():
             "sshare",
             "sshare -alPm",
             "sshare -U -u bob",
+            "sshare -a -u bob -u root",
             "sshare -A physics -n -o user,id,levelfs,grptresraw",
             "scontrol -o show assoc_mgr",
         ):
@@ -128,6 +149,7 @@ def test_our_sstat_and_sdiag_tell_of_a_running_job_what_slurms_tell():
         assert office.does("flurm sdiag | grep ^Jobs") == office.does("sdiag | grep ^Jobs")
         assert '"jobs_running": 1' in office.does("flurm sdiag --json")
         assert "Jobs started:   0" in office.does("flurm sdiag -r && sdiag")
+        office.does("flurm sbcast -f -j 70000_1 job copy && cmp job copy", "alice")
 
 
 @thorough_only
@@ -157,12 +179,22 @@ def test_our_sacctmgr_makes_a_qos_as_slurms_does(office):
         "flags+=partitionmaxnodes,partitionminnodes,partitiontimelimit,requiresreservation,enforceusagethreshold",
         "flags-=nodecay preempt-=normal maxtrespa=cpu=3 maxjobspa=4 maxsubmitjobsperaccount=5 grptresrunmins=cpu=6",
         "flags=-1 preempt= preemptmode=cluster grpjobsaccrue=7 maxjobsaccruepu=8 maxjobsaccruepa=9 minpriothres=1",
+        "mintres=cpu=2k,mem=1G grpcpurunmins=9",
+        "mincpus=3",
     ):
         office.does(f"flurm sacctmgr -i modify qos ours set {words} && sacctmgr -i modify qos theirs set {words}")
         theirs = office.does(f"sacctmgr -n list qos theirs {look}")
         assert office.does(f"sacctmgr -n list qos ours {look}") == theirs, words
         assert office.does(f"flurm sacctmgr -n list qos theirs {look}") == theirs, words
     office.does("sacctmgr -i delete qos ours,theirs")
+
+
+@thorough_only
+def test_a_default_account_is_account_enough_for_a_new_user(office):
+    office.does("flurm sacctmgr -i add user carol defaultaccount=biology maxcpus=2k maxnodes=2")
+    assert office.does("sacctmgr -nP list assoc user=carol format=account,maxtres") == "biology|cpu=2048,node=2\n"
+    assert office.does("flurm sacctmgr -nP list user account=biology format=user") == "carol\n"
+    office.does("sacctmgr -i delete user carol")
 
 
 @thorough_only
@@ -197,7 +229,16 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacctmgr -i delete user", "name the"),
         ("sacctmgr -i delete user bob account=", "names nothing"),
         ("sacctmgr -i modify user bob set maxjobs+=1", "for QOS, flags"),
-        ("sreport job sizes", "there are cluster, user"),
+        ("sreport node sizes", "there are cluster, job"),
+        ("sreport cluster utilization users=bob", "Invalid option"),
+        ("sreport job sizes grouping=few", "expected counts"),
+        ("sacct -S 2024-02-02 -E 2024-02-01", "after end time"),
+        ("sacct -B", "that -j names"),
+        ("sacct -o state%x", "Invalid width"),
+        ("sacctmgr -i modify qos high set grptres=cpu=many", "expected a count"),
+        ("sprio 7", "-j names jobs"),
+        ("sprio -j 7_1", "Invalid job id"),
+        ("sshare bob", "-u names users"),
     ],
 )
 def test_what_they_do_not_know_is_refused(office, command, said):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import grp
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -23,13 +24,13 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.errors import EncodeError
 from protocol.versions import NEWEST
 
-__all__ = ["Accounts", "accounts", "moment", "parts", "uid_of"]
+__all__ = ["IN_MIB", "Accounts", "accounts", "gid_of", "moment", "parts", "uid_of"]
 
 _NO_PLUGIN = (
     "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."
 )
 
-_IN_MIB = ("mem", "bb/lua")
+IN_MIB = ("mem", "bb/lua")
 
 
 class Accounts:
@@ -69,7 +70,7 @@ class Accounts:
         named = (
             (self.tres.get(kind, str(kind)), amount) for kind, amount in tres.amounts(written).items() if amount >= 0
         )
-        return ",".join(sorted(f"{name}={of_mib(n) if name in _IN_MIB else n}" for name, n in named))
+        return ",".join(sorted(f"{name}={of_mib(n) if name in IN_MIB else n}" for name, n in named))
 
 
 @contextmanager
@@ -108,6 +109,14 @@ def moment(text: str | None) -> int:
         return parse_moment(text, time.time(), looks_back=True) if text else 0
     except ValueError:
         raise ValueError(f"Invalid time specification: {text}") from None
+
+
+def gid_of(word: str) -> int:
+    """Raises ValueError."""
+    try:
+        return int(word) if word.isdecimal() else grp.getgrnam(word).gr_gid
+    except KeyError:
+        raise ValueError(f"Invalid group id: {word}") from None
 
 
 def uid_of(word: str) -> int:

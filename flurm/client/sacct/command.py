@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import grp
 import os
 import re
 import sys
@@ -14,13 +13,15 @@ from msgspec.structs import replace
 from flurm.accounting.periods import day_of
 from flurm.bridge import states, users
 from flurm.bridge.times import parse_minutes
-from flurm.client import clusters
+from flurm.client import clusters, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.amounts import unit_named
-from flurm.client.accounting.asking import Accounts, accounts, moment, parts, uid_of
+from flurm.client.accounting.asking import Accounts, accounts, gid_of, moment, parts, uid_of
 from flurm.client.connection import Controller
-from flurm.client.options import DOCUMENTS, UsageError, flag, maybe, parse, takes
-from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, Line, job_name
+from flurm.client.errors import CommandError
+from flurm.client.options import DOCUMENTS, Given, UsageError, flag, maybe, parse, takes
+from flurm.client.sacct import completion
+from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, Line, job_name, state_named
 from flurm.client.steps.names import selected
 from flurm.client.texts import clock
 from flurm.core.records.bits import bits_of
@@ -41,15 +42,16 @@ OPTIONS = (
     flag("long", "l"), takes("units"), flag("noconvert"), takes("group", "g", "group", "gid"), takes("nnodes", "i"),
     takes("ncpus", "I"), takes("timelimit_min", "k"), takes("timelimit_max", "K"), takes("associations", "x"),
     takes("reason", "R"), takes("flags", "F"), flag("array"), maybe("whole_hetjob"), flag("use_local_uid"),
-    flag("verbose", "v"), *DOCUMENTS,
+    flag("verbose", "v"), flag("completion", "c"), takes("file", "f"), *DOCUMENTS,
 )  # fmt: skip
 _USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
     "allocations": JobCondFlag.NO_STEP, "duplicates": JobCondFlag.DUP, "truncate": JobCondFlag.NO_TRUNC,
     "batch_script": JobCondFlag.SCRIPT, "env_vars": JobCondFlag.ENV,
 }  # fmt: skip
-_SAID_ONCE = (
-    "starttime", "endtime", "delimiter", "units", "nnodes", "ncpus", "timelimit_min", "timelimit_max", "whole_hetjob",
+_LISTS = (
+    "format", "jobs", "user", "accounts", "partition", "name", "state", "qos", "nodelist", "clusters", "wckeys",
+    "constraints", "group", "associations", "reason", "flags",
 )  # fmt: skip
 _WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
 _OWN_START = {"jobs", "state", "endtime"}
@@ -61,12 +63,20 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, operands = parse("sacct", OPTIONS, argv)
     if operands:
         raise UsageError(f"sacct: error: Unknown arguments: {' '.join(operands)}")
-    options: dict[str, str | None] = {}
-    for name, value in given:
-        options[name] = f"{options[name]},{value}" if options.get(name) and name not in _SAID_ONCE else value
+    options = table.options_of(_of_whom(given), *_LISTS)
     if "helpformat" in options:
         table.show_titles(COLUMNS)
         return 0
+    if options.keys() & {"completion", "file"}:
+        try:
+            completion.show(options, controller().config)
+        except ValueError as error:
+            raise CommandError(f"sacct: error: {error}") from error
+        return 0
+    if options.keys() >= {"batch_script", "env_vars"}:
+        raise CommandError("sacct: fatal: Options --batch-script and --env-vars are mutually exclusive")
+    if options.keys() & {"batch_script", "env_vars"} and not options.get("jobs"):
+        raise CommandError("sacct: fatal: --batch-script and --env-vars are for the jobs that -j names")
     with accounts("sacct", controller()) as asked:
         formats = [options.get("format"), _BRIEF * ("brief" in options), LONG * ("long" in options)]
         columns = table.chosen(",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _USUAL), COLUMNS)
@@ -86,8 +96,22 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
+def _of_whom(given: Given) -> Given:
+    """`-u -1` is `--allusers`, which undoes the names before it."""
+    found: Given = []
+    for option in given:
+        if option in (("allusers", None), ("user", "-1")):
+            found = [*(each for each in found if each[0] != "user"), ("allusers", None)]
+        else:
+            found.append(option)
+    return found
+
+
 def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
     cond = _filter(options, asked)
+    if 0 < cond.usage_end < (start_s := _start_s(cond)):
+        start, end = texts.moment(start_s), texts.moment(cond.usage_end)
+        raise ValueError(f"Start time ({start}) requested is after end time ({end}).")
     if "verbose" in options:
         print(_window(cond), file=sys.stderr)
     jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
@@ -116,14 +140,14 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
         partition_list=parts(options.get("partition")),
         qos_list=[str(asked.id_of("qos", each)) for each in parts(options.get("qos"))],
         step_list=[selected(each) for each in parts(options.get("jobs"))] or None,
-        state_list=[_state(each) for each in parts(options.get("state"))] or None,
+        state_list=[str(state_named(each)) for each in parts(options.get("state"))] or None,
         usage_start=moment(options.get("starttime") or (None if options.keys() & _OWN_START else "00:00")),
         usage_end=moment(options.get("endtime")),
         used_nodes=options.get("nodelist"),
         userid_list=[str(uid_of(each)) for each in whose],
         wckey_list=parts(options.get("wckeys")),
         associd_list=parts(options.get("associations")),
-        groupid_list=[_gid(each) for each in parts(options.get("group"))],
+        groupid_list=[str(gid_of(each)) for each in parts(options.get("group"))],
         reason_list=[_reason(each) for each in parts(options.get("reason"))],
         cpus_min=cpus[0],
         cpus_max=cpus[1],
@@ -134,10 +158,14 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
     )
 
 
+def _start_s(cond: wire.DbJobCond) -> int:
+    now_s = int(time.time())
+    return cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+
+
 def _window(cond: wire.DbJobCond) -> str:
     """Which time is looked at, which is not obvious where it was not given."""
-    now_s = int(time.time())
-    start_s = cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+    now_s, start_s = int(time.time()), _start_s(cond)
     end_s = cond.usage_end or (start_s if cond.state_list and start_s else now_s)
     which = ",".join(states.job_state(int(each or 0)) for each in cond.state_list or ()) or "Eligible"
     return f"sacct: Jobs {which} in the time window from {clock(start_s) if start_s else 'Epoch 0'} to {clock(end_s)}"
@@ -155,20 +183,14 @@ def _scheduler(word: str) -> int:
 
 def _span(text: str | None) -> tuple[int, int]:
     """`2-8`; of `2` the upper end is 0, which means just so many."""
-    if not (found := re.fullmatch(r"([0-9]{1,9})(?:-([0-9]{1,9}))?", text or "0")):
+    if not (found := re.fullmatch(r"([0-9]{1,6}k|[0-9]{1,9})(?:-([0-9]{1,6}k|[0-9]{1,9}))?", (text or "0").lower())):
         raise ValueError(f"'{text}' is no count, and no range such as 2-8")
-    return int(found[1]), int(found[2] or 0)
+    least, most = (int(each.removesuffix("k")) << 10 * each.endswith("k") for each in found.groups("0"))
+    return least, most
 
 
 def _minutes(text: str | None) -> int:
     return parse_minutes(text) if text else 0
-
-
-def _gid(word: str) -> str:
-    try:
-        return word if word.isdecimal() else str(grp.getgrnam(word).gr_gid)
-    except KeyError:
-        raise ValueError(f"Invalid group id: {word}") from None
 
 
 def _reason(word: str) -> str:
@@ -176,12 +198,6 @@ def _reason(word: str) -> str:
         if each.text.lower() == word.lower():
             return str(int(each))
     raise ValueError(f"Unrecognized job reason value: {word}")
-
-
-def _state(word: str) -> str:
-    if (state := states.job_state_named(word)) is None:
-        raise ValueError(f"Unrecognized job state value: {word}")
-    return str(int(state))
 
 
 def _show_texts(jobs: list[wire.DbJob], *, is_script: bool) -> None:

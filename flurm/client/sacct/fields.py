@@ -20,7 +20,7 @@ from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_ST
 from protocol.dbd_constants import DbJobFlag
 from protocol.messages import DbJob, DbStep
 
-__all__ = ["COLUMNS", "FLAGS", "LONG", "Line", "job_name"]
+__all__ = ["COLUMNS", "FLAGS", "LONG", "Line", "job_name", "state_named"]
 
 STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
 LONG = (
@@ -90,6 +90,13 @@ def job_name(job: DbJob) -> str:
     if job.array_task_id != NO_VAL:
         return f"{job.array_job_id}_{job.array_task_id}"
     return f"{job.het_job_id}+{job.het_job_offset}" if job.het_job_id else str(job.jobid)
+
+
+def state_named(word: str) -> int:
+    """Raises ValueError."""
+    if (state := states.job_state_named(word)) is None:
+        raise ValueError(f"Unrecognized job state value: {word}")
+    return int(state)
 
 
 def _state(line: Line) -> str:

@@ -37,7 +37,7 @@ _VERBS = {
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Carry out one command; a change is shown, and made final once that is wanted."""
     given, words = parse("sacctmgr", OPTIONS, argv)
-    options = dict(given)
+    options = table.options_of(given)
     try:
         verb = table.named("".join(words[:1]), _VERBS, "command")
         kind = table.named("".join(words[1:2]), _ENTITIES, "entity") if verb == "list" else ""
@@ -95,6 +95,8 @@ def _is_confirmed() -> bool:
 
 def _add(said: Sentence) -> str:
     get, ask, names = said.which.get, said.asked.ask, said.which[said.thing.names]
+    if said.kind == "user" and said.record.default_acct:
+        said.which.setdefault("accounts", [said.record.default_acct])
     if said.kind in ("user", "coordinator") and not get("accounts"):
         raise ValueError("say to which account: account=NAME")
     where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))

@@ -4,49 +4,30 @@ from __future__ import annotations
 
 from typing import Any
 
-from flurm.accounting.tres import amounts
 from flurm.client.accounting import table
 from flurm.client.accounting.tree import in_tree
 from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
-from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, TRES, Kind, Value
-from flurm.core.records.registry import CPU, MEMORY, NODE
+from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, TRES, Value, one_of
+from flurm.core.records.registry import NODE
 from protocol.dbd_constants import AccountFlag, QosCondFlag
 
 __all__ = ["found", "show"]
 
 Row = tuple[Any, Any]
 
-
-def _one_of(tres: int) -> Kind:
-    def shown(written: str | None, _: object) -> object:
-        amount = amounts(written).get(tres, -1)
-        return None if amount < 0 else amount
-
-    return TRES._replace(shown=shown)
-
-
 _ID = Value("ID", "id", width=6)
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
-_ONLY_SHOWN = (
-    _ID,
-    Value("ParentID", "parent_id", width=8),
-    Value("GrpCPUs", "grp_tres", _one_of(CPU), 8),
-    Value("GrpCPUMins", "grp_tres_mins", _one_of(CPU), 11),
-    Value("GrpMemory", "grp_tres", _one_of(MEMORY), 7, "GrpMem"),
-    Value("GrpNodes", "grp_tres", _one_of(NODE), 8),
-    Value("MaxCPUsPerJob", "max_tres_pj", _one_of(CPU), 8, "MaxCPUs"),
-    Value("MaxCPUMinsPerJob", "max_tres_mins_pj", _one_of(CPU), 11, "MaxCPUMins"),
-    Value("MaxNodesPerJob", "max_tres_pj", _one_of(NODE), 8, "MaxNodes"),
-)
-"""Of associations and QOS; the limits are set as TRES."""
+_ONLY_SHOWN = _ID, Value("ParentID", "parent_id", width=8)
+"""Of associations."""
 _OF_CLUSTERS = (
     Value("ControlHost", "control_host", width=15),
     Value("ControlPort", "control_port", width=12),
     Value("RPC", "rpc_version", COUNT, 5),
     Value("ID", "fed_id", width=6),
     Value("TRES", "tres_str", TRES, 20),
-    Value("NodeCount", "tres_str", _one_of(NODE), 9),
+    Value("NodeNames", "nodes", width=-15, title="NodeName"),
+    Value("NodeCount", "tres_str", one_of(NODE), 9),
 )
 _DELETED = {"account": AccountFlag.DELETED, "qos": QosCondFlag.WITH_DELETED}
 _EACH_JOB = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
@@ -82,11 +63,13 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
     if said.kind in ("account", "user"):
         field = "coord_accts" if said.kind == "user" else "coordinators"
         columns += [table.Column("Coord Accounts", 20, lambda r: ",".join(c.name for c in getattr(r[0], field) or ()))]
+    if "tree" in said.wishes and said.kind == "account":
+        raise ValueError("`list assoc tree` shows the tree of accounts")
     if "tree" in said.wishes:
         columns = [_indented(things) if each.title == "Account" else each for each in columns]
     words = {each.word.lower(): each.title.replace(" ", "") for each in (*own, *of_places) if each.title}
     wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places)
-    chosen = table.chosen(wanted, columns, **words, coordinators="CoordAccounts")
+    chosen = table.chosen(wanted, columns, **words, coordinators="CoordAccounts", acct="Account")
     table.show(chosen, _rows(said, things, has_places), options)
 
 
@@ -94,9 +77,7 @@ def _values(said: Sentence) -> tuple[list[Value], list[Value]]:
     """What can be shown of the thing itself, and of its associations."""
     thing = said.thing
     own = [] if said.kind == "association" else [Value(thing.title, "name"), *thing.own]
-    own += {"cluster": _OF_CLUSTERS, "qos": [each for each in _ONLY_SHOWN if each.word != "ParentID"]}.get(
-        said.kind, ()
-    )
+    own += {"cluster": _OF_CLUSTERS, "qos": (_ID,)}.get(said.kind, ())
     taken = {each.word for each in own}
     of_places = [each for each in (*_PLACE, *OF_ASSOCIATIONS, *_ONLY_SHOWN) if each.word not in taken]
     return own, of_places if thing.has_associations else []
@@ -133,16 +114,18 @@ def found(said: Sentence, options: dict[str, str | None]) -> list[Any]:
     """The records that a sentence names."""
     cond, has_places = said.cond(), _has_places(said, options)
     if said.kind in ("account", "user"):
-        cond.with_assocs, cond.with_coords = int(has_places or said.kind == "user"), 1
+        cond.with_assocs, cond.with_coords = int(has_places or said.is_about_places or said.kind == "user"), 1
     if said.kind == "user":
         cond.with_wckeys = 1
     if said.kind == "account":
-        cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * has_places
+        cond.flags = AccountFlag.WCOORD | AccountFlag.WASSOC * cond.with_assocs
     if "withdeleted" in said.wishes:
         cond.with_deleted = 1
         if said.kind in _DELETED:
             cond.flags |= _DELETED[said.kind]
     things = said.asked.items(said.number("GET"), cond)
+    if said.kind in _WITH_PLACES and said.is_about_places:
+        things = [each for each in things if each.assoc_list]
     return [each for _, each in in_tree(things)] if said.kind == "association" else things
 
 

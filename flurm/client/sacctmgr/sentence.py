@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, cast
 
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
@@ -41,6 +41,13 @@ THINGS = {
 }
 
 
+_BY_VALUE = {
+    "account": "description organization parents",
+    "association": "ids parents qos defaultqos",
+    "qos": "ids description",
+    "user": "adminlevel defaultaccount defaultwckey",
+}
+"""Further filters of a list."""
 _WISHES = (
     "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "
     "onlyd[efaults] woli[mits] wopl[imits] wopi[nfo]"
@@ -66,6 +73,7 @@ class Sentence:
         self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
         self.which: dict[str, list[Any]] = {}
         self.wishes: set[str] = set()
+        self._filters = f"{self.thing.filters} {_BY_VALUE.get(self.kind, '') * (verb == 'list')}".split()
         sets = False
         for word in words[1:]:
             if word.lower() in ("set", "where"):
@@ -77,13 +85,13 @@ class Sentence:
                 self._take(key, text, chooses=not sets, sets=verb == "add" or (sets and verb == "modify"))
 
     def _wish(self, word: str) -> str | None:
-        wishes = _WISHES + " tree" * (self.kind == "association")
+        wishes = _WISHES + " tree" * (self.kind in ("account", "association"))
         return next((each.full for each in shortened(wishes) if each.is_meant(word)), None)
 
     def _take(self, key: str, text: str, *, chooses: bool, sets: bool) -> None:
         thing, known = self.thing, dict[str, Any]()
         if chooses:
-            known = {"names": thing.names, "format": "format"} | {each: each for each in thing.filters.split()}
+            known = {"names": thing.names, "format": "format"} | {each: each for each in self._filters}
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
             known = {word: it for word, it in known.items() if word not in (each.word.lower(), f"{each.word.lower()}s")}
             known |= dict.fromkeys((each.word, each.title or each.word), each)
@@ -91,15 +99,21 @@ class Sentence:
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value):
-            setattr(
-                self.record if found in thing.own else self.limits,
-                found.field,
-                found.kind.read(sign + text, self.asked),
-            )
+            record, value = self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked)
+            if "tres" in found.field and (before := getattr(record, found.field)):  # GrpCPUs=4 GrpNodes=2
+                value = f"{before},{value}"
+            setattr(record, found.field, value)
+        elif found in ("users", "partitions") and self.kind == "association" and text in ("", '""', "''"):
+            self.which.setdefault(found, []).append("")
         elif not parts(text):
             raise ValueError(f"{key}= names nothing")
         else:
             self.which.setdefault(found, []).extend(parts(text.lower()))
+
+    @property
+    def is_about_places(self) -> bool:
+        """Whether accounts or users are chosen by where they are."""
+        return bool(self.which.keys() & {*_PLACES.split(), "parents"} - {self.thing.names})
 
     def number(self, verb: str) -> int:
         """Of the request."""
@@ -113,6 +127,9 @@ class Sentence:
         users = get("users", [] if self.kind == "user" else None)
         accounts = ["root"] if self.kind == "cluster" else get("accounts")
         cond = wire.DbAssocCond(accounts, get("clusters"), user_list=users, partition_list=get("partitions"))
+        cond.parent_acct_list = get("parents")
+        if self.kind == "association":
+            cond.id_list, cond.qos_list, cond.def_qos_id_list = get("ids"), self._ids("qos"), self._ids("defaultqos")
         for field, flag in (_ASKED_AS[each] for each in self.wishes & _ASKED_AS.keys()):
             setattr(cond, field, 1)
             cond.flags |= flag
@@ -120,12 +137,18 @@ class Sentence:
 
     def cond(self) -> Any:
         """The things that are meant."""
+        get = self.which.get
+        level = v.LEVEL.read(get("adminlevel", [""])[0], self.asked) if "adminlevel" in self.which else 0
         return {
-            "account": wire.DbAccountCond(self.places()),
+            "account": wire.DbAccountCond(self.places(), get("description"), organization_list=get("organization")),
             "association": self.places(),
             "cluster": wire.DbClusterCond(0, self.which.get("clusters"), self.which.get("federations")),
             "federation": wire.DbFederationCond(self.which.get("clusters"), self.which.get("federations")),
             "coordinator": wire.DbdAccountCoords(self.which.get("accounts", []), wire.DbUserCond(0, self.places())),
-            "qos": wire.DbQosCond(name_list=self.which.get("qos")),
-            "user": wire.DbUserCond(0, self.places()),
+            "qos": wire.DbQosCond(get("description"), id_list=get("ids"), name_list=get("qos")),
+            "user": wire.DbUserCond(cast(int, level), self.places(), get("defaultaccount"), get("defaultwckey")),
         }[self.kind]
+
+    def _ids(self, word: str) -> list[Any] | None:
+        """Of the QOS that it names."""
+        return [str(self.asked.id_of("qos", each)) for each in self.which.get(word, ())] or None

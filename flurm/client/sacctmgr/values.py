@@ -6,12 +6,13 @@ import re
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from flurm.accounting.tres import amounts
 from flurm.bridge.times import full_span, parse_minutes
-from flurm.client.accounting.asking import Accounts, parts
+from flurm.client.accounting.asking import IN_MIB, Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
-from flurm.core.records.registry import AS_PARENT, LEVELS
+from flurm.core.records.registry import AS_PARENT, CPU, LEVELS, MEMORY, NODE
 from protocol.constants import INFINITE, NO_VAL, PreemptMode
 from protocol.dbd_constants import QosFlag
 from protocol.messages import DbCluster
@@ -27,6 +28,7 @@ __all__ = [
     "OF_USERS",
     "SIGNED",
     "Value",
+    "one_of",
 ]
 
 _LEVELS = {name: level for level, name in LEVELS.items()}
@@ -57,7 +59,26 @@ def _count(text: str, asked: Accounts) -> int:
 
 def _tres(text: str, asked: Accounts) -> str:
     pairs = (each.partition("=") for each in parts(text))
-    return ",".join(f"{asked.id_of('tres', name)}={n if n == '-1' else memory_mib(n)}" for name, _, n in pairs)
+    return ",".join(_amount(asked.id_of("tres", name), n, asked) for name, _, n in pairs)
+
+
+def _amount(kind: int, text: str, asked: Accounts) -> str:
+    """Memory is kept in MiB; of all else `2k` is 2048."""
+    if text == "-1" or asked.tres[kind] in IN_MIB:
+        return f"{kind}={text if text == '-1' else memory_mib(text)}"
+    if not (found := re.fullmatch("([0-9]{1,18})([kmgt]?)", text.lower())):
+        raise ValueError(f"{asked.tres[kind]}={text}: expected a count such as 500 or 2k, or -1 for none")
+    return f"{kind}={int(found[1]) * 1024 ** ' kmgt'.index(found[2] or ' ')}"
+
+
+def one_of(kind: int) -> Kind:
+    """A limit on one TRES under a word of its own, as they all had before there were TRES."""
+
+    def shown(written: str | None, _: object) -> object:
+        amount = amounts(written).get(kind, -1)
+        return None if amount < 0 else amount
+
+    return Kind(lambda text, asked: _amount(kind, text, asked), shown)
 
 
 def _signed(text: str, asked: Accounts) -> list[str]:
@@ -154,6 +175,16 @@ _LENGTH = (
     Value("MaxWallDurationPerJob", "max_wall_pj", MINUTES, 11, "MaxWall"),
     Value("MaxTRESMinsPerJob", "max_tres_mins_pj", TRES, 13, "MaxTRESMins"),
 )
+_OF_ONE_TRES = (
+    Value("GrpCPUs", "grp_tres", one_of(CPU), 8),
+    Value("GrpCPUMins", "grp_tres_mins", one_of(CPU), 11),
+    Value("GrpCPURunMins", "grp_tres_run_mins", one_of(CPU), 13),
+    Value("GrpMemory", "grp_tres", one_of(MEMORY), 7, "GrpMem"),
+    Value("GrpNodes", "grp_tres", one_of(NODE), 8),
+    Value("MaxCPUsPerJob", "max_tres_pj", one_of(CPU), 8, "MaxCPUs"),
+    Value("MaxCPUMinsPerJob", "max_tres_mins_pj", one_of(CPU), 11, "MaxCPUMins"),
+    Value("MaxNodesPerJob", "max_tres_pj", one_of(NODE), 8, "MaxNodes"),
+)
 _DESCRIPTION = Value("Description", "description", TEXT, 20, "Descr")
 OF_ASSOCIATIONS = (
     Value("FairShare", "shares_raw", SHARES, 9, "Share"),
@@ -170,6 +201,7 @@ OF_ASSOCIATIONS = (
     Value("GrpJobsAccrue", "grp_jobs_accrue", COUNT, 13),
     Value("MaxJobsAccrue", "max_jobs_accrue", COUNT, 13),
     Value("MinPrioThreshold", "min_prio_thresh", COUNT, 12, "MinPrioThres"),
+    *_OF_ONE_TRES,
 )
 OF_ACCOUNTS = _DESCRIPTION, Value("Organization", "organization", TEXT, 20, "Org")
 OF_USERS = (
@@ -211,4 +243,8 @@ OF_QOS = (
     Value("UsageThreshold", "usage_thres", FACTOR, 10, "UsageThres"),
     Value("LimitFactor", "limit_factor", FACTOR, 11),
     _DESCRIPTION,
+    *_OF_ONE_TRES,
+    Value("MaxCPUsPerUser", "max_tres_pu", one_of(CPU), 9, "MaxCPUsPU"),
+    Value("MaxNodesPerUser", "max_tres_pu", one_of(NODE), 10, "MaxNodesPU"),
+    Value("MinCPUsPerJob", "min_tres_pj", one_of(CPU), 8, "MinCPUs"),
 )

@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Mapping
 from operator import itemgetter
 from typing import Any
 
+from flurm.bridge import users
 from flurm.client import clusters, federation, texts
+from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.layout import Field, render, short_format
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import UsageError, flag, parse, takes
 from protocol.constants import NICE_OFFSET, MessageType
 from protocol.messages import LastUpdate, PriorityFactorsRequest, PriorityFactorsResponse
 from protocol.messages.stats import PriorityFactorsObject as Row
@@ -48,7 +51,14 @@ _LONG = "%.15i %9r %.8u %.10Y %.10S %.10A %.10B %.10F %.10J %.10P %.10Q %.11N %.
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a line for each job and partition, or the weights."""
-    options = dict(parse("sprio", OPTIONS, argv)[0])
+    given, operands = parse("sprio", OPTIONS, argv)
+    if operands:
+        raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; -j names jobs")
+    options = table.options_of(given, "jobs", "partition", "user")
+    if odd := next((each for each in parts(options.get("jobs")) if not each.isdecimal()), None):
+        raise CommandError(f"sprio: error: Invalid job id: {odd}")
+    if odd := next((each for each in parts(options.get("user")) if users.uid_of(each) is None), None):
+        raise CommandError(f"sprio: error: Invalid user: {odd}")
     asked = clusters.one("sprio", options, controller)()
     try:
         config: Any = asked.ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
@@ -63,6 +73,9 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     weights = {letter: getattr(config, f"priority_weight_{name}") for letter, (_, name) in _FACTORS.items()}
     weights["T"] = config.priority_weight_tres or ""
     rows = _chosen([_values(each, weights) | {"c": name} for name, each in found], options)
+    if not rows and options.keys() & {"jobs", "user"} and "weights" not in options:
+        print("Unable to find jobs matching user/id(s) specified")
+        return 0
     if "weights" in options:
         rows = [{"i": "Weights", "S": 1, **weights, **{letter.lower(): each for letter, each in weights.items()}}]
     columns = short_format(
@@ -98,8 +111,10 @@ def _shows_siblings(options: Mapping[str, str | None]) -> bool:
 def _format(options: Mapping[str, str | None], weights: dict[str, Any]) -> str:
     used = "".join(f" %.{20 if letter == 'T' else 10}{letter}" for letter, weight in weights.items() if weight)
     usual = _LONG if "long" in options else f"%.15i %9r{' %.8u' * ('user' in options)} %.10Y %.10S{used}"
+    if "norm" in options:  # what the site and nice add has no such value
+        usual = re.sub(r" %\.\d+[SN]", "", usual).translate(str.maketrans("YABFJPQT", "yabfjpqt"))
+        usual = re.sub(r"%\.(\d+[yabfjpqt])", r"%\1", usual)
     usual = usual.replace("%9r", "%9r %.8c") if _shows_siblings(options) else usual
-    usual = usual.translate(str.maketrans("YABFJPQT", "yabfjpqt")) if "norm" in options else usual
     return options.get("format") or os.environ.get("SPRIO_FORMAT") or usual
 
 

@@ -9,13 +9,16 @@ __all__ = ["UNITS", "Amount"]
 
 
 class Amount(NamedTuple):
-    """Seconds of a TRES, and by cluster those of which they are a part."""
+    """Seconds of a TRES, and by cluster those of which they are a part; or a count of things, which has no unit."""
 
     seconds: int
     wholes: dict[str, int]
+    is_count: bool = False
 
     def plus(self, other: Amount) -> Amount:
         """Both; a cluster counts once."""
+        if self.is_count:
+            return Amount(sum((wholes := self.wholes | other.wholes).values()), wholes, is_count=True)
         return Amount(self.seconds + other.seconds, self.wholes | other.wholes)
 
 
@@ -28,16 +31,18 @@ class Unit(NamedTuple):
 
     def title(self, of_what: str) -> str:
         """`CPU Hours/Percentage of Total`."""
-        return "/".join([f"{of_what} {self.name}"] * bool(self.name) + ["Percentage of Total"] * self.has_part)
+        return "/".join([f"{of_what} {self.name}".lstrip()] * bool(self.name) + ["Percentage of Total"] * self.has_part)
 
     def text(self, amount: Amount) -> str:
         """`431(25.66%)`."""
+        if amount.is_count:
+            return str(amount.seconds)
         part = f"{100 * amount.seconds / (sum(amount.wholes.values()) or 1):.2f}%"
         return self._count(amount) + f"({part})" * self.has_part if self.name else part
 
-    def width(self, amounts: Iterable[Amount]) -> int:
+    def width(self, amounts: Iterable[Amount], least: int) -> int:
         """Of a column with these."""
-        return max([8, *(len(self._count(each)) for each in amounts)]) + 9 * self.has_part if self.name else 8
+        return max([least, *(len(self._count(each)) for each in amounts)]) + 9 * bool(self.name and self.has_part)
 
     def _count(self, amount: Amount) -> str:
         return str(round(amount.seconds / self.seconds))

@@ -12,7 +12,7 @@ from flurm.client.accounting.asking import parts
 from flurm.client.accounting.table import Column
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.options import DOCUMENTS, flag, parse, takes
+from flurm.client.options import DOCUMENTS, UsageError, flag, parse, takes
 from flurm.core.records.registry import AS_PARENT
 from protocol.constants import INFINITE64, NO_VAL, MessageType
 from protocol.messages import SharesRequest, SharesResponse
@@ -77,7 +77,10 @@ def _columns(told: SharesResponse) -> list[Column]:
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print the accounts, and the user's own places in them."""
-    options = dict(parse("sshare", OPTIONS, argv)[0])
+    given, operands = parse("sshare", OPTIONS, argv)
+    if operands:
+        raise UsageError(f"sshare: error: Unknown arguments: {' '.join(operands)}; -u names users, -A accounts")
+    options = table.options_of(given, "users", "accounts", "format")
     if "helpformat" in options:
         table.show_titles(_columns(SharesResponse()), 17)
         return 0
@@ -87,7 +90,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _show(options: dict[str, str | None], controller: Controller) -> int:
-    users = None if "all" in options else parts(options.get("users")) or [texts.user_name(os.getuid())]
+    users = parts(options.get("users")) or (None if "all" in options else [texts.user_name(os.getuid())])
     if options.keys() & {"json", "yaml"}:
         from flurm.client.documents import Printer
 
