@@ -77,7 +77,7 @@ def _programs(path: str, voice: Voice) -> str:
     try:
         return text_of(Path(path).read_bytes())
     except OSError as error:
-        raise voice.failure(f"Could not open multi_prog config file {path}") from error
+        raise voice.failure(f"Could not open multi_prog config file {path}: {error.strerror}") from error
 
 
 def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -> list[str]:
