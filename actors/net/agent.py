@@ -18,7 +18,7 @@ from actors.net.agent_tasks import Asking, Kind, Question, Sent, Steps, Task, is
 from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
-from flurm.bridge.nodes import launch, step_launch
+from flurm.bridge.nodes import answers, launch, orders, step_launch
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.core import commands as c
@@ -169,7 +169,7 @@ def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         cluster.jobs[task.job_id], cluster, version=version, signer=env.authority.launch_signer, now_s=_now_s(env)
     )
     answer = yield from _call(node, MessageType.REQUEST_LAUNCH_PROLOG, record, env)
-    verdict = launch.verdict_of(answer.msg_type, answer.body)
+    verdict = answers.verdict_of(answer.msg_type, answer.body)
     if verdict.error is not None:
         log.warning("prolog not launched", job=task.job_id, node=node.name, reason=verdict.error)
     is_refused = verdict.error is not None and not verdict.retry and cluster.jobs[task.job_id].preparing
@@ -201,7 +201,7 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     )  # fmt: skip
     launch.offer_a_short_end(record, job, cluster, env.config)
     answer = yield from _call(node, MessageType.REQUEST_BATCH_JOB_LAUNCH, record, env)
-    verdict = launch.verdict_of(answer.msg_type, answer.body)
+    verdict = answers.verdict_of(answer.msg_type, answer.body)
     now_s = _now_s(env)
     is_revoked = getattr(answer.body, "return_code", None) == Errno.ESLURMD_CREDENTIAL_REVOKED
     if verdict.retry and not (is_revoked and attempt >= REVOKED_TRIES):
@@ -217,7 +217,7 @@ def _terminate(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surr
     job: Job | None = cluster.jobs.get(task.job_id)
     if job is None and node.state is NodeState.DOWN and node.flags & NodeFlag.NO_RESPOND:
         return Sent(task, attempt, reached=True, done=True)
-    msg_type, record = launch.termination(
+    msg_type, record = orders.termination(
         task.job_id,
         job,
         node,
@@ -227,7 +227,7 @@ def _terminate(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surr
         signer=env.authority.launch_signer,
     )
     answer = yield from _order(node, msg_type, record, env)
-    if launch.is_already_gone(answer.msg_type, answer.body):
+    if answers.is_already_gone(answer.msg_type, answer.body):
         command = c.EpilogDone(now_s=_now_s(env), job_id=task.job_id, node=node.name)
         return Sent(task, attempt, reached=True, done=True, commands=(command,))
     return Sent(task, attempt, reached=True, done=job is None, retry_after_s=TERMINATE_AGAIN_S)
@@ -235,14 +235,14 @@ def _terminate(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surr
 
 def _signal(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     assert task.signal is not None
-    record = launch.signal(cluster.jobs[task.job_id], task.signal, version=_version(node))
+    record = orders.signal(cluster.jobs[task.job_id], task.signal, version=_version(node))
     yield from _call(node, MessageType.REQUEST_SIGNAL_TASKS, record, env)
     return Sent(task, attempt, reached=True, done=True)
 
 
 def _pause(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     job = cluster.jobs[task.job_id]
-    yield from _call(node, MessageType.REQUEST_SUSPEND_INT, launch.pause(job), env)
+    yield from _call(node, MessageType.REQUEST_SUSPEND_INT, orders.pause(job), env)
     told = c.PauseTold(job.id, node.name, job.pause.turn, now_s=_now_s(env))
     return Sent(task, attempt, reached=True, done=True, commands=(told,))
 
@@ -268,7 +268,7 @@ def _expire_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     """Have a node end a step in its own way: it is warned first, and its output says why."""
     job = cluster.jobs.get(task.job_id)
     if job is not None:
-        record = launch.step_timeout(job, task.step_id or 0, node, now_s=_now_s(env))
+        record = orders.step_timeout(job, task.step_id or 0, node, now_s=_now_s(env))
         yield from _call(node, MessageType.REQUEST_KILL_TIMELIMIT, record, env)
     return Sent(task, attempt, reached=job is not None, done=True)
 
@@ -276,7 +276,7 @@ def _expire_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
 def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     """Pass a user's words on to the job; what does not arrive now is not said later."""
     try:
-        yield from _call(node, MessageType.REQUEST_JOB_NOTIFY, launch.notice(task.job_id, task.text), env)
+        yield from _call(node, MessageType.REQUEST_JOB_NOTIFY, orders.notice(task.job_id, task.text), env)
     except rpc.Unreachable as error:
         return Sent(task, attempt, reached=False, done=True, error=str(error))
     return Sent(task, attempt, reached=True, done=True)
@@ -338,7 +338,7 @@ def _reboot(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     """Tell a daemon to reboot its node; it gives no answer. One that cannot be reached is told when it can."""
     assert node.reboot is not None
     try:
-        yield from _call(node, MessageType.REQUEST_REBOOT_NODES, launch.reboot(node), env)
+        yield from _call(node, MessageType.REQUEST_REBOOT_NODES, orders.reboot(node), env)
     except rpc.NoAnswer:
         log.debug("node reboots", node=node.name)
     told = c.RebootTold(now_s=_now_s(env), name=node.name, issued_s=node.reboot.issued_s)

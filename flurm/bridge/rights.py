@@ -13,8 +13,8 @@ from typing import NamedTuple
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import unhidden
 from flurm.bridge.shown.nodes import hidden_nodes
+from flurm.bridge.shown.which_jobs import unhidden
 from flurm.core.around.triggers import may_set
 from flurm.core.effects import Rejected
 from flurm.core.outcome import is_administrator, is_coordinator, is_operator, is_super_user

@@ -19,7 +19,7 @@ from actors.health_checker import census
 from actors.tracer import Span
 from flurm.bridge import requests, rights
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import is_hidden
+from flurm.bridge.shown.which_jobs import is_hidden
 from flurm.core.outcome import is_operator
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeState

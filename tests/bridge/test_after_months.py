@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge.nodes import launch
+from flurm.bridge.nodes import orders
 from flurm.bridge.shown.stats import Calls, Counters, stats_response
 from flurm.core.records.cluster import Cluster
 from protocol.codec import decode_body, encode_body
@@ -33,6 +33,6 @@ def test_nodes_are_told_of_a_job_that_a_crontab_has_run_every_minute_for_46_days
     runs = []
     for restarts in (65_535, 65_536, 65_537):
         late = job.with_(restarts=restarts)
-        told = launch.termination(job.id, late, world.node("n1"), version=NEWEST, now_s=1, cluster=world.cluster)
+        told = orders.termination(job.id, late, world.node("n1"), version=NEWEST, now_s=1, cluster=world.cluster)
         runs.append(over_the_wire(*told, NEWEST).slurm_cred.credential.job_restart_cnt)
     assert runs == [65_535, 0, 1]

@@ -6,7 +6,7 @@ import pytest
 
 from flurm.bridge import users
 from flurm.bridge.context import Context
-from flurm.bridge.nodes import launch
+from flurm.bridge.nodes import answers, launch, orders
 from flurm.bridge.readable import make_readable
 from flurm.bridge.shown.steps import step_layout
 from flurm.core.effects import SignalJob
@@ -109,7 +109,7 @@ def test_a_termination_is_what_a_real_controller_sent(release, step):
         job = job_of(release, step, theirs.slurm_cred.credential, Blobs())
         job = job.with_(state=JobState.COMPLETED, start_s=theirs.start_time, end_s=theirs.time)
         version = VERSIONS[release]
-        msg_type, record = launch.termination(
+        msg_type, record = orders.termination(
             job.id, job, state.nodes[node], version=version, now_s=theirs.time, cluster=state
         )
         assert msg_type == MessageType.REQUEST_TERMINATE_JOB
@@ -124,7 +124,7 @@ def test_every_release_gets_its_launch_and_its_termination(version):
     assert (ours.script, ours.nodes, ours.cred_version) == (theirs.script, "n[1-2]", version)
     assert ours.cred.credential.job_core_bitmap == theirs.cred.credential.job_core_bitmap
     for known in (job, None):
-        msg_type, record = launch.termination(7, known, state.nodes["n1"], version=version, now_s=1, cluster=state)
+        msg_type, record = orders.termination(7, known, state.nodes["n1"], version=version, now_s=1, cluster=state)
         assert decode_body(msg_type, encode_body(msg_type, record, version), version).step_id.job_id == 7
 
 
@@ -184,7 +184,7 @@ def test_a_script_is_told_the_name_that_its_job_has_now_not_one_that_came_with_t
 
 
 def test_a_job_that_nobody_knows_is_aborted():
-    msg_type, record = launch.termination(9, None, cluster().nodes["n2"], version=0x2600, now_s=5)
+    msg_type, record = orders.termination(9, None, cluster().nodes["n2"], version=0x2600, now_s=5)
     assert (msg_type, record.step_id.job_id, record.nodes) == (MessageType.REQUEST_ABORT_JOB, 9, "n2")
 
 
@@ -199,7 +199,7 @@ def test_a_job_that_nobody_knows_is_aborted():
 def test_the_node_is_told_how_the_job_ended(state, msg_type, sent_state):
     theirs = sent("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
     job = job_of("22.05", "sbatch-plain", theirs.cred.credential, Blobs()).with_(state=state)
-    found, record = launch.termination(job.id, job, cluster().nodes["n1"], version=0x2600, now_s=5)
+    found, record = orders.termination(job.id, job, cluster().nodes["n1"], version=0x2600, now_s=5)
     assert (found, record.job_state) == (msg_type, sent_state)
 
 
@@ -216,30 +216,30 @@ def test_the_node_is_told_how_the_job_ended(state, msg_type, sent_state):
     ],
 )
 def test_a_nodes_answer_to_a_launch_is_judged(code, error, retry, drains):
-    verdict = launch.verdict_of(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
+    verdict = answers.verdict_of(MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=code))
     assert (verdict.error is not None, verdict.retry, verdict.drains) == (error, retry, drains)
-    assert launch.verdict_of(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(return_code=code)) == verdict
+    assert answers.verdict_of(MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(return_code=code)) == verdict
 
 
 def test_an_answer_that_is_none_is_no_acceptance():
-    assert launch.verdict_of(MessageType.RESPONSE_PING_SLURMD, None).retry
+    assert answers.verdict_of(MessageType.RESPONSE_PING_SLURMD, None).retry
 
 
 def test_a_node_that_has_nothing_of_the_job_says_so():
     rc = MessageType.RESPONSE_SLURM_RC
-    assert launch.is_already_gone(rc, ReturnCode(return_code=Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE))
-    assert not launch.is_already_gone(rc, ReturnCode())
-    assert not launch.is_already_gone(rc, None)
+    assert answers.is_already_gone(rc, ReturnCode(return_code=Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE))
+    assert not answers.is_already_gone(rc, ReturnCode())
+    assert not answers.is_already_gone(rc, None)
 
 
 def test_signals_go_out_as_a_real_controller_sends_them():
     theirs = sent("22.05", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
     job = job_of("22.05", "sbatch-plain", theirs.cred.credential, Blobs()).with_(id=18)
-    to_steps = launch.signal(job, SignalJob(18, ("n1",), 18), version=0x2600)
-    to_batch = launch.signal(job, SignalJob(18, ("n1",), 18, batch_only=True), version=0x2600)
+    to_steps = orders.signal(job, SignalJob(18, ("n1",), 18), version=0x2600)
+    to_batch = orders.signal(job, SignalJob(18, ("n1",), 18, batch_only=True), version=0x2600)
     assert to_steps == sent("22.05", "scancel-signal", "REQUEST_SIGNAL_TASKS")
     assert to_batch == sent("22.05", "scancel-batch-signal", "REQUEST_SIGNAL_TASKS")
-    assert launch.signal(job, SignalJob(18, ("n1",), 15, whole_job=True), version=0x2600).flags == 8
+    assert orders.signal(job, SignalJob(18, ("n1",), 15, whole_job=True), version=0x2600).flags == 8
 
 
 def test_a_script_is_told_the_size_that_its_job_has_now_not_what_sbatch_wrote_down():

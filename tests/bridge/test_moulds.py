@@ -14,8 +14,9 @@ from flurm.bridge.context import Context
 from flurm.bridge.readable import make_readable
 from flurm.bridge.shown import kept as kept_forms
 from flurm.bridge.shown import moulds
-from flurm.bridge.shown.jobs import in_listing_order, is_hidden, job_info
+from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.kept import KeptForms, View
+from flurm.bridge.shown.which_jobs import in_listing_order, is_hidden
 from flurm.config.records import Config
 from flurm.core.records.buffers import Buffer, Stage
 from flurm.core.records.cluster import Cluster

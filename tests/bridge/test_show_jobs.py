@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from flurm.bridge.jobs.fields import split
-from flurm.bridge.shown.jobs import in_listing_order, is_hidden, job_info, time_limit_min
+from flurm.bridge.shown.jobs import job_info, time_limit_min
+from flurm.bridge.shown.which_jobs import in_listing_order, is_hidden
 from flurm.core.records.jobs import ArrayTask, Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED

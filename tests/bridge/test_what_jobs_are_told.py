@@ -1,6 +1,6 @@
 """What reaches a job or its user of limits, licenses and lost nodes."""
 
-from flurm.bridge.nodes import launch
+from flurm.bridge.nodes import orders
 from flurm.core import commands as c
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.node.from_wire import launch_spec
@@ -24,7 +24,7 @@ def test_the_nodes_of_a_requeued_job_hear_that_one_of_them_has_failed():
     world = World()
     job = world.start(min_nodes=2)
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="dead"))
-    _, record = launch.termination(job, world.job(job), world.node("n1"), version=NEWEST, now_s=world.now_s)
+    _, record = orders.termination(job, world.job(job), world.node("n1"), version=NEWEST, now_s=world.now_s)
     assert record.job_state == JobState.NODE_FAIL | JobStateFlag.COMPLETING
     world.clean(job)
     assert (world.state(job), world.job(job).reason) == (JobState.PENDING, Reason.NONE)

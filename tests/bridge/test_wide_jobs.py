@@ -3,7 +3,7 @@
 import pytest
 
 from actors.net.agent import tasks_of
-from flurm.bridge.nodes import launch
+from flurm.bridge.nodes import launch, orders
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from protocol.versions import NEWEST
@@ -18,7 +18,7 @@ def wide(nodes):
 
 def told(world, job_id, name):
     job, how = world.job(job_id), {"version": NEWEST, "now_s": world.now_s, "signer": None}
-    ending = launch.termination(job_id, job, world.node(name), cluster=world.cluster, **how)
+    ending = orders.termination(job_id, job, world.node(name), cluster=world.cluster, **how)
     return ending, launch.prolog_launch(job, world.cluster, **how)
 
 

@@ -14,7 +14,8 @@ from actors.health_checker import census
 from flurm import web
 from flurm.bridge import rights
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import in_listing_order, job_info
+from flurm.bridge.shown.jobs import job_info
+from flurm.bridge.shown.which_jobs import in_listing_order
 from flurm.client.jobs import job_id_text
 from flurm.client.squeue.fields import View
 from flurm.client.squeue.order import latest_first, sort_jobs

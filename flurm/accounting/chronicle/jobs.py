@@ -9,6 +9,7 @@ from operator import attrgetter
 from flurm.accounting.reports import Report
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown import jobs as shown
+from flurm.bridge.shown import requested
 from flurm.bridge.shown.resources import Sizes
 from flurm.core.commands import (
     AnyCommand,
@@ -122,8 +123,8 @@ def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
 def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     spec, script, queued_s = job.spec, job.script, job.queued_s or job.submit_s
     association, partition = association_of(cluster, spec, job.partition), cluster.partitions.get(job.partition)
-    cpus, qos = shown.requested_cpus(job), cluster.registry.qos.get((spec.qos or "").lower())
-    memory_mib = shown.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
+    cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get((spec.qos or "").lower())
+    memory_mib = requested.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
     told = DbdJobStart(
         account=spec.account or (association.account if association else None),
         assoc_id=association.id if association else 0,
@@ -142,7 +143,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         priority=job.priority,
         qos_id=qos.id if qos else NORMAL,
         req_cpus=cpus,
-        req_mem=shown.requested_memory(spec),
+        req_mem=requested.requested_memory(spec),
         restart_cnt=min(job.restarts, 0xFFFF),
         sluid=sluid_of(job, NEWEST),
         std_err=script.std_err,
@@ -157,8 +158,8 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         work_dir=script.work_dir,
     )
     told.script_hash, told.env_hash = stored(cluster, script)
-    shared = shown.shared(partition, NO_VAL16 if spec.exclusive is None else spec.exclusive)
-    told.exclusive, told.oversubscribe = shown.SHARED_APART.get(shared, (0, 0))
+    shared = requested.shared(partition, NO_VAL16 if spec.exclusive is None else spec.exclusive)
+    told.exclusive, told.oversubscribe = requested.SHARED_APART.get(shared, (0, 0))
     if spec.reservation and (reservation := cluster.reservations.get(spec.reservation)):
         told.resv_id, told.resv_req = reservation.id, spec.reservation
     if job.parts:

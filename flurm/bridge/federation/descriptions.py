@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable, Collection
 
 from flurm.bridge.jobs.fields import FIELDS
-from flurm.bridge.shown.jobs import requested_memory
+from flurm.bridge.shown.requested import requested_memory
 from flurm.core.places import asks
 from flurm.core.records.jobs import Job, JobSpec, Script
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, JobFlag

@@ -11,7 +11,7 @@ from flurm.accounting import tres as amounts
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.hooks import job_fields, memory_fields, partitions_for
 from flurm.bridge.reservations import flag_bits
-from flurm.bridge.shown.jobs import requested_cpus, requested_memory_mib
+from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.core.places.names import compress
 from flurm.core.policy import tres
 from flurm.core.policy.terms import qos_named

@@ -11,8 +11,8 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
 from flurm.bridge.replies import NO_CHANGE, is_unchanged, number
 from flurm.bridge.shown import steps as show_steps
-from flurm.bridge.shown.jobs import in_listing_order, is_revoked
 from flurm.bridge.shown.kept import View
+from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked
 from flurm.config.accounting import has_extern_steps
 from flurm.core.jobs.arrays import records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS

@@ -7,7 +7,7 @@ from flurm.bridge import rights, users
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.submission import request_of
-from flurm.bridge.shown.jobs import requested_cpus
+from flurm.bridge.shown.requested import requested_cpus
 from flurm.bridge.shown.resources import node_list
 from flurm.core.effects import Rejected
 from flurm.core.jobs import entitlement

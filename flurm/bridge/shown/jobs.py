@@ -9,14 +9,14 @@ partition, the configured shape of its nodes, and the request's show flags.
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from copy import copy
-from itertools import filterfalse, pairwise
 from operator import attrgetter
 
 from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
 from flurm.bridge.shown import gres
-from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, sizes_of, tres_text
+from flurm.bridge.shown.requested import requested_cpus, show_request
+from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, tres_text
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import describe as describe_dependencies
 from flurm.core.places.asks import valid_asks_of
@@ -34,13 +34,10 @@ from flurm.core.records.registry import BILLING, CPU, NODE
 from flurm.core.records.statuses import signal_text
 from flurm.core.records.ties import Membership, Tie, bit, origin_of
 from protocol.constants import (
-    MEM_PER_CPU,
     NO_VAL,
-    NO_VAL16,
     SELECT_CONS_TRES,
     JobFlag,
     JobReason,
-    JobShared,
     JobStateFlag,
     ShowFlag,
 )
@@ -53,31 +50,18 @@ __all__ = [
     "OF_PLACE",
     "OF_SCRIPT",
     "REASONS",
-    "SHARED_APART",
     "Alike",
     "expected_s",
-    "in_listing_order",
     "is_blocked",
-    "is_hidden",
-    "is_revoked",
     "job_info",
     "of_place",
     "of_script",
     "reason_number",
-    "requested_cpus",
-    "requested_memory",
-    "requested_memory_mib",
-    "shared",
     "time_limit_min",
-    "unhidden",
 ]
 
 UserName = Callable[[int], str | None]
 
-SHARED_APART: dict[int, tuple[int, int]] = {
-    JobShared.NONE: (1, 0), JobShared.OK: (0, 1), JobShared.USER: (2, 0), JobShared.MCS: (3, 0), JobShared.TOPO: (4, 0),
-}  # fmt: skip
-"""As 26.05 tells it: `exclusive` and `oversubscribe`."""
 REASONS: dict[str, int] = {}
 """Number of a reason by its printed name; where two have the same, the first is meant."""
 for _reason in JobReason:
@@ -191,69 +175,11 @@ def _form_of(
             info.job_size_str = Bits(counts[-1] + 1, sum(1 << count for count in counts))
         info.req_node_inx = _node_request(cluster, spec.required_nodes)
         info.exc_node_inx = _node_request(cluster, spec.excluded_nodes)
-        _show_request(info, cluster, job, partition, alike.sizes)
+        show_request(info, cluster, job, partition, alike.sizes)
         if len(alike.forms) >= _MOST_FORMS:
             alike.forms.clear()
         known = alike.forms[key] = spec, info
     return copy(known[1])
-
-
-def is_hidden(cluster: Cluster, job: Job, show_flags: int, closed: frozenset[str] = frozenset()) -> bool:
-    """Whether a job is left out because all its partitions are hidden, or `closed` to whoever asks, and the client did
-    not ask for all; or because it is another cluster's to run."""
-    if show_flags & ShowFlag.ALL:
-        return False
-    if cluster.federation is not None and is_revoked(job):
-        return True
-    names = (job.partition,) if job.allocation is not None else job.spec.partitions or (job.partition,)
-    found = [cluster.partitions[name] for name in names if name in cluster.partitions]
-    return bool(found) and all(partition.hidden or partition.name in closed for partition in found)
-
-
-def is_revoked(job: Job) -> bool:
-    """Whether it is only the record that a job's origin keeps."""
-    return bool(int(job.flags) & JobStateFlag.REVOKED)
-
-
-def unhidden(
-    cluster: Cluster, jobs: Iterable[Job], show_flags: int, closed: frozenset[str] = frozenset()
-) -> Iterable[Job]:
-    """Those that are not `is_hidden`."""
-    if cluster.federation is not None and not show_flags & ShowFlag.ALL:
-        jobs = filterfalse(is_revoked, jobs)
-    if show_flags & ShowFlag.ALL or not (closed or any(each.hidden for each in cluster.partitions.values())):
-        return jobs
-    hides: dict[tuple[str, tuple[str, ...], bool], bool] = {}
-
-    def is_shown(job: Job) -> bool:
-        where = job.partition, job.spec.partitions, job.allocation is None
-        if where not in hides:
-            hides[where] = is_hidden(cluster, job, show_flags, closed)
-        return not hides[where]
-
-    return filter(is_shown, jobs)
-
-
-def in_listing_order(cluster: Cluster, jobs: Iterable[Job] | None = None) -> list[int]:
-    """The ids of these jobs, or of all, in slurmctld's order: as submitted; an array's waiting rest moves behind what
-    was there at each split."""
-    if jobs is None:
-        ids, arrays = list(cluster.jobs), set(cluster.arrays)
-    else:
-        some = list(jobs)
-        ids, arrays = [job.id for job in some], {job.array.job_id for job in some if job.array is not None}
-    place: dict[int, int] = {}
-    for array_id in arrays:
-        members = cluster.arrays.get(array_id, ())
-        split = sorted(job_id for job_id in members if job_id != array_id)
-        if split:
-            place[split[0]] = array_id
-            place.update((later, earlier) for earlier, later in pairwise(split))
-            place[array_id] = split[-1]
-    ids.sort()
-    if place:
-        ids.sort(key=lambda job_id: place.get(job_id, job_id))
-    return ids
 
 
 def time_limit_min(job: Job, partition: Partition | None) -> int:
@@ -264,22 +190,6 @@ def time_limit_min(job: Job, partition: Partition | None) -> int:
     if partition is None:
         return UNLIMITED
     return partition.max_time_min if partition.default_time_min is None else partition.default_time_min
-
-
-def requested_cpus(job: Job) -> int:
-    """CPUs that a job asks for."""
-    return min(job.spec.cpus, _MOST_CPUS)
-
-
-_MOST_CPUS = NO_VAL - 1
-"""No more fit into the record, whatever a user asks for; so large a job never runs."""
-
-
-def requested_memory(spec: JobSpec) -> int:
-    """`pn_min_memory`: MiB per node, or per CPU with the flag that says so; 0 is all of a node's."""
-    if spec.memory_per_cpu_mib is not None:
-        return MEM_PER_CPU | spec.memory_per_cpu_mib
-    return spec.memory_per_node_mib or 0
 
 
 def reason_number(job: Job, version: int) -> int:
@@ -373,51 +283,6 @@ def _show_siblings(info: JobInfo, federation: Membership, tie: Tie, origin: int)
     info.has_fed_origin_str, info.fed_origin_str = True, federation.names_in(bit(origin))
     info.fed_siblings_active, info.fed_siblings_active_str = tie.active, federation.names_in(tie.active)
     info.fed_siblings_viable, info.fed_siblings_viable_str = tie.viable, federation.names_in(tie.viable)
-
-
-def _show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition | None, sizes: Sizes) -> None:
-    spec = job.spec
-    cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
-    cpus_per_node, _ = sizes_of(cluster, mask, sizes)
-    size = cpus, requested_memory_mib(cluster, job, sizes)
-    info.tres_req_str = tres_text(cluster, tres.asked_for(cluster, spec, job.partition, size))
-    info.num_cpus = cpus
-    info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
-    info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
-    info.cpus_per_task = spec.cpus_per_task or 1
-    info.shared = shared(partition, info.shared)
-    info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
-    least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * (spec.ntasks_per_node or 1))
-    info.pn_min_cpus = min(least, NO_VAL16 - 1)
-    info.pn_min_memory = requested_memory(spec)
-
-
-def shared(partition: Partition | None, asked: int) -> int:
-    """How a job shares its nodes, as its partition has it, else as it was asked for."""
-    match partition.over_subscribe.upper() if partition else "NO":
-        case "FORCE":
-            return int(JobShared.OK)
-        case "EXCLUSIVE":
-            return int(JobShared.NONE)
-    return int(JobShared.USER) if partition and partition.exclusive_user else asked
-
-
-def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
-    """Memory that a job asks for over all its nodes; 0 per node is all that a node has."""
-    spec, partition = job.spec, cluster.partitions.get(job.partition)
-    if spec.memory_per_cpu_mib is not None:
-        return spec.memory_per_cpu_mib * requested_cpus(job)
-    if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
-        return sizes_of(cluster, partition.node_mask if partition else 0, sizes)[1] * spec.min_nodes
-    return (spec.memory_per_node_mib or 0) * spec.min_nodes
-
-
-def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:
-    """Nodes that a waiting job is expected to take."""
-    nodes = max(spec.min_nodes, 1, -(-cpus // max(1, cpus_per_node)))
-    if spec.num_tasks and spec.ntasks_per_node:
-        nodes = max(nodes, -(-spec.num_tasks // spec.ntasks_per_node))
-    return nodes
 
 
 def _shown_max_nodes(job: Job, expected_nodes: int, version: int) -> int:

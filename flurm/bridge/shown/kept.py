@@ -18,10 +18,11 @@ from functools import partial
 from itertools import filterfalse
 from typing import NamedTuple
 
-from flurm.bridge.shown.jobs import UserName, in_listing_order, is_revoked, unhidden
+from flurm.bridge.shown.jobs import UserName
 from flurm.bridge.shown.listing import Listing, listing_of
 from flurm.bridge.shown.moulds import Moulds
 from flurm.bridge.shown.news import News
+from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked, unhidden
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from protocol.constants import ShowFlag

@@ -8,8 +8,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Protocol
 
-from flurm.bridge.shown.jobs import requested_memory
 from flurm.bridge.shown.nodes import aliases
+from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
 from flurm.core.jobs.step_tasks import ARBITRARY, ids, ids_listed, way_of
 from flurm.core.places import asks

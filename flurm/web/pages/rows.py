@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from flurm.bridge.context import Context
-from flurm.bridge.shown.jobs import requested_cpus, requested_memory_mib, time_limit_min
+from flurm.bridge.shown.jobs import time_limit_min
+from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import user_name
 from flurm.core.jobs.arrays import label, tasks_of

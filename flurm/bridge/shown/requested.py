@@ -1,0 +1,83 @@
+"""What a job asks for, in the numbers that clients, nodes and the history are told: CPUs, memory, nodes, sharing."""
+
+from __future__ import annotations
+
+from flurm.bridge.shown.resources import Sizes, sizes_of, tres_text
+from flurm.core.policy import tres
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.nodes import Partition
+from protocol.constants import (
+    MEM_PER_CPU,
+    NO_VAL,
+    NO_VAL16,
+    JobShared,
+)
+from protocol.messages import JobInfo
+
+__all__ = ["SHARED_APART", "requested_cpus", "requested_memory", "requested_memory_mib", "shared", "show_request"]
+
+SHARED_APART: dict[int, tuple[int, int]] = {
+    JobShared.NONE: (1, 0), JobShared.OK: (0, 1), JobShared.USER: (2, 0), JobShared.MCS: (3, 0), JobShared.TOPO: (4, 0),
+}  # fmt: skip
+"""As 26.05 tells it: `exclusive` and `oversubscribe`."""
+_MOST_CPUS = NO_VAL - 1
+"""No more fit into the record, whatever a user asks for; so large a job never runs."""
+
+
+def show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition | None, sizes: Sizes) -> None:
+    """Write it into a job's record."""
+    spec = job.spec
+    cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
+    cpus_per_node, _ = sizes_of(cluster, mask, sizes)
+    size = cpus, requested_memory_mib(cluster, job, sizes)
+    info.tres_req_str = tres_text(cluster, tres.asked_for(cluster, spec, job.partition, size))
+    info.num_cpus = cpus
+    info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
+    info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
+    info.cpus_per_task = spec.cpus_per_task or 1
+    info.shared = shared(partition, info.shared)
+    info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
+    least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * (spec.ntasks_per_node or 1))
+    info.pn_min_cpus = min(least, NO_VAL16 - 1)
+    info.pn_min_memory = requested_memory(spec)
+
+
+def requested_cpus(job: Job) -> int:
+    """CPUs that a job asks for."""
+    return min(job.spec.cpus, _MOST_CPUS)
+
+
+def requested_memory(spec: JobSpec) -> int:
+    """`pn_min_memory`: MiB per node, or per CPU with the flag that says so; 0 is all of a node's."""
+    if spec.memory_per_cpu_mib is not None:
+        return MEM_PER_CPU | spec.memory_per_cpu_mib
+    return spec.memory_per_node_mib or 0
+
+
+def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
+    """Memory that a job asks for over all its nodes; 0 per node is all that a node has."""
+    spec, partition = job.spec, cluster.partitions.get(job.partition)
+    if spec.memory_per_cpu_mib is not None:
+        return spec.memory_per_cpu_mib * requested_cpus(job)
+    if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
+        return sizes_of(cluster, partition.node_mask if partition else 0, sizes)[1] * spec.min_nodes
+    return (spec.memory_per_node_mib or 0) * spec.min_nodes
+
+
+def shared(partition: Partition | None, asked: int) -> int:
+    """How a job shares its nodes, as its partition has it, else as it was asked for."""
+    match partition.over_subscribe.upper() if partition else "NO":
+        case "FORCE":
+            return int(JobShared.OK)
+        case "EXCLUSIVE":
+            return int(JobShared.NONE)
+    return int(JobShared.USER) if partition and partition.exclusive_user else asked
+
+
+def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:
+    """Nodes that a waiting job is expected to take."""
+    nodes = max(spec.min_nodes, 1, -(-cpus // max(1, cpus_per_node)))
+    if spec.num_tasks and spec.ntasks_per_node:
+        nodes = max(nodes, -(-spec.num_tasks // spec.ntasks_per_node))
+    return nodes
