@@ -5,7 +5,7 @@ import time
 
 import pytest
 
-from actors.node_daemon.requests import LONGEST_NOTICE
+from actors.node_daemon.interfering import LONGEST_NOTICE
 from protocol.constants import JobState, KillFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages.job_control import JobNotify
