@@ -3,7 +3,7 @@
 import pytest
 
 from actors.net.agent import tasks_of
-from flurm.bridge.nodes import launch, orders
+from flurm.bridge.nodes import for_all_nodes, launch, orders
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from protocol.versions import NEWEST
@@ -45,7 +45,7 @@ def test_nodes_are_told_what_holds_now_though_others_were_told_before():
         world.update(job_id, **change)
         world.now_s += 1
         with pytest.MonkeyPatch.context() as patch:
-            patch.setattr(launch, "_WIDE", 100)
+            patch.setattr(for_all_nodes, "_WIDE", 100)
             plainly = told(world, job_id, "n1")
         assert told(world, job_id, "n1") == plainly
     assert plainly[1].nodes == "n[1-18]"
