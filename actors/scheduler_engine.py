@@ -26,6 +26,7 @@ from actors.names import CONSENSUS, PLUGIN_SUP, QUEUE_MANAGER, STATE_MANAGER
 from actors.sched_plugin import BUILT_IN
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.users import groups_of
+from flurm.core.commands import Reckon
 from flurm.core.records.cluster import Cluster
 from flurm.otp import CallTimeout, GenServer, NoReply, Ok, OtpError, Reply, Response, ResponseDown, Sender, TimerRef
 from flurm.raft.events import TransferLeadership
@@ -168,6 +169,10 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     self._cycle_soon(state)
             case Response("reckoning") | ResponseDown("reckoning"):
                 state.reckoning = False
+                if self.system.env.published.cluster.ranking.ranked_to == 0:
+                    self._reckon(state)  # sprio shows the new priorities already: the first jobs get them at once
+            case Response("ranking") | ResponseDown("ranking"):
+                state.reckoning = False
             case Response(plugin) | ResponseDown(plugin):
                 state.selection.stuck.discard(plugin)
         return NoReply(state)
@@ -284,7 +289,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     env.published.cluster, int(self.now_s()), env.config.fair_share_dampening_factor
                 ):
                     state.reckoning = True
-                    self.send_request(STATE_MANAGER, m.Request(command), "reckoning")
+                    tag = "reckoning" if isinstance(command, Reckon) else "ranking"
+                    self.send_request(STATE_MANAGER, m.Request(command), tag)
 
     def _hand_over_if_due(self, state: State) -> None:
         """After a cycle that has failed: what keeps this controller from planning may not be there on another one."""

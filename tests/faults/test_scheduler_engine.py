@@ -11,7 +11,7 @@ from actors import messages as m
 from actors.scheduler_engine import SchedulerEngine, resumes_s
 from flurm.bridge.shown.stats import Counters
 from flurm.config import Config
-from flurm.core.commands import Outlook
+from flurm.core.commands import Outlook, Rank, Reckon
 from flurm.core.effects import Done
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -20,6 +20,7 @@ from flurm.otp import SIMPLE_ONE_FOR_ONE, Child, GenServer, NoReply, Ok, Reply, 
 from flurm.raft.effects import RejectReason
 from flurm.sched.plan import Plan
 from tests.application.controllers import until
+from tests.scheduling.site import Site
 from tests.surroundings import surroundings
 
 FULL = m.Unavailable(RejectReason.STORAGE_FULL, "no room")
@@ -266,3 +267,30 @@ def test_a_cycle_that_was_held_up_now_and_then_leaves_no_cpus_idle():
 def test_cycles_that_all_take_long_or_start_nothing_leave_the_others_most_of_the_time():
     assert rests_ms([50] * 4) == [100, 200, 200, 200]
     assert rests_ms([2, 50], has_started=False) == [8, 200]
+
+
+class Keeper(GenServer):
+    """Applies commands, and tells their kinds."""
+
+    def init(self, args):
+        return Ok(args["site"])
+
+    def handle_call(self, request, sender, site):
+        site.do(request.command)
+        self.system.env.published.cluster = site.cluster
+        self.system.env.seen.put(type(request.command))
+        return Reply(Done(), site)
+
+
+def test_jobs_get_their_priorities_as_soon_as_the_reckoning_is_done_which_sprio_shows():
+    site = Site("PriorityWeightAge=1000")
+    site.submit()
+    config = Config(schedule_interval=3_600_000)
+    system = System(surroundings({"cluster": site.cluster}, config=config, counters=Counters(), seen=queue.Queue()))
+    children = Child("flurm_state_manager", Keeper, args={"site": site}), Child("engine", SchedulerEngine)
+    try:
+        system.start(Supervisor(children=children))
+        system.info("engine", "timer")
+        assert [system.env.seen.get(timeout=10) for _ in range(2)] == [Reckon, Rank]
+    finally:
+        system.stop()
