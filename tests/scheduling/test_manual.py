@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from flurm.core.jobs.warning import SETTLING_S
 from tests.accounting.office import Cast, Office, why_not
 from tests.scheduling.story import SHELL
 from tests.thorough import thorough_only
@@ -59,6 +60,10 @@ def test_the_recipes_work_together_and_are_explained(office):
     )
 
 
+PIECES = [str(each) for each in range(1, SETTLING_S + 6)]
+"""Of a second each."""
+
+
 def interrupted(office, script, words, user, output):
     """What a job has written that was told in the middle that its time is nearly up."""
     office.write("/mnt/script", script, mode=0o644)
@@ -73,12 +78,12 @@ def interrupted(office, script, words, user, output):
 
 @thorough_only
 def test_a_job_saves_its_state_and_goes_on_where_it_was(office):
-    assert interrupted(office, blocks("bash")[0], "6", "alice", "slurm-{}.out") == "123456"
+    assert interrupted(office, blocks("bash")[0], PIECES[-1], "alice", "slurm-{}.out") == "".join(PIECES)
 
 
 @thorough_only
 def test_criu_does_that_for_a_program_that_cannot(office):
     if not (criu := shutil.which("criu")) or office.tries(f"{criu} check").exit:
         pytest.skip("there is no criu that works with this kernel")
-    program = "sh -c 'for i in 1 2 3 4 5 6; do echo $i; sleep 1; done'"
-    assert interrupted(office, blocks("bash")[1], program, "root", "program.{}") == "123456"
+    program = f"sh -c 'for i in {' '.join(PIECES)}; do echo $i; sleep 1; done'"
+    assert interrupted(office, blocks("bash")[1], program, "root", "program.{}") == "".join(PIECES)
