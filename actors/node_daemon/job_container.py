@@ -1,4 +1,4 @@
-"""Which folders each job has for itself on a node: JobContainerType and job_container.conf."""
+"""Which folders each job has for itself on a node: JobContainerType or NamespaceType, and job_container.conf."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _USUAL = f"/tmp,{_SHARED_MEMORY}"  # noqa: S108 the job's
 
 def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[str, str]:
     """Each folder, and below which one it is kept: BasePath, or without one the folder itself. Raises ConfigError."""
-    if not (config.job_container_type or "").endswith("tmpfs"):
+    if not (config.namespace_type or config.job_container_type or "").endswith("tmpfs"):
         return {}
     path, said = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
     if path.exists():

@@ -67,7 +67,7 @@ class Registrar(GenServer[NodeEnvironment]):
 
     def init(self, args: dict[str, Any]) -> Ok:
         env = self.system.env
-        state = State(env.settings, env.controllers, shape(env.settings, inventory.hardware()))
+        state = State(env.settings, env.controllers, shape(env.settings, inventory.hardware(env.settings.tmp_fs)))
         self.send_after(state.settings.heartbeat_s, HEARTBEAT)
         return Ok(state, continue_=REGISTER)
 
@@ -82,7 +82,7 @@ class Registrar(GenServer[NodeEnvironment]):
             self._register(state)
         if message == REGISTER:
             state.settings = self.system.env.settings
-            state.hardware = shape(state.settings, inventory.hardware())
+            state.hardware = shape(state.settings, inventory.hardware(state.settings.tmp_fs))
             state.joins = True
             self._register(state)
         return NoReply(state)

@@ -130,7 +130,7 @@ def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
 
 def _status(exchange: Exchange, system: NodeSystem) -> Response:
     env = system.env
-    hardware = registration.shape(env.settings, inventory.hardware())
+    hardware = registration.shape(env.settings, inventory.hardware(env.settings.tmp_fs))
     steps = system.call(m.STEPS, m.ListSteps(), CALL_TIMEOUT_S)
     body = registration.status(
         env.settings, hardware, steps, VERSIONS[0], started_s=env.started_s,

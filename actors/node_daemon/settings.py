@@ -49,6 +49,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     threads_per_core: int | None = None
     memory_mib: int | None = None
     tmp_disk_mib: int | None = None
+    tmp_fs: str = Config().tmp_fs
     features: tuple[str, ...] = ()
     equipment: Equipment = NO_EQUIPMENT
     confines: tuple[str, ...] = ()
@@ -110,6 +111,7 @@ def settings_of(
         threads_per_core=own.threads_per_core,
         memory_mib=own.memory,
         tmp_disk_mib=own.tmp_disk,
+        tmp_fs=config.tmp_fs_of(name, hostname),
         features=own.features,
         partitions=own.partitions,
         trusted_uids=frozenset({0, own_uid, *_uid_of(config.slurm_user)}),

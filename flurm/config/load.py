@@ -27,6 +27,7 @@ from flurm.config.toml_source import Source, short
 from flurm.config.values import name as parse_name
 from flurm.config.values import port as parse_port
 from flurm.config.values import strings
+from flurm.portable.machine import disk_mib
 from protocol.hostlist import expand
 
 STANDARD_FILES = ("/etc/flurm/flurm.toml",)
@@ -214,8 +215,12 @@ class _Loader:
         return not wanted or bool(named & {"ALL", "all", config.slurmd.node_name}) or "slurmd" in self.file.table
 
     def _local(self, config: Config) -> NodeConfig:
+        machine = self.machine
+        if "TmpFS" in config.slurm:
+            folder = config.tmp_fs_of(config.slurmd.node_name, machine.hostname)
+            machine = msgspec.structs.replace(machine, tmp_disk_mib=disk_mib(folder))
         try:
-            return nodes.local_node(self.machine, config.slurmd, self.warnings)
+            return nodes.local_node(machine, config.slurmd, self.warnings)
         except ValueError as wrong:
             raise self.file.error(str(wrong), ("slurmd",)) from None
 

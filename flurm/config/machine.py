@@ -7,13 +7,12 @@ a Machine of their own instead.
 import os
 import platform
 import pwd
-import shutil
 from pathlib import Path
 
 import msgspec
 import psutil
 
-from flurm.portable.machine import usable_cpus
+from flurm.portable.machine import disk_mib, usable_cpus
 
 _TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/{}"
 
@@ -44,7 +43,7 @@ def this_machine() -> Machine:
         cores_per_socket=cores,
         threads_per_core=threads,
         memory_mib=psutil.virtual_memory().total >> 20,
-        tmp_disk_mib=shutil.disk_usage("/tmp").total >> 20,  # noqa: S108 TmpFS as Slurm has it
+        tmp_disk_mib=disk_mib("/tmp"),  # noqa: S108 TmpFS as Slurm has it
         user=_user_name(uid),
         is_root=uid == 0,
         state_home=os.environ.get("XDG_STATE_HOME") or f"{_home().rstrip('/')}/.local/state",

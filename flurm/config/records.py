@@ -360,7 +360,15 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     def spool_dir_of(self, node_name: str, hostname: str) -> str:
         """Return the node daemon's spool directory with Slurm's %n (node) and %h (host) filled in."""
-        return self.slurmd.spool_dir.replace("%n", node_name).replace("%h", hostname)
+        return _for_node(self.slurmd.spool_dir, node_name, hostname)
+
+    def tmp_fs_of(self, node_name: str, hostname: str) -> str:
+        """Return the folder whose file system is a node's TmpDisk, filled in likewise."""
+        return _for_node(self.tmp_fs, node_name, hostname)
+
+
+def _for_node(path: str, node_name: str, hostname: str) -> str:
+    return path.replace("%n", node_name).replace("%h", hostname)
 
 
 def bracketed(host: str) -> str:

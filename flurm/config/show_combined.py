@@ -115,6 +115,8 @@ def _node_programs(config: Config, release: str) -> dict[str, Any]:
     plugins = [raw.get(key, "") for key in ("ProctrackType", "TaskPlugin", "JobAcctGatherType")]
     uses_cgroups = any("cgroup" in each for each in (*plugins, found.get("proctrack_type", "")))
     found["cgroup_conf"] = {"pairs": show_cgroup.pairs(config.cgroup, release) if uses_cgroups else None}
+    if config.namespace_type:
+        found["namespace_plugin"] = config.namespace_type
     if "PropagateResourceLimitsExcept" in raw and "PropagateResourceLimits" not in raw:
         found["propagate_rlimits"] = None
     return found

@@ -27,6 +27,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     def_mem_per_gpu: int = 0
     allow_spec_resources_usage: bool = False
     job_container_type: str | None = None
+    namespace_type: str | None = None
+    tmp_fs: str = "/tmp"  # noqa: S108 as Slurm has it
     track_wckey: bool = False
     job_comp_type: str | None = None
     job_comp_loc: str = ""

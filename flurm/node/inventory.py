@@ -49,7 +49,6 @@ def hardware(tmp_dir: str = "/tmp") -> Hardware:  # noqa: S108 TmpFS as Slurm ha
     threads = max(len(cpus) for cpus in cores)
     regular = len(cores) % sockets == 0 and all(len(cpus) == threads for cpus in cores)
     count = sum(len(cpus) for cpus in cores)
-    disk = os.statvfs(tmp_dir)
     return Hardware(
         hostname=system.nodename.partition(".")[0],
         arch=system.machine,
@@ -59,7 +58,7 @@ def hardware(tmp_dir: str = "/tmp") -> Hardware:  # noqa: S108 TmpFS as Slurm ha
         cores_per_socket=len(cores) // sockets if regular else count,
         threads_per_core=threads if regular else 1,
         real_memory_mib=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20,
-        tmp_disk_mib=disk.f_blocks * disk.f_frsize >> 20,
+        tmp_disk_mib=machine.disk_mib(tmp_dir),
     )
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from flurm.portable import IS_LINUX
 
-__all__ = ["boot_id", "free_memory", "up_time_s", "usable_cpus"]
+__all__ = ["boot_id", "disk_mib", "free_memory", "up_time_s", "usable_cpus"]
 
 
 def usable_cpus() -> set[int]:
@@ -41,3 +41,12 @@ def boot_id() -> str:
     with contextlib.suppress(OSError):
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return ""
+
+
+def disk_mib(folder: str) -> int:
+    """The size of the file system in which a folder lies; 0 where it is missing, as a disk that is not mounted."""
+    try:
+        disk = os.statvfs(folder)
+    except OSError:
+        return 0
+    return disk.f_blocks * disk.f_frsize >> 20

@@ -120,6 +120,7 @@ ACTED_ON = (
         Key("TaskEpilog", PROGRAM, "task_epilog", sets="task_epilog"),
         Key("TaskPlugin", TEXT, "task_plugin", was("task/none"), sets="task_plugin"),
         Key("TaskProlog", PROGRAM, "task_prolog", sets="task_prolog"),
+        Key("TmpFS", TEXT, "tmp_fs", "/tmp", sets="tmp_fs"),  # noqa: S108 as Slurm has it
         Key("UnkillableStepProgram", PROGRAM, "unkillable_program", sets="unkillable_step_program"),
         Key("UnkillableStepTimeout", LIMIT, "unkillable_timeout", 60, sets="unkillable_step_timeout"),
         Key("VSizeFactor", U16, "vsize_factor", 0, sets="vsize_factor"),

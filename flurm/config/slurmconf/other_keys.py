@@ -112,6 +112,10 @@ DIFFERING = (
         State.DIFFERS, "below a tree of switches every job is placed by it",
         Key("TopologyParam", TEXT, "topology_param"),
     ),
+    *block(
+        State.DIFFERS, "namespace/tmpfs acts, see resources.md; under any other, flurmd gives jobs no namespaces",
+        Key("NamespaceType", TEXT, sets="namespace_type", since="25.05", same=("namespace/none", "namespace/tmpfs")),
+    ),
 )  # fmt: skip
 
 TAKEN = (
@@ -130,11 +134,9 @@ TAKEN = (
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
         Key("JobAcctGatherFrequency", TEXT, "job_acct_gather_freq", 30),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
-        Key("NamespaceType", TEXT, since="25.05"),
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
         Key("SlurmdSyslogDebug", LEVEL, "slurmd_syslog_debug", 10, told=NEVER),
-        Key("TmpFS", TEXT, "tmp_fs", "/tmp"),  # noqa: S108 TmpFS as Slurm has it
         Key("X11Parameters", TEXT, "x11_params"),
     ),
     *block(
