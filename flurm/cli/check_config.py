@@ -36,12 +36,14 @@ def command(file: str, as_json: bool) -> None:
         interpret(conf, this_machine(), warnings)
     except ConfigError as error:
         errors += error.all
-    for beside in companions_of(file):
+    companions = companions_of(file)
+    for beside in companions.values():
         errors += [each for each in beside.faults if str(each) not in map(str, errors)]
         warnings += beside.warnings
         if beside.path.endswith(GRES_CONF.file):
             warnings += [f"{each}; flurmd does not start on it" for each in faults_in(beside)]
-    found = findings(conf)
+    warnings = [each for each in dict.fromkeys(warnings) if each not in map(str, errors)]
+    found = findings(conf, companions)
     if as_json:
         click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))
     else:

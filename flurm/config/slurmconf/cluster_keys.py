@@ -126,6 +126,18 @@ ACTED_ON = (
         Key("VSizeFactor", U16, "vsize_factor", 0, sets="vsize_factor"),
     ),
     *block(
+        State.ACTS, "FLURM's own commands do, see steps.md; Slurm's by their own file",
+        Key("InteractiveStepOptions", TEXT, "interactive_step_opts", "--interactive --preserve-env --pty $SHELL",
+            sets="interactive_step_options"),
+        Key("KillOnBadExit", U16, "kill_on_bad_exit", sets="kill_on_bad_exit", told=ALWAYS, same=("0",)),
+        Key("LaunchParameters", TEXT, "launch_params", sets="launch_parameters"),
+        Key("MpiDefault", TEXT, "mpi_default", was("none"), sets="mpi_default"),
+        Key("SrunEpilog", TEXT, "srun_epilog", sets="srun_epilog"),
+        Key("SrunPortRange", TEXT, sets="srun_port_range"),
+        Key("SrunProlog", TEXT, "srun_prolog", sets="srun_prolog"),
+        Key("WaitTime", U16, "wait_time", sets="wait_time", told=ALWAYS, same=("0",)),
+    ),
+    *block(
         State.ACTS, "for SPANK plugins, on FLURM's own nodes and in its commands, see spank.md",
         Key("PluginDir", TEXT, "plugindir", "/usr/lib/x86_64-linux-gnu/slurm-wlm", sets="plugin_dir"),
         Key("PlugStackConfig", TEXT, "plugstack", sets="plug_stack_config"),

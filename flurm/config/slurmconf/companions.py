@@ -9,12 +9,15 @@ from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
 from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO
 
 _SLURMD = "of the node daemon: real slurmd reads it from its own file"
+_NOT_FLURMD = "flurmd does not go by it; a real slurmd does"
 
 
-def _keys(state: State, note: str, **names: str) -> tuple[Key, ...]:
+def _keys(state: State, note: str, same: tuple[str, ...] = (), **names: str) -> tuple[Key, ...]:
     kinds = {"text": TEXT, "u32": U32, "yes_no": YES_NO}
     return tuple(
-        Key(name, kinds[kind], state=state, note=note) for kind, every in names.items() for name in every.split()
+        Key(name, kinds[kind], state=state, note=note, same=same)
+        for kind, every in names.items()
+        for name in every.split()
     )
 
 
@@ -43,25 +46,27 @@ CGROUP_CONF = Grammar(
         text="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
         yes_no="ConstrainDevices ConstrainRAMSpace ConstrainSwapSpace",
     )
+    + _keys(State.DIFFERS, _NOT_FLURMD, ("100",), text="MaxKmemPercent MaxRAMPercent MaxSwapPercent")
+    + _keys(State.DIFFERS, _NOT_FLURMD, text="AllowedKmemSpace MemorySwappiness MinKmemSpace")
+    + _keys(State.DIFFERS, _NOT_FLURMD, ("no",), yes_no="ConstrainKmemSpace SignalChildrenProcesses")
+    + _keys(
+        State.DIFFERS, "flurmd keeps jobs to their cores unless TaskPlugin is none", ("yes",), yes_no="ConstrainCores"
+    )
     + _keys(
         State.ACCEPTED,
         _SLURMD,
         text="""
-            AllowedDevicesFile AllowedKmemSpace CgroupMountpoint CgroupPlugin CgroupSlice EnableExtraControllers
-            MaxKmemPercent MaxRAMPercent MaxSwapPercent MemorySwappiness MinKmemSpace SystemdTimeout
+            AllowedDevicesFile CgroupMountpoint CgroupPlugin CgroupReleaseAgentDir CgroupSlice EnableExtraControllers
+            MemoryLimitEnforcement MemoryLimitThreshold SystemdTimeout
             """,
-        yes_no="""
-            CgroupAutomount CgroupJobIdPaths ConstrainCores ConstrainKmemSpace
-            EnableControllers IgnoreSystemd IgnoreSystemdOnFailure SignalChildrenProcesses
-            TaskAffinity
-            """,
+        yes_no="CgroupAutomount CgroupJobIdPaths EnableControllers IgnoreSystemd IgnoreSystemdOnFailure TaskAffinity",
     ),
 )
 _CONTAINER = (
     *_keys(State.ACTS, "", text="BasePath Dirs", yes_no="AutoBasePath"),
     *_keys(
-        State.ACCEPTED,
-        _SLURMD,
+        State.DIFFERS,
+        _NOT_FLURMD,
         text="CloneNSEpilog CloneNSProlog CloneNSScript CloneNSScript_Wait EntireStepInNS InitScript",
         yes_no="Shared",
     ),
@@ -77,12 +82,12 @@ OCI_CONF = Grammar(
             yes_no="IgnoreFileConfigJson",
         ),
         *_keys(
-            State.ACCEPTED,
-            _SLURMD,
-            text="""
-                ContainerPath DebugFlags DisableCleanup DisableHooks FileDebug MountSpoolDir RunTimeCreate RunTimeKill
-                RunTimeQuery RunTimeStart SrunArgs SrunPath StdIODebug SyslogDebug
-                """,
+            State.DIFFERS,
+            _NOT_FLURMD,
+            text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeCreate RunTimeKill RunTimeStart",
+        ),
+        *_keys(
+            State.ACCEPTED, _SLURMD, text="DebugFlags FileDebug RunTimeQuery SrunArgs SrunPath StdIODebug SyslogDebug"
         ),
     ),
 )
@@ -106,3 +111,9 @@ BURST_BUFFER_CONF = Grammar(
 )
 
 COMPANIONS = (GRES_CONF, TOPOLOGY_CONF, CGROUP_CONF, JOB_CONTAINER_CONF, OCI_CONF, BURST_BUFFER_CONF)
+UNREAD = {
+    "namespace.yaml": "flurmd knows namespace/tmpfs and job_container.conf alone",
+    "resources.yaml": "there are no hierarchical resources",
+    "topology.yaml": "switches and blocks come from topology.conf and TopologyPlugin alone",
+}
+"""Files by which Slurm goes and FLURM does not."""

@@ -10,6 +10,7 @@ from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Key, Since, State
+from flurm.config.slurmconf.kinds import POWER_ACTION
 from flurm.config.slurmconf.parameters import PARAMETERS, REFUSED
 
 BEGIN, END = "<!-- made by flurm.config.slurmconf.docs: begin -->", "<!-- end -->"
@@ -47,6 +48,7 @@ def _table(keys: Iterable[Key]) -> list[str]:
     for _, group in groupby(ordered, lambda each: (each.state, each.note)):
         for key in sorted(group, key=lambda each: each.name.lower()):
             what = _TITLES[key.state] + (f": {key.note}" if key.note else "")
+            what = "refuses it" if key.kind is POWER_ACTION else what
             what += "; a change takes a restart" if key.sets in RESTART_SETTINGS else ""
             rows.append(f"| {key.name} | {key.kind.name} | {_default(key)} | {_releases(key)} | {what} |")
     return [*rows, ""]

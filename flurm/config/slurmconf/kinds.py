@@ -114,8 +114,8 @@ def _words(name: str, words: f.Bits) -> Kind:
 
 def _level(text: str) -> int:
     by_lower = dict(f.LEVELS.words)
-    if text.isdecimal() and int(text) < len(by_lower):
-        return int(text)
+    if text.isdecimal():
+        return min(int(text), len(by_lower) - 1)
     if text.lower() not in by_lower:
         raise ValueError(f"expected one of {v.listing(by_lower)}, or its number")
     return by_lower[text.lower()]
@@ -169,6 +169,12 @@ def _no_tls(text: str) -> str:
             "slurm.conf of the cluster, and put a network that is not its own into a tunnel"
         )
     return text
+
+
+def _no_power_action(_: str) -> str:
+    raise ValueError(
+        "FLURM has no named power actions: give the programs themselves to ResumeProgram, SuspendProgram and their kin"
+    )
 
 
 def _weights(text: str) -> str:
@@ -246,6 +252,7 @@ PART_LIMITS = Kind(
 )
 WEIGHTS = Kind("weights", _weights)
 TLS = Kind("tls/none", _no_tls)
+POWER_ACTION = Kind("refused", _no_power_action)
 EXIT_CODES = Kind("exit codes", _exit_codes, text=lambda codes: ",".join(map(str, codes)) or None)
 SHARING = Kind("sharing", v.over_subscribe)
 RESET = Kind("reset", v.one_of(*f.RESET.words), _chosen(f.RESET))

@@ -82,8 +82,9 @@ PARAMETERS = (
     Parameter("DependencyParameters", "disable_remote_singleton", FLAG, "disable_remote_singleton"),
     *_all("HealthCheckNodeState", "ALLOC ANY CYCLE IDLE MIXED NONDRAINED_IDLE START_ONLY"),
     Parameter("JobAcctGatherParams", "OverMemoryKill", FLAG, "over_memory_kill"),
-    *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill NoShared UsePss no_file_cache", State.ACCEPTED,
-          "flurmd measures in its own way"),
+    *_all("JobAcctGatherParams", "DisableGPUAcct NoOverMemoryKill", State.ACCEPTED, "so it is anyway"),
+    *_all("JobAcctGatherParams", "NoShared UsePss no_file_cache", State.DIFFERS, "flurmd measures in its own way"),
+    *_all("LaunchParameters", "use_interactive_step"),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),
     *(Parameter("PreemptParameters", name, FLAG, f"preempt_{name}")
       for name in ("send_user_signal", "youngest_first")),
@@ -130,7 +131,7 @@ PARAMETERS = (
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
     *_all("TaskPluginParam", "Autobind Cores None SlurmdOffSpec SlurmdSpecOverride Sockets Threads Verbose",
-          State.ACCEPTED, "of the node daemon: real slurmd reads it from its own file"),
+          State.DIFFERS, "flurmd does not go by it; a real slurmd does"),
 )  # fmt: skip
 KEYS = frozenset(each.key for each in PARAMETERS)
 """The keys whose words are looked at."""

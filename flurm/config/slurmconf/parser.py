@@ -115,6 +115,8 @@ class _Reader:
             self._unknown(name, value, line, self.grammar.names(), "")
         elif self._is_good(setting := Setting(key.name, value, line.file, line.number), key):
             self._add(setting, key)
+        else:
+            return
         for extra, extra_value in rest:
             expected = f"expected on a line of its own, {name} stands before it"
             fault = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)

@@ -1,12 +1,13 @@
 """What will differ under FLURM where a site's files are taken as they are, for `flurm check-config`."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 
 import msgspec
 
-from flurm.config.slurmconf.companions import COMPANIONS
-from flurm.config.slurmconf.keys import State
+from flurm.config.slurmconf import SLURM_CONF
+from flurm.config.slurmconf.companions import COMPANIONS, UNREAD
+from flurm.config.slurmconf.keys import Grammar, State
 from flurm.config.slurmconf.parameters import KEYS, verdict, words_of
 from flurm.config.slurmconf.parser import Parsed, Setting, read
 
@@ -28,29 +29,34 @@ class Finding(msgspec.Struct, frozen=True):
         return f"{self.where}: {self.key}{value}{again}: {self.note}"
 
 
-def findings(conf: Parsed) -> list[Finding]:
-    """Return what FLURM does not act on, keys that make a difference first, each key and each word once."""
-    found: dict[str, list[Finding]] = {}
-    for each in _all(conf):
-        found.setdefault(each.key, []).append(each)
-    every = [msgspec.structs.replace(each[0], count=len(each)) for each in found.values()]
+def findings(conf: Parsed, beside: Mapping[Grammar, Parsed]) -> list[Finding]:
+    """Return what FLURM does not act on in a slurm.conf and the files beside it, keys that make a difference first,
+    each key and each word once."""
+    every = [each for grammar, file in {SLURM_CONF: conf, **beside}.items() for each in _once(_all(file, grammar))]
+    unread = ((Path(conf.path).with_name(name), note) for name, note in UNREAD.items())
+    every += [Finding(str(path), "not read", "", 1, State.DIFFERS, note) for path, note in unread if path.is_file()]
     return sorted(
         (each for each in every if each.state is not State.ACTS), key=lambda each: each.state is State.ACCEPTED
     )
 
 
-def _all(conf: Parsed) -> Iterator[Finding]:
-    from flurm.config.slurmconf import SLURM_CONF
+def _once(every: Iterator[Finding]) -> list[Finding]:
+    found: dict[str, list[Finding]] = {}
+    for each in every:
+        found.setdefault(each.key, []).append(each)
+    return [msgspec.structs.replace(each[0], count=len(each)) for each in found.values()]
 
-    for setting in conf.settings:
-        key = SLURM_CONF.key(setting.key)
+
+def _all(file: Parsed, grammar: Grammar) -> Iterator[Finding]:
+    for setting in file.settings:
+        key = grammar.key(setting.key)
         if key is not None and setting.value.lower() not in key.same:
             yield _finding(key.name, setting, setting.value, key.state, key.note)
-            yield from _words(setting)
-    for kind, records in conf.records.items():
+            yield from _words(setting) if grammar is SLURM_CONF else ()
+    for kind, records in file.records.items():
         for record in records:
             for setting in record.settings.values():
-                if key := SLURM_CONF.records[kind].key(setting.key):
+                if key := grammar.records[kind].key(setting.key):
                     yield _finding(f"{kind} {key.name}", setting, setting.value, key.state, key.note)
 
 
@@ -67,7 +73,7 @@ def _finding(name: str, setting: Setting, value: str, state: State, note: str) -
     return Finding(f"{setting.file}:{setting.line}", name, value, 1, state, note)
 
 
-def companions_of(path: str) -> list[Parsed]:
+def companions_of(path: str) -> dict[Grammar, Parsed]:
     """Read the files that lie beside the slurm.conf at path."""
     folder = Path(path).parent
-    return [read(str(folder / each.file), each) for each in COMPANIONS if (folder / each.file).is_file()]
+    return {each: read(str(folder / each.file), each) for each in COMPANIONS if (folder / each.file).is_file()}

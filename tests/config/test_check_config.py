@@ -1,0 +1,73 @@
+"""`flurm check-config` on what sites have: it refuses no more than Slurm, and calls nothing meaningless by which jobs
+would fare otherwise."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli.check_config import command
+
+
+def told(folder, file, text):
+    """The sections that are not empty, where one file has this text."""
+    (folder / "slurm.conf").write_text("")
+    (folder / file).write_text(f"{text}\n")
+    sections = json.loads(CliRunner().invoke(command, ["--json", str(folder / "slurm.conf")]).output)
+    return {name: rows for name, rows in sections.items() if rows}
+
+
+@pytest.mark.parametrize(
+    ("file", "line"),
+    [
+        ("slurm.conf", "SwitchType=switch/hpe_slingshot"),
+        ("slurm.conf", "CliFilterPlugins=lua"),
+        ("slurm.conf", "AcctGatherProfileType=acct_gather_profile/hdf5"),
+        ("slurm.conf", "LaunchParameters=use_interactive_step,enable_nss_slurm"),
+        ("slurm.conf", "NamespaceType=namespace/linux"),
+        ("slurm.conf", "TaskPluginParam=Cores"),
+        ("slurm.conf", "JobAcctGatherParams=UsePss"),
+        ("slurm.conf", "NodeName=a CpuBind=core"),
+        ("cgroup.conf", "MaxRAMPercent=90"),
+        ("cgroup.conf", "ConstrainCores=no"),
+        ("job_container.conf", "NodeName=a InitScript=/etc/mounts"),
+        ("oci.conf", "RunTimeCreate=make"),
+        ("topology.yaml", "- topology: racks"),
+    ],
+)
+def test_what_would_treat_jobs_otherwise_is_said_to_differ(tmp_path, file, line):
+    sections = told(tmp_path, file, line)
+    assert list(sections) == ["differs"]
+    assert [row.partition(":")[0] for row in sections["differs"]] == [str(tmp_path / file)]
+
+
+@pytest.mark.parametrize(
+    ("file", "line"),
+    [
+        ("slurm.conf", "SwitchType=switch/none"),
+        ("slurm.conf", "KillOnBadExit=1\nMpiDefault=pmix\nLaunchParameters=use_interactive_step"),
+        ("slurm.conf", "NamespaceType=namespace/tmpfs"),
+        ("slurm.conf", "SlurmctldDebug=10"),
+        ("cgroup.conf", "ConstrainCores=yes\nMaxRAMPercent=100"),
+    ],
+)
+def test_nothing_is_said_of_what_holds_here_too(tmp_path, file, line):
+    assert told(tmp_path, file, line) == {}
+
+
+@pytest.mark.parametrize(
+    ("file", "line"), [("cgroup.conf", "CgroupReleaseAgentDir=/etc/agents"), ("slurm.conf", "JobCompPassScript=/x")]
+)
+def test_a_key_that_slurm_takes_is_not_unknown(tmp_path, file, line):
+    assert list(told(tmp_path, file, line)) == ["accepted"]
+
+
+def test_a_power_action_is_refused_with_what_to_do_instead(tmp_path):
+    (error,) = told(tmp_path, "slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true")["errors"]
+    assert "give the programs themselves to ResumeProgram" in error["expected"]
+
+
+def test_a_mistake_in_cgroup_conf_is_told_once(tmp_path):
+    assert list(told(tmp_path, "cgroup.conf", "ConstrainCore=yes")) == ["errors"]
