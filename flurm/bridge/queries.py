@@ -136,7 +136,7 @@ def license_info(request: wire.LicenseInfoRequest, context: Context) -> Answer:
 
 def topology_info(request: wire.TopologyInfoRequest, context: Context) -> Answer:
     """REQUEST_TOPO_INFO: scontrol show topology."""
-    return MessageType.RESPONSE_TOPO_INFO, show_topology.response(context.cluster)
+    return MessageType.RESPONSE_TOPO_INFO, show_topology.response(context.cluster, context.config.topology_plugin)
 
 
 def hostlist(request: wire.HostlistExpansionRequest, context: Context) -> Answer:

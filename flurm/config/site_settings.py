@@ -59,6 +59,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     reboot_program: str | None = None
     resume_timeout: int = 60
     task_plugin: str | None = None
+    topology_plugin: str | None = None
     plugin_dir: str | None = None
     plug_stack_config: str | None = None
 

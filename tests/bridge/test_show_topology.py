@@ -37,6 +37,10 @@ def test_without_switches_the_network_is_flat():
     assert told(Version.V22_05).data.switches == []
 
 
+def test_a_plugin_without_switches_is_named_since_the_client_has_loaded_no_other():
+    assert show_topology.response(Cluster(), "topology/tree").topo_info.plugin_id == TopologyPlugin.TREE
+
+
 @pytest.mark.parametrize("version", [Version.V22_05, Version.V24_11])
 def test_licenses_with_what_is_held_of_them(version):
     cluster = Cluster(settings=Settings(licenses="matlab:4,ansys"))

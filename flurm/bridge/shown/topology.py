@@ -15,9 +15,18 @@ from protocol.messages import (
 
 __all__ = ["response"]
 
+_PLUGINS = {
+    "topology/tree": TopologyPlugin.TREE,
+    "topology/block": TopologyPlugin.BLOCK,
+    "topology/3d_torus": TopologyPlugin.TORUS3D,
+}
 
-def response(cluster: Cluster) -> TopologyInfoResponse:
-    """Every switch, in both layouts: that of releases until 23.02 and that with a plugin's number from 23.11 on."""
+
+def response(cluster: Cluster, configured: str | None = None) -> TopologyInfoResponse:
+    """Every switch, in both layouts: that of releases until 23.02 and that with a plugin's number from 23.11 on.
+
+    configured: the site's TopologyPlugin. Without switches it is named all the same: scontrol dies of any other.
+    """
     switches = cluster.settings.switches
     old = [TopologyOldSwitch(e.level, e.link_speed, e.name, e.nodes, e.switches) for e in switches if e.name]
     if switches and switches[0].block_size:
@@ -28,5 +37,5 @@ def response(cluster: Cluster) -> TopologyInfoResponse:
         ]
         return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=TopologyPlugin.BLOCK, blocks=blocks))
     new = [TopologySwitch(each.level, each.link_speed, each.name, each.nodes, each.switches) for each in switches]
-    plugin = TopologyPlugin.TREE if switches else TopologyPlugin.FLAT
+    plugin = TopologyPlugin.TREE if switches else _PLUGINS.get((configured or "").lower(), TopologyPlugin.FLAT)
     return TopologyInfoResponse(TopologyTree(switches=old), Topology(plugin_id=plugin, switches=new))

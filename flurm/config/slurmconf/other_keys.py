@@ -108,6 +108,7 @@ DIFFERING = (
         State.DIFFERS, "tree and block place jobs; under any other, nodes are all equally far from each other",
         Key("TopologyPlugin", TEXT, "topology_plugin",
             Since(Since("topology/none", "23.11", "topology/default"), "25.05", "topology/flat"),
+            sets="topology_plugin",
             same=("topology/none", "topology/default", "topology/flat", "topology/tree", "topology/block")),
     ),
     *block(
