@@ -113,7 +113,8 @@ def _pmi(spec: SrunSpec, pmi: PmiAddress, node_name: str) -> dict[str, Any]:
 def _task(spec: SrunSpec, names: LaunchSpec, local: int, host: str, node_name: str) -> dict[str, Any]:
     """What one task reads and writes, and what its environment has of its own."""
     files = {"stdin": spec.std_in[local], "stdout": spec.std_out[local], "stderr": spec.std_err[local]}
-    own = {"SLURM_LOCALID": str(local), "SLURM_PROCID": str(spec.first_task + spec.task_ids[local])}
+    rank = spec.first_task + spec.task_ids[local]
+    own = {"SLURM_LOCALID": str(local), "SLURM_PROCID": str(rank)}
     if local == 0:
         own["TMPDIR"] = environment.read_submitted(spec.environment).variables.get("TMPDIR", "/tmp")  # noqa: S108 the user's
     bound: dict[str, Any] = {}
@@ -131,7 +132,7 @@ def _task(spec: SrunSpec, names: LaunchSpec, local: int, host: str, node_name: s
         **_labels(spec, local),
         "environment": own,
         "has_terminal": spec.terminal is not None and spec.task_ids[local] == 0,
-        **{name: each and filenames.expand(each, names, host, spec.task_ids[local]) for name, each in files.items()},
+        **{name: each and filenames.expand(each, names, host, rank) for name, each in files.items()},
     }
 
 
