@@ -83,7 +83,7 @@ def registration(
         hash_val=NO_VAL,
         cpu_load=vitals.cpu_load,
         free_mem=vitals.free_memory_mib,
-        step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=NO_VAL) for key in steps],
+        step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.part) for key in steps],
         flags=OF_FLURM | sum(CONFINES[each] for each in settings.confines) | (_WANTS_RESPONSE if first else 0),
         gres_info_size=len(gres),
         gres_info=gres,

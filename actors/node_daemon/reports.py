@@ -39,7 +39,7 @@ def step_complete(ended: m.Ended, node_id: int) -> m.Report:
     event = ended.event
     key = event.key
     record = StepComplete(
-        step_id=StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=NO_VAL),
+        step_id=StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.part),
         range_first=node_id,
         range_last=node_id,
         step_rc=event.wait_status,

@@ -21,7 +21,7 @@ from flurm.node.cpu_bind import CpuBindError
 from flurm.node.programs import prolog_environment
 from flurm.node.spank import wishes
 from protocol.auth import CredentialError, MalformedCredential
-from protocol.constants import LaunchFlag, MessageType
+from protocol.constants import NO_VAL, LaunchFlag, MessageType
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.errors import DecodeError
@@ -145,7 +145,8 @@ def _check_wishes(record: LaunchTasks) -> None:
     if (mpi := srun_from_wire.mpi_of(record)) not in ("none", "pmi2", "pmix"):
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no mpi/{mpi}: use --mpi=pmix or pmi2")
     if mpi == "pmix" and sum(map(len, record.het_job_tids or ())) > record.ntasks:
-        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no PMIx across parts: use --mpi=pmi2 or none")
+        way_out = "--mpi=pmi2 or none" if record.step_id.step_het_comp == NO_VAL else "--multi-prog, or --mpi=none"
+        raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, f"flurmd has no PMIx across parts: use {way_out}")
     if record.flags & LaunchFlag.WAIT_FOR_CHILDREN:
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no --wait-for-children: let the task wait for them")
 

@@ -30,7 +30,7 @@ from flurm.node import spool
 from flurm.node.spec import StepKey, TasksTold
 from flurm.otp import GenServer, NoReply, Ok
 from flurm.threads import helper
-from protocol.constants import NO_VAL, MessageType
+from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 from protocol.messages.common import StepId
 from protocol.messages.launch import LaunchTasksResponse, TaskExit
@@ -200,7 +200,7 @@ def _send(told: TasksTold, srun: dict[str, Any], uid: int, system: NodeSystem) -
 
 
 def _message(told: TasksTold, node_name: str) -> tuple[int, Record]:
-    step = StepId(job_id=told.key.job_id, step_id=told.key.step_id, step_het_comp=NO_VAL)
+    step = StepId(job_id=told.key.job_id, step_id=told.key.step_id, step_het_comp=told.key.part)
     if told.wait_status is not None:
         ended = TaskExit(
             return_code=told.wait_status, num_tasks=len(told.ids), task_id_list=list(told.ids), step_id=step

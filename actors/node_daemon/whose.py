@@ -50,4 +50,4 @@ def _step_with(is_meant: Callable[[int], bool], system: NodeSystem) -> StepKey |
 
 
 def _id_of(key: StepKey) -> StepId:
-    return StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=NO_VAL)
+    return StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.part)

@@ -144,7 +144,9 @@ class CreateStep(Command, frozen=True):
     blobs: dict[str, bytes] = {}
     """As of a job, for the spec's `orders`."""
     step_id: int | None = None
-    """Where it has one in another part of a heterogeneous job."""
+    """Its number, where an earlier part of it has got one: in this job, or in another part of a heterogeneous job."""
+    part: int | None = None
+    """Which it is of a step that has all its parts in this job."""
 
 
 class StepLaunched(Command, frozen=True):

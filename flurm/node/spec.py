@@ -8,6 +8,7 @@ wire's launch request, the `Launcher` carries it out. What happened comes back a
 from __future__ import annotations
 
 import enum
+import re
 from typing import Any, NamedTuple
 
 import msgspec
@@ -19,6 +20,9 @@ BATCH_STEP = 0xFFFFFFFB
 
 EXTERN_STEP = 0xFFFFFFFC
 """That of the step that holds a job's logins."""
+
+WHOLE = 0xFFFFFFFE
+"""The part of a step that has none."""
 
 _NAMED_STEPS = {BATCH_STEP: "batch", 0xFFFFFFFA: "interactive", EXTERN_STEP: "extern"}
 
@@ -51,17 +55,24 @@ class StepKey(NamedTuple):
     job_id: int
     restart_count: int = 0
     step_id: int = BATCH_STEP
+    part: int = WHOLE
+    """Of a step that has several in one job. No node has two, so a step is found without it."""
 
     @property
     def name(self) -> str:
         """Name of the step's directory in the spool, e.g. 'job00042.0.batch'."""
         step = "batch" if self.step_id == BATCH_STEP else str(self.step_id)
-        return f"job{self.job_id:05d}.{self.restart_count}.{step}"
+        return f"job{self.job_id:05d}.{self.restart_count}.{step}{self.plus_part}"
 
     @property
     def step(self) -> str:
         """The step as people know it: '0', 'batch', 'interactive'."""
         return _NAMED_STEPS.get(self.step_id, str(self.step_id))
+
+    @property
+    def plus_part(self) -> str:
+        """What stands behind that: '+1', or nothing."""
+        return "" if self.part == WHOLE else f"+{self.part}"
 
     @property
     def is_sruns(self) -> bool:
@@ -76,12 +87,9 @@ class StepKey(NamedTuple):
     @classmethod
     def parse(cls, name: str) -> StepKey | None:
         """The key that a spool directory's name stands for; None where it is no such name."""
-        parts = name.removeprefix("job").split(".")
-        if not name.startswith("job") or len(parts) != 3 or not (parts[0].isdigit() and parts[1].isdigit()):
+        if not (found := re.fullmatch(r"job([0-9]+)\.([0-9]+)\.(?:batch|([0-9]+)(?:\+([0-9]+))?)", name)):
             return None
-        if parts[2] != "batch" and not parts[2].isdigit():
-            return None
-        return cls(int(parts[0]), int(parts[1]), BATCH_STEP if parts[2] == "batch" else int(parts[2]))
+        return cls(int(found[1]), int(found[2]), int(found[3] or BATCH_STEP), int(found[4] or WHOLE))
 
 
 class Sight(msgspec.Struct, frozen=True):

@@ -89,6 +89,7 @@ def _granted(credential: CredentialBody, index: int, node_name: str) -> dict[str
     return {
         "job_id": credential.step_id.job_id,
         "step_id": credential.step_id.step_id,
+        "part": credential.step_id.step_het_comp,
         "restart_count": credential.job_restart_cnt,
         "uid": uid,
         "gid": gid,

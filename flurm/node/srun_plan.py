@@ -33,6 +33,7 @@ def make_srun_plan(
         "scratch": (spec.pmix or spec.display) and scratch.new_name(),  # first: a container brings its own
         **common_plan(spec, submitted, node_name, cgroup_root, programs),
         "het_job_id": spec.het_job_id,
+        "plus_part": spec.key.plus_part,
         "node_id": spec.node_id,
         "environment": spec.sight.inherited(_environment(spec, submitted, node_name, programs.slurm_conf)),
         "job_memory_mib": spec.job_memory_mib,

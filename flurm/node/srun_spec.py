@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from flurm.node.cpu_bind import CpuBinding
-from flurm.node.spec import OpenMode, Sight, StepKey
+from flurm.node.spec import WHOLE, OpenMode, Sight, StepKey
 
 __all__ = ["Display", "MemoryWish", "PmiAddress", "PmixPlace", "SrunAddress", "SrunSpec", "Terminal"]
 
@@ -113,6 +113,7 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     first_task: int = 0
     first_node: int = 0
     het_job_id: int = 0
+    part: int = WHOLE
     task_prolog: str = ""
     task_epilog: str = ""
     node_id: int = 0
@@ -135,4 +136,4 @@ class SrunSpec(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def key(self) -> StepKey:
         """Names this step in this run of its job."""
-        return StepKey(self.job_id, self.restart_count, self.step_id)
+        return StepKey(self.job_id, self.restart_count, self.step_id, self.part)

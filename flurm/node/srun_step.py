@@ -270,7 +270,7 @@ class SrunStep(StepManager):
             super()._announce_the_end(reason)
 
     def _name(self) -> str:
-        return f"STEP {self.plan['job_id']}.{self.plan['step']}"
+        return f"STEP {self.plan['job_id']}.{self.plan['step']}{self.plan.get('plus_part', '')}"
 
     def _log(self, text: str) -> None:
         first = self.tasks[0].plan

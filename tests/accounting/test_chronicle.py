@@ -12,7 +12,7 @@ from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.registry import ENERGY, MEMORY
-from flurm.core.records.steps import StepSpec
+from flurm.core.records.steps import StepSpec, id_of
 from flurm.core.records.used import Gauge, Used
 from flurm.sched.admission import admitted
 from protocol import messages as w
@@ -39,6 +39,19 @@ def test_what_a_steps_nodes_have_used_adds_up_once_also_after_the_end_of_its_job
     stats = step.stats
     assert (stats.tres_usage_in_max, stats.tres_usage_in_max_nodeid, stats.tres_usage_in_ave) == ("2=30", "2=1", "2=20")
     assert (step.tot_cpu_sec, step.elapsed) == (2, 5)
+
+
+def test_the_parts_of_a_step_are_records_of_their_own(ledger):
+    job = ledger.start(user=ANN, min_nodes=2)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(required_nodes="n1"), part=0, now_s=1000))
+    ledger.do(c.CreateStep(ANN, job, StepSpec(required_nodes="n2"), step_id=0, part=1, now_s=1000))
+    ledger.do(c.StepEnded(job, id_of(0, 1), exit_status=256, now_s=1005))
+
+    def parts(part):
+        (told,) = ledger.sacct(step_list=[w.SelectedStep(w.StepId(0, job, 0, part), NO_VAL, NO_VAL)])
+        return [(each.step_id.step_het_comp, each.nodes, each.exitcode) for each in told.steps]
+
+    assert (parts(NO_VAL), parts(1)) == ([(0, "n1", 0), (1, "n2", 256)], [(1, "n2", 256)])
 
 
 def test_a_contained_job_has_an_extern_step_on_all_its_nodes(tmp_path):

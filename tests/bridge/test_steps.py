@@ -216,7 +216,7 @@ def test_the_end_of_a_step_is_told_by_its_nodes_or_by_an_srun_that_could_not_lau
 def test_a_step_is_cancelled_by_its_number():
     cluster, job_id = a_job_of_two_nodes()
     cluster, _ = asked(plain(), cluster, job_id)
-    wanted = wire.KillStep(step_id=wire.StepId(job_id=job_id, step_id=0), signal=9)
+    wanted = wire.KillStep(step_id=wire.StepId(job_id=job_id, step_id=0, step_het_comp=NO_VAL), signal=9)
     command = ask(MessageType.REQUEST_CANCEL_JOB_STEP, wanted, context(cluster)).command
     assert (command.job_id, command.step_id, command.signal) == (job_id, 0, 9)
 

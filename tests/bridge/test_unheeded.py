@@ -39,7 +39,7 @@ UNREAD = {
         "the credential says it": "user_id",
         "read by the names in asks.TEXTS": "cpus_per_tres mem_per_tres tres_per_node tres_per_socket tres_per_step",
         "srun tells the nodes": "container_type cwd std_err std_in std_out tres_freq",
-        "its parts are the job's": "step_het_comp_cnt",
+        "each part is asked for by itself": "step_het_comp_cnt",
     },
     wire.NodeUpdate: {"the credential says it": "reason_uid"},
 }

@@ -292,7 +292,7 @@ def test_a_spool_with_a_very_long_path_works_too(place):
         second.close()
 
 
-@pytest.mark.parametrize("name", ["job00042.1.batch", "job1234567.0.batch", "job00007.0.3"])
+@pytest.mark.parametrize("name", ["job00042.1.batch", "job1234567.0.batch", "job00007.0.3", "job00007.0.3+0"])
 def test_a_spool_entry_is_named_after_its_step(name):
     assert StepKey.parse(name).name == name
 

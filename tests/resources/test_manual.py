@@ -53,7 +53,11 @@ def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
 
 @pytest.mark.parametrize(
     "command",
-    ["srun --mpi=pmix true : true", "salloc -N 2 srun -N 1 true : -N 1 true", "flurm salloc -n 1 : -n 1 true"],
+    [
+        "srun --mpi=pmix true : true",
+        "salloc -N2 srun --mpi=pmix -N1 true : -N1 true",
+        "flurm salloc -n 1 : -n 1 true",
+    ],
 )
 def test_what_is_not_there_for_parts_is_refused(office, command):
     done = office.tries(command, "alice")

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from flurm.accounting import measured
 from flurm.accounting.chronicle.jobs import index_of, places, runs, written
 from flurm.accounting.reports import Report
+from flurm.bridge import step_ids
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.jobs.step_ends import extern_step
 from flurm.core.jobs.steps import as_told
@@ -21,7 +22,7 @@ from flurm.core.watching import Change
 from protocol.constants import BATCH_STEP, INFINITE, NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import fold
-from protocol.messages import DbdStepComplete, DbdStepStart, StepId
+from protocol.messages import DbdStepComplete, DbdStepStart
 
 __all__ = ["of"]
 
@@ -93,7 +94,7 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
         req_cpufreq_min=spec.cpu_freq_min or NO_VAL,
         req_cpufreq_max=spec.cpu_freq_max or NO_VAL,
         req_cpufreq_gov=spec.cpu_freq_governor or NO_VAL,
-        step_id=StepId(0, job.id, step.id, NO_VAL),
+        step_id=step_ids.to_wire(job.id, step.id),
         state=int(JobState.RUNNING),
         submit_line=spec.submit_line,
         task_dist=spec.distribution,
@@ -113,6 +114,6 @@ def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
         job_submit_time=queued_s,
         start_time=step.start_s,
         state=int(JobState.TIMEOUT if step.expired else JobState.RUNNING if is_told else JobState.CANCELLED),
-        step_id=StepId(0, job.id, step.id, NO_VAL),
+        step_id=step_ids.to_wire(job.id, step.id),
         total_tasks=step.spec.num_tasks,
     )

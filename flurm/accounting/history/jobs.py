@@ -20,9 +20,11 @@ from flurm.accounting.registry.draft import Draft, denied, lines, unchanged
 from flurm.accounting.registry.shown import Shown
 from flurm.accounting.registry.wckeys import named_by_a_job
 from flurm.accounting.reports import Amendment, Own
+from flurm.bridge import step_ids
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import Association
+from flurm.core.records.steps import means
 from flurm.net.persistent import TurnedDown
 from protocol import hostlist
 from protocol import messages as wire
@@ -89,9 +91,9 @@ class _Search:
                 continue
             job = self._job(row, pauses[key])
             job.show_full = int(NO_VAL in wanted)
-            for step in sorted(steps[key], key=lambda each: (each["step"] < MAX_NORMAL_STEP, each["step"])):
+            for step in sorted(steps[key], key=_order):
                 is_then = 0 < step["start"] <= self._cond.usage_end and step["end"] >= self._cond.usage_start
-                if is_then and (job.show_full or step["step"] in wanted) and self._is_there(step["nodes"]):
+                if is_then and (job.show_full or _is_among(step, wanted)) and self._is_there(step["nodes"]):
                     job.steps.append(self._step(step, row, pauses[key]))
             yield job
 
@@ -99,7 +101,7 @@ class _Search:
         ids = "jobid", "array_job_id", "het_job_id", "sluid", "db_index"
         keys = {(row["array_job_id"], row["array_task_id"]), *((row[by], NO_VAL) for by in ids)}
         named = (each for key in keys for each in self._named.get(key, ()))
-        return {each.step_id.step_id for each in named if is_named(row, each, self._cond.flags)}
+        return {_step_named(each.step_id) for each in named if is_named(row, each, self._cond.flags)}
 
     def _may_read(self, row: Row) -> bool:
         return not self._texts or row["uid"] == self._draft.uid or self._draft.level >= AdminLevel.OPERATOR
@@ -197,3 +199,16 @@ def end_runaways(request: wire.DbdJobs, draft: Draft, connection: sa.Connection)
             state = JobState.FAILED if job.state == JobState.FAILED else JobState.COMPLETED
             over = {"end": max(row.start, row.eligible, row.submit), "end_state": int(state)}
             _amend(Dbd.DBD_FIX_RUNAWAY_JOB, job, over, draft)
+
+
+def _order(step: Row) -> tuple[bool, int, int]:
+    return step["step"] < MAX_NORMAL_STEP, step["step"], step["component"]
+
+
+def _step_named(named: wire.StepId) -> int:
+    return NO_VAL if named.step_id == NO_VAL else step_ids.from_wire(named)
+
+
+def _is_among(step: Row, named: set[int]) -> bool:
+    step_id = step_ids.from_wire(wire.StepId(step_id=step["step"], step_het_comp=step["component"]))
+    return any(means(each, step_id) for each in named)

@@ -10,6 +10,7 @@ from collections import defaultdict
 
 from immutables import Map
 
+from flurm.bridge import step_ids
 from flurm.bridge.importing import saved
 from flurm.bridge.importing.answers import Answers
 from flurm.bridge.importing.holdings import cores_by_node, names_of
@@ -18,7 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.resources import Resources
 from flurm.core.records.steps import INTERACTIVE, JobSteps, Srun, Step, StepShare, StepSpec
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, StepFlag
-from protocol.messages import JobInfo, StepInfo
+from protocol.messages import JobInfo, StepId, StepInfo
 from protocol.messages.stepmgr import LoadStepState
 
 __all__ = ["steps_of"]
@@ -38,14 +39,18 @@ def steps_of(cluster: Cluster, answers: Answers) -> Map[int, JobSteps]:
         if job is None or job.id not in cluster.active or job.is_completing:
             continue
         kept = saved.find(answers.saved, job.id, info)
-        details = {each.step_id: each for each in kept.steps or ()} if kept else {}
+        details = {_id_of(each): each for each in kept.steps or ()} if kept else {}
         there = (step for step in by_job[job.id] if set(job.node_names).issuperset(names_of(step.nodes) or [""]))
-        running = tuple(_step(cluster, info, step, details.get(step.step_id.step_id)) for step in there)
+        running = tuple(_step(cluster, info, step, details.get(step_ids.from_wire(step.step_id))) for step in there)
         following = (step.step_id.step_id + 1 for step in by_job[job.id] if step.step_id.step_id < INTERACTIVE)
         next_id = max([kept.next_step_id if kept else 0, *following])
         if next_id or running:
             found[job.id] = JobSteps(next_id, running)
     return Map(found)
+
+
+def _id_of(kept: LoadStepState) -> int:
+    return step_ids.from_wire(StepId(step_id=kept.step_id, step_het_comp=kept.step_het_comp))
 
 
 def _step(cluster: Cluster, job: JobInfo, info: StepInfo, kept: LoadStepState | None) -> Step:
@@ -66,7 +71,7 @@ def _step(cluster: Cluster, job: JobInfo, info: StepInfo, kept: LoadStepState | 
     )
     tasks, cpus = _dealt(info.num_tasks, len(names)), _dealt(info.num_cpus, len(names))
     shares = tuple(StepShare(name, 0, Resources(cpus[at], 0), tasks[at]) for at, name in enumerate(names))
-    step = Step(info.step_id.step_id, spec, shares, info.start_time)
+    step = Step(step_ids.from_wire(info.step_id), spec, shares, info.start_time)
     return step if kept is None else _with_saved(cluster, job, step, kept)
 
 

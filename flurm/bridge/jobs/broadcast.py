@@ -3,7 +3,7 @@ credential that says to which it may."""
 
 from __future__ import annotations
 
-from flurm.bridge import users
+from flurm.bridge import step_ids, users
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import sluid_of
@@ -37,10 +37,10 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
     if step_id == NO_VAL:
         step_id = steps.next_id
     else:
-        step = steps.find(step_id)
-        if step is None:
+        parts = steps.named(step_ids.from_wire(record.step_id))
+        if not parts:
             return number(Errno.ESLURM_INVALID_JOB_ID)
-        names = tuple(share.node for share in step.shares)
+        names = tuple(share.node for part in parts for share in part.shares)
     who, nodes = users.identity_of(job.spec.user_id, job.spec.group_id), fold(names)
     blank = wire.SbcastCredential(
         step=wire.StepId(sluid_of(job, version), job.id, step_id, NO_VAL), id=who, ctime=context.now_s,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from flurm.bridge import releases, users
+from flurm.bridge import releases, step_ids, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.admission import keep_open_partitions
@@ -28,7 +28,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency, Job, JobSpec
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.steps import NO_STEPS
+from flurm.core.records.steps import NO_STEPS, means
 from protocol import messages as wire
 from protocol.constants import (
     ALLOC_SID_ADMIN_HOLD,
@@ -180,8 +180,8 @@ def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
     if job.state.is_finished:
         return Rejected(Refusal.ALREADY_DONE)
     if step != BATCH_STEP:
-        steps = context.cluster.steps.get(job.id, NO_STEPS)
-        if all(each.id != step for each in (*steps.running, *steps.queued)):
+        steps, step = context.cluster.steps.get(job.id, NO_STEPS), step_ids.from_wire(record.step_id)
+        if not any(means(step, each.id) for each in (*steps.running, *steps.queued)):
             return Rejected(Refusal.INVALID_JOB_ID)
         command = KillStep(
             now_s=context.now_s, user_id=context.uid, job_id=job.id, step_id=step, signal=record.signal

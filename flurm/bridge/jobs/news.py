@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flurm.bridge import step_ids
 from flurm.core.effects import News
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
@@ -12,7 +13,7 @@ __all__ = ["messages_of"]
 
 def messages_of(news: News, job_id: int, step_id: int | None, text: str, now_s: int) -> list[tuple[int, Record | None]]:
     """What is sent, in its order, about a step or (None) about its job."""
-    step = wire.StepId(job_id=job_id, step_id=NO_VAL if step_id is None else step_id, step_het_comp=NO_VAL)
+    step = step_ids.to_wire(job_id, NO_VAL if step_id is None else step_id)
     match news:
         case News.OVER:
             return [(MessageType.SRUN_JOB_COMPLETE, step)]

@@ -5,7 +5,7 @@ Nothing here waits but `read_blob`, which fetches a job's script.
 
 from __future__ import annotations
 
-from flurm.bridge import rights
+from flurm.bridge import rights, step_ids
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.from_afar import other_cluster, with_the_way
@@ -234,8 +234,9 @@ def step_info(request: wire.StepInfoRequest, context: Context) -> Answer:
     if not jobs and context.cluster.jobs and wanted not in (0, NO_VAL):
         return _NO_SUCH_JOB  # where there are no jobs at all, slurmctld has no steps and no complaint
     jobs = list(rights.listed_jobs(context, jobs, request.show_flags))
+    only = None if step == NO_VAL else step_ids.from_wire(request.step_id)
     return MessageType.RESPONSE_JOB_STEP_INFO, show_steps.steps_response(
-        context.cluster, jobs, context.version, context.now_s, None if step == NO_VAL else step,
+        context.cluster, jobs, context.version, context.now_s, only,
         contained=has_extern_steps(context.config),
     )  # fmt: skip
 
@@ -253,5 +254,6 @@ def _jobs_of_steps(context: Context, job_id: int, step: int) -> list[Job]:
 def step_layout(request: wire.StepId, context: Context) -> Answer:
     """REQUEST_STEP_LAYOUT: which nodes and tasks a step has."""
     job = _job_seen(context, request.job_id)
-    layout = None if job is None else show_steps.step_layout(context.cluster, job, request.step_id, context.version)
+    step_id = step_ids.from_wire(request)
+    layout = None if job is None else show_steps.step_layout(context.cluster, job, step_id, context.version)
     return (MessageType.RESPONSE_STEP_LAYOUT, layout) if layout else _NO_SUCH_JOB

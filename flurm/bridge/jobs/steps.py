@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from flurm.bridge import unbuilt
+from flurm.bridge import step_ids, unbuilt
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.asked import PATH
@@ -22,7 +22,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.steps import NO_STEPS, Srun, StepSpec
+from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, number_of
 from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, SELECT_CONS_TRES, MessageType, StepFlag
 from protocol.credential import launch_credential
@@ -54,7 +54,8 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     spec = _spec(record, context)
     if record.flags & StepFlag.INTERACTIVE:
         spec = _interactive(spec, job)
-    command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec)
+    part = step_ids.part_in(record.step_id)
+    command = CreateStep(now_s=context.now_s, user_id=context.uid, job_id=job.id, spec=spec, part=part)
     if record.step_id.step_id != NO_VAL:
         command = command.with_(step_id=record.step_id.step_id)
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
@@ -137,9 +138,11 @@ def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Re
 
 
 def _unbuilt_option(record: wire.StepCreateRequest, job: Job) -> str | None:
-    is_a_part = record.step_id.step_id != NO_VAL or record.step_het_grps
-    if (is_a_part and not job.parts) or record.step_id.step_het_comp not in (0, NO_VAL):
-        return "`srun a : b` in a job of one part: use --multi-prog, or give the job such parts"
+    if step_ids.part_in(record.step_id) is not None:
+        if record.flags & (StepFlag.ASYNC | StepFlag.INTERACTIVE):
+            return "`srun a : b` with --async or --interactive"
+    elif (record.step_id.step_id != NO_VAL or record.step_het_grps) and not job.parts:
+        return "--het-group in a job of one part"
     if record.container_id:
         return "--container-id"
     return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None
@@ -204,13 +207,15 @@ def _shown(text: str | None) -> str | None:
 
 def update(record: wire.StepUpdate, context: Context) -> Mapped:
     """REQUEST_UPDATE_JOB_STEP: another time limit for a step, or for all of a job."""
-    job_id, step_id = (record.job_id, record.step_id) if record.job_id else (record.step.job_id, record.step.step_id)
+    job_id, step_id = record.job_id, record.step_id
+    if not job_id:
+        job_id, step_id = record.step.job_id, step_ids.from_wire(record.step)
     if job_id not in context.cluster.jobs:
         return Rejected(Refusal.INVALID_JOB_ID)
     return for_jobs(
         UpdateStep(
-            now_s=context.now_s, user_id=context.uid, job_id=job_id, step_id=None if step_id == NO_VAL else step_id,
-            time_limit_min=_limit(record.time_limit),
+            now_s=context.now_s, user_id=context.uid, job_id=job_id, time_limit_min=_limit(record.time_limit),
+            step_id=None if number_of(step_id) == NO_VAL else step_id,
         )
     )  # fmt: skip
 
@@ -230,7 +235,7 @@ def created(reply: StepCreated, context: Context, asked: Record | None = None) -
     body = step_credential(job, step, cluster, context.now_s, version=version)
     return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(
         job_id=job.id,
-        job_step_id=step.id,
+        job_step_id=body.step_id.step_id,
         step_id=body.step_id,
         step_layout=layout,
         slurm_cred=launch_credential(body, version, signer, context.now_s),

@@ -6,7 +6,7 @@ the nodes: it is signed.
 
 from __future__ import annotations
 
-from flurm.bridge import users
+from flurm.bridge import step_ids, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
@@ -78,7 +78,7 @@ def _body(
 ) -> wire.CredentialBody:
     spec, script = job.spec, job.script
     body = credential_body(
-        step_id=wire.StepId(sluid=sluid_of(job, version), job_id=job.id, step_id=step_id, step_het_comp=NO_VAL),
+        step_id=step_ids.to_wire(job.id, step_id, sluid_of(job, version)),
         identity=users.identity_of(spec.user_id, spec.group_id),
         job_nodes=fold(job.node_names),
         step_nodes=step_nodes,

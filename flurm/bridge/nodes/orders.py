@@ -5,6 +5,7 @@ The credential in a termination travels from the controller itself, and is signe
 
 from __future__ import annotations
 
+from flurm.bridge import step_ids
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.readable import as_given
@@ -76,7 +77,7 @@ def termination(
 def step_timeout(job: Job, step_id: int, node: Node, *, now_s: int) -> wire.KillJob:
     """The record of REQUEST_KILL_TIMELIMIT for a step."""
     return wire.KillJob(
-        step_id=wire.StepId(job_id=job.id, step_id=step_id, step_het_comp=NO_VAL), job_uid=job.spec.user_id,
+        step_id=step_ids.to_wire(job.id, step_id), job_uid=job.spec.user_id,
         job_gid=job.spec.group_id, nodes=node.name, time=now_s, start_time=job.start_s, select_jobinfo=SELECT_CONS_TRES,
     )  # fmt: skip
 
@@ -92,8 +93,7 @@ def signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTasks:
         flags = KillFlag.JOB_BATCH
     else:
         step = _ALL_STEPS_22_05 if version <= Version.V22_05 else NO_VAL
-    step_id = wire.StepId(job_id=job.id, step_id=step, step_het_comp=NO_VAL)
-    return wire.SignalTasks(step_id=step_id, flags=int(flags), signal=effect.signal)
+    return wire.SignalTasks(step_id=step_ids.to_wire(job.id, step), flags=int(flags), signal=effect.signal)
 
 
 def pause(job: Job) -> wire.SuspendStep:

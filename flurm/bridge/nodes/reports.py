@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from flurm.accounting import measured
+from flurm.bridge import step_ids
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
@@ -17,7 +18,7 @@ from flurm.core.outcome import is_super_user
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts
-from flurm.core.records.steps import INTERACTIVE, NO_STEPS
+from flurm.core.records.steps import INTERACTIVE, NO_STEPS, means
 from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
@@ -107,7 +108,8 @@ def _reached_at(name: str, record: wire.NodeRegistration, context: Context) -> t
 
 def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:
     """The steps of srun that the node has."""
-    return tuple(sorted({(step.job_id, step.step_id) for step in record.step_id if step.step_id <= INTERACTIVE}))
+    of_sruns = (step for step in record.step_id if step.step_id <= INTERACTIVE)
+    return tuple(sorted({(step.job_id, step_ids.from_wire(step)) for step in of_sruns}))
 
 
 def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node | None:
@@ -252,11 +254,13 @@ def step_complete(record: wire.StepComplete, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_JOB_ID)
     if not may_touch(context.cluster, job, context.uid):
         return Rejected(Refusal.USER_ID_MISSING)
-    if context.cluster.steps.get(job.id, NO_STEPS).find(told.step_id) is None and not job.is_completing:
+    running, named = context.cluster.steps.get(job.id, NO_STEPS).running, step_ids.from_wire(told)
+    meant = {step.id for step in (*running, *job.ending_steps) if means(named, step.id)}
+    if len(meant) > 1 or not (meant or job.is_completing):  # each part counts its own nodes
         return Done()
     return for_jobs(
         StepEnded(
-            now_s=context.now_s, job_id=told.job_id, step_id=told.step_id, first=record.range_first,
+            now_s=context.now_s, job_id=told.job_id, step_id=min(meant, default=named), first=record.range_first,
             last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MOST_STATUS else _FAILED,
             used=measured.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NOTHING_USED,
         )

@@ -6,8 +6,10 @@ Beside the steps that srun has made, every running batch job is shown its batch 
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
+from functools import reduce
 from typing import Protocol
 
+from flurm.bridge import step_ids
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
@@ -20,7 +22,7 @@ from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import NOTHING
-from flurm.core.records.steps import NO_STEPS, Step, WaitingStep
+from flurm.core.records.steps import NO_STEPS, Step, WaitingStep, means, number_of
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
@@ -71,7 +73,7 @@ class Names(Protocol):
 def steps_response(
     cluster: Cluster, jobs: Iterable[Job], version: int, now_s: int, only: int | None = None, *, contained: bool = False
 ) -> StepInfoResponse:
-    """The steps of those of the jobs that run; `only`: those with this number. `contained`: every job has its extern
+    """The steps of those of the jobs that run; `only`: those that this id means. `contained`: every job has its extern
     step, to which its nodes count what it runs beside the others."""
     steps: list[StepInfo] = []
     for job in jobs:
@@ -79,7 +81,7 @@ def steps_response(
             steps += [_extern_step(cluster, job, version, now_s)] if contained else []
             steps += _steps_of(cluster, job, version, now_s)
     if only is not None:
-        steps = [step for step in steps if step.step_id.step_id == only]
+        steps = [step for step in steps if means(only, step_ids.from_wire(step.step_id))]
     return StepInfoResponse(job_step_count=len(steps), last_update=now_s, job_steps=steps)
 
 
@@ -107,7 +109,7 @@ def _of_job(cluster: Cluster, job: Job, step_id: int) -> StepInfo:
     return StepInfo(
         array_job_id=array.job_id if array else 0,
         array_task_id=NO_VAL if array is None or array.task_id is None else array.task_id,
-        step_id=StepId(job_id=job.id, step_id=step_id, step_het_comp=NO_VAL),
+        step_id=step_ids.to_wire(job.id, step_id),
         user_id=job.spec.user_id,
         time_limit=UNLIMITED,
         cluster=cluster.settings.cluster_name,
@@ -210,9 +212,9 @@ def layout_of(cluster: Cluster, step: Step, version: int) -> StepLayout:
 
 def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepLayout | None:
     """Where the tasks of a step are; None for a step that does not run."""
-    step = cluster.steps.get(job.id, NO_STEPS).find(step_id)
-    if step is not None:
-        return layout_of(cluster, step, version)
+    if parts := cluster.steps.get(job.id, NO_STEPS).named(step_id):
+        return reduce(_joined, (layout_of(cluster, part, version) for part in parts))
+    step_id = number_of(step_id)
     if step_id not in ((BATCH_STEP, EXTERN_STEP) if job.is_batch else (EXTERN_STEP,)) or not _holds_nodes(job):
         return None
     names = job.node_names if step_id == EXTERN_STEP else job.node_names[:1]
@@ -221,6 +223,15 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
         has_layout=1, node_list=fold(names), node_cnt=len(names), start_protocol_ver=node_version, task_cnt=len(names),
         tids=[[place] for place in range(len(names))],
     )  # fmt: skip
+
+
+def _joined(layout: StepLayout, more: StepLayout) -> StepLayout:
+    """With those of a further part, which counts its tasks from 0 again."""
+    layout.node_list = fold([*expand(layout.node_list or ""), *expand(more.node_list or "")])
+    layout.node_cnt += more.node_cnt
+    layout.task_cnt += more.task_cnt
+    layout.tids += more.tids
+    return layout
 
 
 def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Allocation:

@@ -18,6 +18,7 @@ from flurm.core.jobs.targets import describe
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
 from protocol.dbd_constants import DbJobFlag
+from protocol.job_ids import part_text
 from protocol.messages import DbJob, DbStep
 
 __all__ = ["COLUMNS", "FLAGS", "LONG", "Line", "job_name", "state_named"]
@@ -80,7 +81,10 @@ class Line(NamedTuple):
 
     def with_step(self, name: object) -> str:
         """`7`, or `7.batch`."""
-        return f"{name}.{STEPS.get(number := self.step.step_id.step_id, number)}" if self.step else str(name)
+        if not self.step:
+            return str(name)
+        which = self.step.step_id
+        return f"{name}.{STEPS.get(which.step_id, which.step_id)}{part_text(which.step_het_comp)}"
 
 
 def job_name(job: DbJob) -> str:

@@ -54,6 +54,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         for place, (name, tasks) in enumerate(zip(expand(layout.node_list), layout.tids, strict=True)):
             print(f"\tNode {place} ({name}), {len(tasks)} task(s): {''.join(f'{task} ' for task in tasks)}")
         return 0
+    if sum(0 in tasks for tasks in layout.tids) > 1:
+        raise voice.failure(f"this step has several parts: name one, as {operands[0]}+0")
     with terminal.raw("pty" in options):
         return _Attached(step, layout, options, controller(), voice).follow()
 

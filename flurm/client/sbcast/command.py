@@ -70,7 +70,7 @@ def _step(name: str, controller: Controller, voice: Voice) -> tuple[wire.StepId,
         if error.passes and name.isdecimal():  # a copy waits for the controllers, and is sent on by them
             return named.step_id, controller
         raise voice.failure(f"Slurm job {name} lookup error: {error}", 255) from error
-    return step_id(job_id, named.step_id.step_id), there
+    return step_id(job_id, named.step_id.step_id, named.step_id.step_het_comp), there
 
 
 class Copy:

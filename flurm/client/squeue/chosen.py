@@ -116,7 +116,7 @@ def _picks_step(selector: JobSelector, step: StepInfo) -> bool:
         job_fits = selector.job_id in (step.step_id.job_id, step.array_job_id)
     else:
         job_fits = (selector.job_id, selector.task_id) == (step.array_job_id, step.array_task_id)
-    return job_fits and selector.step in (None, step_id_text(step).rpartition(".")[2])
+    return job_fits and selector.step in (None, step_id_text(step).rpartition(".")[2].partition("+")[0])
 
 
 _JOB = re.compile(r"\+?(\d+)(?:_(\d+)|\+(\d+))?(?:\.(\w+))?", re.ASCII)

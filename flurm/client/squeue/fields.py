@@ -16,6 +16,7 @@ from flurm.client.job_fields.writing import or_empty, plain
 from flurm.client.layout import Cut, Field
 from flurm.client.texts import moment, span, user_name
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
+from protocol.job_ids import part_text
 from protocol.messages import JobInfo, StepInfo
 
 __all__ = ["JOB_LETTERS", "JOB_ORDERS", "JOB_WORDS", "STEP_LETTERS", "STEP_NAMES", "STEP_WORDS", "View", "step_id_text"]
@@ -51,10 +52,10 @@ STEP_NAMES = {
 
 
 def step_id_text(step: StepInfo) -> str:
-    """`17.0`, `17.batch`, `17_3.batch`."""
+    """`17.0`, `17.0+1`, `17.batch`, `17_3.batch`."""
     number = STEP_NAMES.get(step.step_id.step_id, str(step.step_id.step_id))
     job = f"{step.array_job_id}_{step.array_task_id}" if step.array_job_id else str(step.step_id.job_id)
-    return f"{job}.{number}"
+    return f"{job}.{number}{part_text(step.step_id.step_het_comp)}"
 
 
 def _step(header: str, text: Callable[[StepInfo], str | None], cut: Cut = "all") -> Field:

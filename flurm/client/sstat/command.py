@@ -101,10 +101,10 @@ def _running(
     named: wire.SelectedStep, controller: Controller, *, is_all: bool
 ) -> list[tuple[wire.StepInfo, Controller]]:
     """The step that is named; of a job all, or the first of those that srun has begun. Each with its cluster."""
-    job_id, number = named.step_id.job_id, named.step_id.step_id
+    job_id, number, part = named.step_id.job_id, named.step_id.step_id, named.step_id.step_het_comp
     try:
         job_id, controller = federation.runs(named, controller)
-        request = wire.StepInfoRequest(step_id=step_id(job_id, number), show_flags=ShowFlag.ALL)
+        request = wire.StepInfoRequest(step_id=step_id(job_id, number, part), show_flags=ShowFlag.ALL)
         steps = controller.fetch(wire.StepInfoResponse, MessageType.REQUEST_JOB_STEP_INFO, request).job_steps
     except Refused as error:
         if error.passes:
@@ -115,7 +115,7 @@ def _running(
         _complain(
             f"No steps running for job {job_id}"
             if number == NO_VAL
-            else f"StepId={name_of(step_id(job_id, number))} not found running."
+            else f"StepId={name_of(step_id(job_id, number, part))} not found running."
         )
     if not is_all and number == NO_VAL:
         steps = [each for each in steps if each.step_id.step_id < MAX_NORMAL_STEP][:1]
@@ -124,7 +124,7 @@ def _running(
 
 def _answers(step: wire.StepInfo, controller: Controller) -> dict[str, wire.StepStat]:
     """By node; one on which the step's tasks have ended has none."""
-    asked = step_id(step.step_id.job_id, step.step_id.step_id)
+    asked = step_id(step.step_id.job_id, step.step_id.step_id, step.step_id.step_het_comp)
     answers = Nodes(controller, hostlist.expand(step.nodes)).ask_all(MessageType.REQUEST_JOB_STEP_STAT, asked)
     for node, answer in answers.items():
         if isinstance(answer, Refused) and answer.number != Errno.ESLURM_INVALID_JOB_ID:

@@ -5,7 +5,7 @@ from flurm.core.effects import Effect, ExpireStep
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.steps import NO_STEPS, Step
+from flurm.core.records.steps import NO_STEPS, Step, means
 
 
 def due(cluster: Cluster, now_s: int) -> tuple[tuple[int, int], ...]:
@@ -50,11 +50,11 @@ def update(cluster: Cluster, command: UpdateStep) -> Outcome:
     if job.spec.user_id != command.user_id and not is_operator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     steps = cluster.steps.get(job.id, NO_STEPS)
-    if command.step_id is not None and steps.find(command.step_id) is None:
+    if command.step_id is not None and not steps.named(command.step_id):
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     running = tuple(
         step.with_(spec=step.spec.with_(time_limit_min=command.time_limit_min))
-        if command.step_id in (None, step.id)
+        if command.step_id is None or means(command.step_id, step.id)
         else step
         for step in steps.running
     )

@@ -15,7 +15,18 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
-from flurm.core.records.steps import INTERACTIVE, NO_STEPS, JobSteps, Srun, Step, StepSpec, WaitingStep
+from flurm.core.records.steps import (
+    INTERACTIVE,
+    NO_STEPS,
+    JobSteps,
+    Srun,
+    Step,
+    StepShare,
+    StepSpec,
+    WaitingStep,
+    id_of,
+    means,
+)
 from flurm.core.records.tables import put
 
 MOST_WAITING = 10_000
@@ -37,10 +48,15 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     if job.state is not JobState.RUNNING:
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
     steps = cluster.steps.get(job.id, NO_STEPS)
-    if (number := _number(cluster, job, command)) is None or steps.find(number) is not None:
+    if (number := _number(cluster, job, command)) is None:
+        return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
+    others = steps.named(number) if command.step_id is not None or command.spec.interactive else ()
+    if others and (command.part is None or any(each.id in (number, id_of(number, command.part)) for each in others)):
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
     configuring = job.launch == "prolog"
     shares = Refusal.PROLOG_RUNNING if configuring else place(cluster, job, steps.running, command.spec)
+    if others and not isinstance(shares, Refusal) and _meet(shares, others):
+        shares = Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     steps = steps.with_(watchers=()) if steps.are_drained else steps
     if command.spec.orders and (shares is Refusal.NODES_BUSY or not isinstance(shares, Refusal)):
         return _enqueue(cluster, job, steps, command)
@@ -51,7 +67,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
         after = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
         return Outcome(after, Rejected(shares))
-    step = Step(number, kept(command.spec), shares, command.now_s)
+    step = Step(id_of(number, command.part), kept(command.spec), shares, command.now_s)
     steps = steps.with_(
         next_id=steps.next_id if number == INTERACTIVE else max(steps.next_id, number + 1),
         running=(*steps.running, step),
@@ -65,6 +81,11 @@ def _number(cluster: Cluster, job: Job, command: CreateStep) -> int | None:
     if command.step_id is not None:
         return command.step_id if command.step_id < following else None
     return INTERACTIVE if command.spec.interactive else following
+
+
+def _meet(shares: tuple[StepShare, ...], parts: tuple[Step, ...]) -> bool:
+    """Whether a part would be on a node of another; srun sees to it that it is not, and the nodes count on that."""
+    return not {share.node for share in shares}.isdisjoint(share.node for part in parts for share in part.shares)
 
 
 def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -> Outcome:
@@ -187,23 +208,23 @@ def _with_exit_status(cluster: Cluster, job: Job, exit_status: int) -> Cluster:
 
 
 def kill(cluster: Cluster, command: KillStep) -> Outcome:
-    """Send a signal to a step; one that is queued can only be cancelled."""
+    """Send a signal to a step, with all its parts unless one is named; one that is queued can only be cancelled."""
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.spec.user_id != command.user_id and not is_operator(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     steps = cluster.steps.get(job.id, NO_STEPS)
-    others = tuple(each for each in steps.queued if each.id != command.step_id)
+    others = tuple(each for each in steps.queued if not means(command.step_id, each.id))
     if len(others) < len(steps.queued) and command.signal == SIGKILL:
         steps, effects = step_queue.go_on(cluster, job, steps.with_(queued=others), command.now_s)
         return Outcome(_put(cluster, job.id, steps, command.now_s), effects=effects)
-    step = steps.find(command.step_id)
-    if step is None:
+    parts = steps.named(command.step_id)
+    if not parts:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    if step.unlaunched and command.signal == SIGKILL:
-        cluster = _put(cluster, job.id, steps.with_step(step.with_(is_killed=True)), command.now_s)
-    return Outcome(cluster, effects=signalled(job.id, step, command.signal))
+    if parts[0].unlaunched and command.signal == SIGKILL:  # no such step has several
+        cluster = _put(cluster, job.id, steps.with_step(parts[0].with_(is_killed=True)), command.now_s)
+    return Outcome(cluster, effects=tuple(each for part in parts for each in signalled(job.id, part, command.signal)))
 
 
 def signalled(job_id: int, step: Step, signal: int) -> tuple[Effect, ...]:

@@ -4,6 +4,10 @@ A job's steps are one record of `Cluster.steps`, under the job's id. It is there
 leaves its nodes; steps that have ended are no longer in it. The script itself is no step here: it is the job's.
 
 A step names its nodes by name, since nodes may get other numbers while it runs.
+
+`srun a : b` in a job that has no parts itself makes a step of parts, `12.3+0` and `12.3+1`, each on nodes of its own.
+Here every part is a step like any other, whose id has the part above the 32 bits of the number that they share. Only
+who looks for a step that a user has named needs to know that (`means`).
 """
 
 from flurm.core.records.bits import EMPTY, Mask, keep_mask
@@ -14,6 +18,27 @@ from flurm.core.records.used import NOTHING_USED, Used
 
 INTERACTIVE = 0xFFFFFFFA
 """The id of the step in which salloc has its shell (LaunchParameters=use_interactive_step)."""
+_NUMBER_BITS = 32
+
+
+def id_of(number: int, part: int | None) -> int:
+    """The id of a step, or of one of its parts."""
+    return number if part is None else (part + 1) << _NUMBER_BITS | number
+
+
+def number_of(step_id: int) -> int:
+    """What all parts of a step have in common."""
+    return step_id & ((1 << _NUMBER_BITS) - 1)
+
+
+def part_of(step_id: int) -> int | None:
+    """Counted from 0; None for a whole step."""
+    return (step_id >> _NUMBER_BITS) - 1 if step_id >> _NUMBER_BITS else None
+
+
+def means(named: int, step_id: int) -> bool:
+    """Whether who names the one means the other: a number stands for all parts, and a whole step is its first part."""
+    return named in (step_id, number_of(step_id)) or (part_of(step_id) is None and named == id_of(step_id, 0))
 
 
 class Srun(Record, frozen=True):
@@ -176,6 +201,10 @@ class JobSteps(Record, frozen=True):
     def find(self, step_id: int) -> Step | None:
         """The step of this id, where it runs."""
         return next((step for step in self.running if step.id == step_id), None)
+
+    def named(self, step_id: int) -> tuple[Step, ...]:
+        """Those that run and are meant by it."""
+        return tuple(step for step in self.running if means(step_id, step.id))
 
 
 NO_STEPS = JobSteps()

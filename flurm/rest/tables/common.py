@@ -15,7 +15,7 @@ from flurm.rest.shapes import Many, Row, Shape, Word, Words, whole_record
 from protocol import messages as wire
 from protocol.constants import INFINITE, INFINITE64, MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, JobReason
 from protocol.field_constants import Signal, SpecialStep
-from protocol.job_ids import JOB_ID
+from protocol.job_ids import JOB_ID, part_text
 
 _CORE_DUMPED = 0x80
 _ENDINGS = ("INVALID", "PENDING", "SUCCESS", "ERROR", "SIGNALED", "CORE_DUMPED")
@@ -89,8 +89,7 @@ STEP = TEXT._replace(write=lambda number, _: "" if number == NO_VAL else _STEPS.
 
 def step_name(step: wire.StepId) -> str:
     """`17.0`, `17.batch`, `17.0+1`."""
-    part = "" if step.step_het_comp == NO_VAL else f"+{step.step_het_comp}"
-    return f"{step.job_id}.{_STEPS.get(step.step_id, step.step_id)}{part}"
+    return f"{step.job_id}.{_STEPS.get(step.step_id, step.step_id)}{part_text(step.step_het_comp)}"
 
 
 def job_name(named: wire.SelectedStep) -> str:

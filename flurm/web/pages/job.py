@@ -13,6 +13,7 @@ from starlette.responses import Response, StreamingResponse
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.will_run import why_for
 from flurm.bridge.rights import unlisted_nodes
+from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import label, records_of
 from flurm.core.outcome import is_operator
@@ -21,6 +22,7 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.gres import totals
 from flurm.core.records.jobs import Job
 from flurm.core.records.statuses import signal_text
+from flurm.rest.tables.common import step_name
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import past, rows
 from flurm.web.pages.charts import charts_of
@@ -74,7 +76,10 @@ def view(visit: Visit) -> dict[str, Any]:
         "gres": totals(job.allocation.gres) if job.allocation else {},
         "dependencies": dependencies.describe(job.dependencies),
         "planned": compress(context.cluster.names_in(job.planned_nodes & ~unlisted_nodes(context))),
-        "steps": [(step, compress([each.node for each in step.shares])) for step in (steps.running if steps else ())],
+        "steps": [
+            (step, step_name(to_wire(job.id, step.id)), compress([each.node for each in step.shares]))
+            for step in (steps.running if steps else ())
+        ],
         "past": visit.gathered.get("past"),
         "private": private,
         "script": (private.script or "")[:LONGEST_SCRIPT],

@@ -16,12 +16,13 @@ import anyio.to_thread
 
 from actors.environment import ControllerEnvironment
 from flurm.accounting.measured import from_wire
+from flurm.bridge import step_ids
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.web.pages.probes import WAITED_S, NotToBeHad, Probes
-from protocol.constants import BATCH_STEP, NO_VAL, MessageType
-from protocol.messages import StepId, StepStat
+from protocol.constants import BATCH_STEP, MessageType
+from protocol.messages import StepStat
 
 __all__ = ["Meter", "Sample"]
 
@@ -125,7 +126,7 @@ class Meter:
 
     async def _used(self, job: Job, place: _Place) -> tuple[int, int] | None:
         """Milliseconds of CPU time so far, and bytes of memory."""
-        step = StepId(job_id=job.id, step_id=place.step, step_het_comp=NO_VAL)
+        step = step_ids.to_wire(job.id, place.step)
         try:
             answer = await self._probes.ask(place.node, MessageType.REQUEST_JOB_STEP_STAT, step, job)
         except NotToBeHad:
