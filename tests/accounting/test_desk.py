@@ -47,6 +47,14 @@ def test_a_request_that_says_nothing_is_answered_and_changes_nothing_without_a_c
     assert ledger.registry() == before and len(ledger.sacct()) == 1
 
 
+@pytest.mark.parametrize("clusters", [None, ["test"]])
+def test_users_that_are_not_named_do_not_all_become_administrators(ledger, clusters):
+    ledger.add("physics", "ann")
+    everybody = w.DbUserCond(0, w.DbAssocCond(cluster_list=clusters, user_list=[]))
+    request = w.DbdModifyUsers(everybody, w.DbUser(admin_level=3))
+    assert code(ledger.client(), Dbd.DBD_MODIFY_USERS, request) == Errno.SLURM_NO_CHANGE_IN_DATA
+
+
 def test_a_coordinator_keeps_below_his_account(ledger):
     ledger.add("physics", "ann")
     ledger.add("optics", parent="physics")

@@ -124,7 +124,9 @@ def _choose_defaults(name: str, record: wire.DbUser, clusters: list[str], draft:
 
 def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
     """DBD_MODIFY_USERS."""
-    rows, record = _chosen(request.cond, draft), request.rec
+    rows, record, cond = _chosen(request.cond, draft), request.rec, request.cond
+    if not (cond.assoc_cond.user_list or cond.admin_level or cond.def_acct_list or cond.def_wckey_list):
+        raise unchanged("Name the users to modify: a cluster alone, or nothing, would mean all")
     if draft.level < AdminLevel.OPERATOR and (record.admin_level or record.name):
         raise denied("You can only change your own default account, default wckey nothing else")
     if record.name and len(rows) > 1:
@@ -132,7 +134,7 @@ def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
     for row in rows:
         if not _may(row.name, draft):
             raise denied()
-        if not _choose_defaults(row.name, record, words(request.cond.assoc_cond.cluster_list), draft):
+        if not _choose_defaults(row.name, record, words(cond.assoc_cond.cluster_list), draft):
             raise _no_such_default()
         now = draft.registry.users[row.name]
         defaults = {"default_accounts": now.default_accounts, "default_wckeys": now.default_wckeys}
