@@ -170,6 +170,8 @@ def test_accounts_are_added_changed_by_what_was_read_and_removed(served):
     assert done(ask("GET", place))["associations"] == read["associations"]
     for vague in ("associations", "associations?usr=bin&account=lab", "association?account=lab"):
         assert ask("DELETE", f"{SLURMDB}/{vague}").status == 422
+    for empty in ("user=", "partition=", "parent_account=", "account=lab&user=", "account=lab&id=", "user=bin&qos=,"):
+        assert ask("DELETE", f"{SLURMDB}/associations?{empty}").status == 422, empty
     assert len(done(ask("DELETE", place))["removed_associations"]) == 1
     assert done(ask("DELETE", f"{SLURMDB}/account/lab"))["removed_accounts"] == ["lab"]
 

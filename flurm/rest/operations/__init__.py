@@ -8,6 +8,7 @@ from flurm.net.persistent import TurnedDown
 from flurm.net.rpc import Unreachable
 from flurm.rest import versions
 from flurm.rest.calls import Call, Operation, Result
+from flurm.rest.kinds import texts_of
 from flurm.rest.operations import account_changes, accounts, cluster, hosts, jobs
 from flurm.rest.scene import Failure, Remark
 from protocol.errno import Errno
@@ -21,6 +22,8 @@ AREAS: dict[str, tuple[Operation, ...]] = {
     "slurmdb": (*accounts.OPERATIONS, *account_changes.OPERATIONS),
     "util": hosts.OPERATIONS,
 }
+_MAY_BE_EMPTY = ("flags", "partition")
+"""In the query of a DELETE: no flags, and the associations that are for no partition."""
 
 
 def find(method: str, path: str) -> tuple[str, int, Operation, str]:
@@ -70,5 +73,14 @@ def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) ->
         if not isinstance(body, dict):
             raise Failure("expected a JSON object as the request's body")
         call.body = operation.body.read(body, call.scene)
-    if operation.method == "DELETE" and call.scene.warnings:  # a filter that is misspelt would let more pass
+    if operation.method == "DELETE":
+        _check_nothing_is_dropped(query, call)
+
+
+def _check_nothing_is_dropped(query: dict[str, Any], call: Call) -> None:
+    """A filter that is misspelt or empty would let more pass."""
+    if call.scene.warnings:
         raise Failure(f"nothing was done: {call.scene.warnings.pop(0).description}")
+    for key, given in query.items():
+        if key not in _MAY_BE_EMPTY and not texts_of(given):
+            raise Failure(f"nothing was done: {key} is empty", source=key)

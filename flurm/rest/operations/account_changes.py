@@ -237,7 +237,9 @@ def _removal(route: str, name: str, things: Things, number: int, key: str = "") 
 
 def _remove_associations(call: Call) -> Result:
     cond = call.query
-    if not (cond.acct_list or cond.user_list or cond.id_list or cond.partition_list or cond.parent_acct_list):
+    if not (
+        cond.acct_list or cond.user_list or cond.id_list or cond.parent_acct_list or any(cond.partition_list or ())
+    ):
         raise Failure("expected account, user, id, partition or parent_account: this would remove all")
     return _removed(call, Dbd.DBD_REMOVE_ASSOCS, cond)
 
