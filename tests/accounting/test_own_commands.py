@@ -38,6 +38,7 @@ OTHERS = (
     f"sacct -aX {THEN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
     f"sacct -Xv -j 1 {THEN} 2>&1 | grep -v 'plugin loaded'",
     "sacctmgr list user",
+    "sacctmgr list user withassoc format=user,maxsubmitjobsperuser,maxjobspu,maxtrespu,maxjobs,maxsubmit",
     "sacctmgr list qos",
     "sacctmgr list cluster withfed",
     "sacctmgr list assoc tree format=account,user,id,parentid,grpmem",

@@ -1,5 +1,7 @@
 """Which jobs scancel takes to be meant."""
 
+import os
+
 import pytest
 
 from flurm.client.errors import CommandError
@@ -34,7 +36,9 @@ def test_tasks_are_named_beside_a_filter(state, named, meant):
     assert cancelled("-t", state, named) == [meant]
 
 
-@pytest.mark.parametrize("words", [[""], [","], ["-t", ""], ["-u", ""], ["-w", ""], ["-s", "0"]], ids=str)
+@pytest.mark.parametrize(
+    "words", [[""], [","], ["-t", ""], ["-u", ""], ["-w", ""], ["-s", "0"], ["-M", ""], ["--sibling="]], ids=str
+)
 def test_what_an_unset_variable_leaves_does_not_mean_all_jobs(words):
     with pytest.raises(CommandError):
         cancelled("-p", "debug", *words)
@@ -44,3 +48,8 @@ def test_variables_stand_for_options_that_are_not_typed(monkeypatch):
     monkeypatch.setenv("SCANCEL_STATE", "PENDING")
     monkeypatch.setenv("SCANCEL_INTERACTIVE", "false")
     assert (cancelled("7"), cancelled("-t", "R", "7")) == (["7_[2-7]"], ["7_1"])
+
+
+def test_of_me_and_a_user_the_last_counts():
+    assert scancel.understand(["--me", "-u", "daemon"]).options["user"] == "1"
+    assert scancel.understand(["-u", "daemon", "--me"]).options["user"] == str(os.getuid())

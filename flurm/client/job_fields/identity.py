@@ -84,10 +84,10 @@ def _changed_nice(given: str, now_s: float) -> int:
     return NICE_OFFSET + int(given or 0)
 
 
-def _owner(given: str, now_s: float) -> None:
-    """Whose jobs are meant, which is said by their ids: it has to be somebody."""
+def _owner(given: str, now_s: float) -> int:
+    """Whose jobs are meant."""
     try:
-        entry_of(given)
+        return entry_of(given).pw_uid
     except KeyError:
         raise CommandError(f"Invalid UserID: {given}\nRequest aborted") from None
 

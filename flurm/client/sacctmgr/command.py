@@ -15,6 +15,7 @@ from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
 from flurm.client.sacctmgr import books, configuration, listing
 from flurm.client.sacctmgr.sentence import THINGS, Sentence
+from flurm.core.records.registry import ROOT
 from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
@@ -134,6 +135,8 @@ def _modify(said: Sentence) -> str:
 
 
 def _delete(said: Sentence) -> str:
+    if said.kind == "account" and ROOT in said.which["accounts"]:
+        raise ValueError("the account root goes only with its cluster")
     if said.kind in ("account", "user") and said.which.keys() - {said.thing.names}:
         return _lines("Deleting associations", said.asked.ask(Dbd.DBD_REMOVE_ASSOCS, said.places()))
     return _lines(f"Deleting {said.kind}", said.asked.ask(said.number("REMOVE"), said.cond()))

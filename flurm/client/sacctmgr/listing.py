@@ -8,7 +8,7 @@ from flurm.client.accounting import table
 from flurm.client.accounting.tree import in_tree
 from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
-from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, TRES, Value, one_of
+from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, OF_QOS, TRES, Value, one_of
 from flurm.core.records.registry import NODE
 from protocol.dbd_constants import AccountFlag, QosCondFlag
 
@@ -67,8 +67,11 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
         raise ValueError("`list assoc tree` shows the tree of accounts")
     if "tree" in said.wishes:
         columns = [_indented(things) if each.title == "Account" else each for each in columns]
-    words = {each.word.lower(): each.title.replace(" ", "") for each in (*own, *of_places) if each.title}
     wanted = ",".join(said.which.get("format", ())) or _usual(said, has_places)
+    taken = {each.title for each in columns}
+    of_qos = [each for each in OF_QOS if (each.title or each.word) not in taken and "all" not in wanted.split(",")]
+    columns += [table.Column(each.title or each.word, each.width, lambda _: None) for each in of_qos]  # as Slurm's
+    words = {each.word.lower(): each.title.replace(" ", "") for each in (*of_qos, *own, *of_places) if each.title}
     chosen = table.chosen(wanted, columns, **words, coordinators="CoordAccounts", acct="Account")
     table.show(chosen, _rows(said, things, has_places), options)
 

@@ -48,6 +48,8 @@ _BY_VALUE = {
     "user": "adminlevel defaultaccount defaultwckey",
 }
 """Further filters of a list."""
+_NEVER_EMPTY = ("parent_acct", "flags", "default_acct")
+"""Where no value at all is a slip; it takes a list of QOS or a federation away."""
 _WISHES = (
     "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "
     "onlyd[efaults] woli[mits] wopl[imits] wopi[nfo]"
@@ -73,11 +75,13 @@ class Sentence:
         self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
         self.which: dict[str, list[Any]] = {}
         self.wishes: set[str] = set()
-        self._filters = f"{self.thing.filters} {_BY_VALUE.get(self.kind, '') * (verb == 'list')}".split()
+        of_lists = f"format {self.thing.filters} {_BY_VALUE.get(self.kind, '')}"
+        self._filters = (of_lists if verb == "list" else self.thing.filters).split()
         sets = False
         for word in words[1:]:
             if word.lower() in ("set", "where"):
-                sets = word.lower() == "set"
+                if (sets := word.lower() == "set") and verb in ("delete", "list"):
+                    raise ValueError(f"`set` does not go with {verb}")
             elif verb == "list" and (wish := self._wish(word)):
                 self.wishes.add(wish)
             else:
@@ -91,13 +95,15 @@ class Sentence:
     def _take(self, key: str, text: str, *, chooses: bool, sets: bool) -> None:
         thing, known = self.thing, dict[str, Any]()
         if chooses:
-            known = {"names": thing.names, "format": "format"} | {each: each for each in self._filters}
+            known = {"names": thing.names} | {each: each for each in self._filters}
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
             known = {word: it for word, it in known.items() if word not in (each.word.lower(), f"{each.word.lower()}s")}
             known |= dict.fromkeys((each.word, each.title or each.word), each)
         found = named(key.rstrip("+-"), known, "option")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
+        if isinstance(found, v.Value) and not parts(text) and (sign or found.field in _NEVER_EMPTY):
+            raise ValueError(f"{key}= names nothing")
         if isinstance(found, v.Value):
             record, value = self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked)
             if "tres" in found.field and (before := getattr(record, found.field)):  # GrpCPUs=4 GrpNodes=2

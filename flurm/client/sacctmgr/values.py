@@ -83,8 +83,6 @@ def one_of(kind: int) -> Kind:
 
 def _signed(text: str, asked: Accounts) -> list[str]:
     sign = text[0] if text.startswith(("+", "-")) else ""
-    if sign and not parts(text[1:]):
-        raise ValueError(f"{sign}= names nothing")
     return [f"{sign}{each}" for each in parts(text[len(sign) :])]
 
 

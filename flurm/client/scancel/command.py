@@ -64,7 +64,7 @@ OPTIONS = (
     takes("wckey", "", variable="SCANCEL_WCKEY"),
 )
 _ID = re.compile(r"(\d+)(?:_(\*|\d+|\[[\d,:%-]+\])|\+(\d+))?(?:\.(\d+|batch|extern))?")
-_FILTERS = ("account", "me", "name", "nodelist", "partition", "qos", "reservation", "state", "user", "wckey")
+_FILTERS = ("account", "name", "nodelist", "partition", "qos", "reservation", "state", "user", "wckey")
 _CANCELLABLE = (JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED)
 AT_ONCE = 1000
 """So many jobs are cancelled by one request."""
@@ -132,6 +132,7 @@ def _jobs(request: Request, controller: Controller) -> int:
 def understand(argv: list[str]) -> Request:
     """Read the command line. Raises UsageError or CommandError."""
     given, operands = parse("scancel", OPTIONS, argv)
+    given = [("user", str(os.getuid())) if name == "me" else (name, value) for name, value in given]
     options = _from_environment() | dict(given)
     targets = [word for operand in operands for word in _split(operand)]
     for word in targets:
@@ -154,6 +155,8 @@ def understand(argv: list[str]) -> Request:
         options["user"] = str(_uid(options["user"] or ""))
     if "nodelist" in options and not expand(options["nodelist"]):
         raise CommandError("scancel: error: --nodelist names no node")
+    if options.get("sibling") == "":
+        raise CommandError("scancel: error: --sibling names no cluster")
     return Request(options, targets, _signal(options.get("signal")), int(flags))
 
 
@@ -227,7 +230,7 @@ def _named_in(jobs: list[JobInfo], targets: list[str]) -> Iterator[JobInfo]:
 def _fits(options: dict[str, str | None], job: JobInfo) -> bool:
     if job.job_state & 0xFF not in _CANCELLABLE:
         return False
-    uid = os.getuid() if "me" in options else int(options["user"] or 0) if "user" in options else None
+    uid = int(options["user"] or 0) if "user" in options else None
     states = options.get("state")
     return (
         (uid is None or job.user_id == uid)

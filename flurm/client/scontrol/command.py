@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable
 from functools import partial
 
+from flurm.bridge.users import uid_of
 from flurm.client import clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -17,7 +18,7 @@ from flurm.client.scontrol.show import Settings, ping, show
 from flurm.client.scontrol.update import pairs_of, understand
 from flurm.client.shortened import Word, find, in_full
 from flurm.config.show_fields import DEBUG_FLAGS
-from protocol.constants import NO_VAL16, MessageType
+from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.messages import (
     JobDescription,
     LastUpdate,
@@ -55,7 +56,7 @@ OPTIONS = (
     flag("version", "V"),
     maybe("yaml"),
 )
-_RESERVATION = Word("ReservationName", 3)
+_RESERVATION, _UPDATE = Word("ReservationName", 3), Word("update", 1)
 _LONGEST_LIFESPAN_S = 0x7FFFFFFE
 _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
@@ -84,6 +85,10 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
         return print_document(words, named, controller())
     name, *rest = words
+    if "uid" in named and _UPDATE.is_meant(name):
+        if (uid := uid_of(named["uid"] or "")) is None:
+            raise CommandError(f'scontrol: error: --uid="{named["uid"]}" invalid')
+        return _update(rest, controller, uid)
     return _dispatch(name, rest, settings, controller)
 
 
@@ -100,18 +105,28 @@ def _dispatch(name: str, words: list[str], settings: Settings, controller: Calla
     raise CommandError(f"invalid keyword: {name}{meant(name, KEYWORDS)}")
 
 
+def _at_most_one(words: list[str], keyword: str) -> str | None:
+    """A further word would narrow the command: it is not passed over."""
+    if words[1:]:
+        raise CommandError(f"too many arguments for keyword:{keyword}")
+    return words[0] if words else None
+
+
 def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
     return _simple(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
 
 
 def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
-    only = 2 if words[:1] in (["slurmctld"], ["controller"]) else 0
+    word = _at_most_one(words, "shutdown")
+    if word is not None and word.lower() not in ("slurmctld", "controller"):
+        raise CommandError(f"invalid shutdown argument:{word}")
+    only = ShutdownOp.ALL if word is None else ShutdownOp.CTLD
     return _simple(controller(), MessageType.REQUEST_SHUTDOWN, ShutdownRequest(options=only), "slurm_shutdown error")
 
 
 def _takeover(words: list[str], controller: Callable[[], Controller]) -> int:
     """`takeover [N]`: the Nth controller behind the first is to lead."""
-    found, index = controller(), "".join(words[:1]) or "1"
+    found, index = controller(), _at_most_one(words or ["1"], "takeover") or ""
     if not index.isdecimal() or not 0 < int(index) < len(found.addresses):
         raise CommandError(f"takeover: invalid backup controller index ({index})")
     try:
@@ -146,7 +161,7 @@ def _fsdampeningfactor(words: list[str], controller: Callable[[], Controller]) -
 def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
     if not words:
         raise CommandError("too few arguments for keyword:setdebug")
-    word = words[0].lower()
+    word = (_at_most_one(words, "setdebug") or "").lower()
     if word not in _LEVELS and not (word.isdecimal() and int(word) < len(_LEVELS)):
         raise CommandError(f"invalid debug level: {words[0]}")
     level = int(word) if word.isdecimal() else _LEVELS.index(word)
@@ -162,7 +177,7 @@ def _setdebugflags(words: list[str], controller: Callable[[], Controller]) -> in
     masks = {"+": 0, "-": 0}
     for word in words:
         bits = [by_name.get(name) for name in word[1:].lower().split(",")]
-        if word[0] not in masks or None in bits:
+        if word[:1] not in masks or None in bits:
             raise CommandError(f"invalid debug flag: {word}")
         for bit in bits:
             masks[word[0]] |= bit or 0
@@ -223,12 +238,12 @@ def _simple(controller: Controller, msg_type: MessageType, record: object, failu
     return 0
 
 
-def _update(words: list[str], controller: Callable[[], Controller]) -> int:
+def _update(words: list[str], controller: Callable[[], Controller], as_uid: int | None = None) -> int:
     if not words:
         raise CommandError("too few arguments for update keyword")
     change = understand(words, time.time())
     if isinstance(change.record, JobDescription):
-        return change_jobs(change, controller())
+        return change_jobs(change, controller(), as_uid)
     if isinstance(change.record, ReservationUpdate):
         try:
             controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
@@ -264,7 +279,9 @@ def _create(words: list[str], controller: Callable[[], Controller]) -> int:
 
 def _delete(words: list[str], controller: Callable[[], Controller]) -> int:
     """delete nodename=... or reservation=..."""
-    key, _, names = "=".join(words[:2]).partition("=")
+    if len(words) > (1 if words and "=" in words[0] else 2):
+        raise CommandError("too many arguments for keyword:delete")
+    key, _, names = "=".join(words).partition("=")
     if _RESERVATION.is_meant(key):
         return _simple(
             controller(),

@@ -48,21 +48,27 @@ from protocol.schema import Record
 __all__ = ["JOB_COMMANDS", "change_jobs"]
 
 _POLL_S = (0.1, 0.2, 0.5, 1.0, 2.0)
+_ANYBODY = JobDescription().user_id
 
 
-def change_jobs(change: Change, controller: Controller) -> int:
-    """Send an update for each job that is meant and tell what was refused, task by task; the exit status."""
+def change_jobs(change: Change, controller: Controller, as_uid: int | None = None) -> int:
+    """Send an update for each job that is meant and tell what was refused, task by task; the exit status.
+
+    `UserId=` chooses among the jobs of a name; with `as_uid` root asks for no more than that user may.
+    """
     record, status = change.record, 0
     assert isinstance(record, JobDescription)
     if change.by_name:
+        if record.name is not None:
+            raise CommandError("scontrol: error: a job that is to get another name is named by JobId=")
         record.name = record.job_id_str
-        jobs = _named(record.name or "", controller)
+        jobs = _named(record.name or "", controller, None if record.user_id == _ANYBODY else record.user_id)
     else:
         jobs = _listed(record.job_id_str or "")
     if change.by_name and not jobs:
         raise CommandError(f"scontrol: error: No jobs with name '{record.name}'")
     for job in jobs:
-        one = msgspec.structs.replace(record, job_id_str=job)
+        one = msgspec.structs.replace(record, job_id_str=job, user_id=_ANYBODY if as_uid is None else as_uid)
         if change.time_shift:
             one.time_limit = _shifted(job, change.time_shift, controller)
         status |= _ask(MessageType.REQUEST_UPDATE_JOB, one, job, controller)
@@ -142,14 +148,14 @@ def _listed(text: str) -> list[str]:
     return found
 
 
-def _named(name: str, controller: Controller) -> list[str]:
+def _named(name: str, controller: Controller, user_id: int | None = None) -> list[str]:
     asked = JobInfoRequest(show_flags=int(ShowFlag.LOCAL))
     try:
         jobs = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO, asked).jobs
     except Refused as error:
         raise CommandError(f"slurm_load_jobs error: {error}") from error
     alive = [job for job in jobs if job.name == name and job.job_state & 0xFF <= JobState.SUSPENDED]
-    return list(dict.fromkeys(str(job.array_job_id or job.job_id) for job in alive))
+    return list(dict.fromkeys(str(job.array_job_id or job.job_id) for job in alive if user_id in (None, job.user_id)))
 
 
 def _held(**fields: int) -> Callable[[list[str], Controller], int]:

@@ -74,7 +74,7 @@ def job_change(named: Pair, pairs: Sequence[Pair], now_s: float) -> Change:
         found = find(pair.name, _JOB)
         if found is None:
             raise unsupported(pair)
-        changes += _put(change, pair, found[0], *found[1], now_s)
+        changes += _put(change, pair, found[0], *found[1], now_s) and found[1][0].target != "user_id"
     if not changes:
         raise CommandError("No changes specified")
     return change

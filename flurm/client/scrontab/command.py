@@ -13,7 +13,7 @@ from pathlib import Path
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.options import flag, parse, takes
+from flurm.client.options import UsageError, flag, parse, takes
 from flurm.client.scrontab.table import jobs_of
 from protocol import messages as wire
 from protocol.constants import MessageType
@@ -29,10 +29,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """With a file, or `-`, that is the new crontab."""
     given, files = parse("scrontab", OPTIONS, argv)
     options = dict(given)
+    if len(files) + len(options.keys() - {"user"}) > 1:
+        raise UsageError("scrontab: error: expected one of -e, -l, -r and a file; a user follows -u")
     try:
-        user = pwd.getpwnam(name) if (name := options.get("user")) else pwd.getpwuid(os.getuid())
+        user = pwd.getpwuid(os.getuid()) if (name := options.get("user")) is None else pwd.getpwnam(name)
     except KeyError:
-        raise CommandError(f"scrontab: fatal: Could not find user {name or os.getuid()}") from None
+        raise CommandError(f"scrontab: fatal: Could not find user {options.get('user', os.getuid())}") from None
     if "list" in options:
         text = _read(user, controller())
         print(text or f"no crontab for {user.pw_name}\n", end="")

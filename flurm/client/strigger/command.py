@@ -95,7 +95,8 @@ def _described(options: Options) -> Trigger:
         raise _wrong(f"Invalid flags {options['flags']}")
     if abs(offset_s := _number(options, "offset", "[+-]?[0-9]{1,9}")) > _FARTHEST_S:
         raise _wrong(f"The --offset parameter must be between +/-{_FARTHEST_S}")
-    job_id = _number(options, "jobid", JOB_ID)
+    if not (job_id := _number(options, "jobid", JOB_ID)) and "jobid" in options:
+        raise _wrong(f"Invalid jobid {options['jobid']}")
     return Trigger(
         trigger_array_flags=int(TriggerFlag.PERM) if options.get("flags") else 0,
         trigger_array_trig_id=_number(options, "id", "[1-9][0-9]{0,8}"),

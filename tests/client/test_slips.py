@@ -1,0 +1,85 @@
+"""A word too many, or one that an unset variable has left empty, makes no command hit more than was meant."""
+
+import shlex
+
+import pytest
+
+from flurm.client.errors import CommandError
+from flurm.client.options import UsageError
+from flurm.client.sacctmgr import command as sacctmgr
+from flurm.client.sacctmgr.sentence import Sentence
+from flurm.client.scontrol import command as scontrol
+from flurm.client.scrontab import command as scrontab
+from flurm.client.strigger import command as strigger
+from protocol.messages import JobDescription, JobInfo, JobInfoResponse
+from tests.client.test_sbatch import Submissions
+
+COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "strigger": strigger}
+
+
+class Namesakes(Submissions):
+    def fetch(self, expected, msg_type, record=None, version=0):
+        assert expected is JobInfoResponse
+        return JobInfoResponse(jobs=[JobInfo(job_id=7 + uid, user_id=uid, name="a", job_state=0) for uid in (0, 1)])
+
+
+def sent(line):
+    (name, *words), controller = shlex.split(line), Namesakes()
+    COMMANDS[name].run(words, lambda: controller)
+    return controller.kept
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "scontrol shutdown n1",
+        "scontrol shutdown ''",
+        "scontrol shutdown slurmctld n1",
+        "scontrol -M '' shutdown",
+        "scontrol setdebug debug nodes=n1",
+        "scontrol setdebugflags ''",
+        "scontrol delete reservation r1 r2",
+        "scontrol delete nodename=n1 n2",
+        "scontrol update jobname=a name=b",
+        "scontrol -u '' update jobid=7 comment=x",
+        "scrontab -u '' -r",
+        "scrontab -r daemon",
+        "scrontab -e -r",
+        "scrontab /dev/null second",
+        "strigger --clear --user=root --jobid=0",
+    ],
+)
+def test_a_slip_is_refused(line):
+    with pytest.raises((CommandError, UsageError)):
+        sent(line)
+
+
+def test_a_users_jobs_of_a_name_are_not_everybodys():
+    (update,) = sent("scontrol update jobname=a userid=daemon comment=x")
+    assert (update.job_id_str, update.user_id) == ("8", JobDescription().user_id)
+
+
+def test_an_update_is_asked_for_as_the_user_of_uid():
+    assert sent("scontrol -u daemon update jobid=7 comment=x")[0].user_id == 1
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "modify user ann set qos-=",
+        "modify user ann set qos+=",
+        "modify qos high set flags=",
+        "modify account lab set parent=",
+        "delete user ann format=user",
+        "delete user ann set",
+    ],
+)
+def test_sacctmgr_reads_no_change_into_a_slip(line):
+    verb, *words = line.split()
+    with pytest.raises(ValueError, match=r"names nothing|Invalid option|does not go"):
+        Sentence(verb, words, None)
+
+
+def test_the_account_root_is_not_emptied():
+    with pytest.raises(ValueError, match="only with its cluster"):
+        sacctmgr._delete(Sentence("delete", ["account", "root", "cluster=a"], None))
