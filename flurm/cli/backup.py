@@ -42,6 +42,10 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
     their history unless that is in a database of its own; configuration and keys are not.
     """
     config, target = read_config(config_path), file.absolute()
+    try:
+        backup.check_replaceable(target)
+    except StorageError as error:
+        raise click.ClickException(str(error)) from error
     if _runs(config):
         write = _written_by_controller if _is_in_reach(config, target.parent) else _fetched
         _show(write(config, target), "written", as_json)
@@ -79,7 +83,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
     config = read_config(config_path)
     keep_files_from_others()
     try:
-        manifest = backup.restore(file, Path(config.state_dir), force, alone(config))
+        manifest = backup.restore(file, Path(config.state_dir), force, alone(config), config.cluster_name)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)

@@ -15,13 +15,12 @@ import click
 import msgspec
 
 from flurm import tls
-from flurm.cli.common import read_config
+from flurm.cli.common import DIRECTORY, read_config
 from flurm.cli.main import config_option
-from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, read_certificate
+from flurm.tls.files import CA, CA_KEY, CERTIFICATE, KEY, read_certificate, read_certificates
 from flurm.tls.making import DAY_S, Description
 
 CA_DAYS, DAYS, SOON_DAYS = 3650, 825, 30
-DIRECTORY = click.Path(file_okay=False, path_type=Path)
 
 days_option = click.option(
     "--days", type=click.IntRange(1, 36500), default=DAYS, show_default=True, help="How long it is valid."
@@ -74,7 +73,15 @@ def renew(config_path: Path | None, ca: Path, days: int, directory: Path | None)
     try:
         old = read_certificate(place / CERTIFICATE)
         issued = tls.renew(authority, old, now_s=time.time(), days=days)
-        tls.write(place, tls.Bundle.of_controller(authority, issued), force=True)
+        files = dict(tls.Bundle.of_controller(authority, issued).files)
+        if (place / CA).exists():  # it stays: while the authority is changed it holds two
+            if authority.certificate not in read_certificates(place / CA):
+                raise ValueError(
+                    f"{place / CA} does not believe the authority in {ca}, and the other controllers would refuse "
+                    "this one: name their authority, or change it with `flurm cert issue --force`"
+                )
+            del files[CA]
+        tls.write(place, tls.Bundle(files), force=True)
     except (tls.CertificateError, ValueError) as error:
         raise click.ClickException(f"{place / CERTIFICATE}: {error}") from error
     _show(place / CERTIFICATE)

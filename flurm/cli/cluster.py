@@ -14,6 +14,12 @@ CHANGE_S = 40.0
 ADD_S = 75.0
 
 
+def _named(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:
+    if name == "":
+        raise click.BadParameter("expected the name of a controller, found an empty word")
+    return name
+
+
 @click.group(name="cluster")
 def command() -> None:
     """Look at the controllers of this cluster, and change them."""
@@ -29,7 +35,7 @@ def status(config_path: Path | None, as_json: bool) -> None:
 
 @command.command()
 @config_option
-@click.argument("name")
+@click.argument("name", callback=_named)
 @click.argument("address")
 def add(config_path: Path | None, name: str, address: str) -> None:
     """Take in the controller NAME, which listens for its peers at ADDRESS (host:port)."""
@@ -38,7 +44,7 @@ def add(config_path: Path | None, name: str, address: str) -> None:
 
 @command.command()
 @config_option
-@click.argument("name")
+@click.argument("name", callback=_named)
 def remove(config_path: Path | None, name: str) -> None:
     """Let the controller NAME go."""
     show_result(read_config(config_path), f"consensus.remove_member({name!r})", False, timeout_s=CHANGE_S)
@@ -46,7 +52,7 @@ def remove(config_path: Path | None, name: str) -> None:
 
 @command.command("transfer-leadership")
 @config_option
-@click.argument("name", required=False)
+@click.argument("name", required=False, callback=_named)
 def transfer_leadership(config_path: Path | None, name: str | None) -> None:
     """Have the controller NAME lead, or whoever has most of the log."""
     source = f"consensus.transfer_leadership({name!r})" if name else "consensus.transfer_leadership()"

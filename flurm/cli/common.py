@@ -29,6 +29,18 @@ LONGEST_S = 86400
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 
 
+class _Directory(click.Path):
+    """One to write to. The empty word that an unset variable leaves does not mean the current one."""
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+        if value == "":
+            self.fail("expected a directory, found an empty word", param, ctx)
+        return super().convert(value, param, ctx)
+
+
+DIRECTORY = _Directory(file_okay=False, path_type=Path)
+
+
 def read_config(path: Path | None, *, to_start: bool = False) -> Config:
     """The configuration, or a clean error on the terminal; `to_start` a controller, never that of a slurmctld."""
     try:

@@ -19,7 +19,7 @@ from flurm.bridge import configure, users
 from flurm.bridge.importing import saved
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.cluster import Imported, cluster_of
-from flurm.cli.common import alone
+from flurm.cli.common import DIRECTORY, alone
 from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.client.connection import own_signer
 from flurm.client.errors import NotSetUp
@@ -48,7 +48,7 @@ NEVER_TOLD = (
 )  # fmt: skip
 @click.option("-f", "slurm_conf", metavar="FILE", help="slurm.conf; default $SLURM_CONF or /etc/slurm/slurm.conf.")
 @click.option(
-    "--state", "state_dir", type=click.Path(file_okay=False, path_type=Path),
+    "--state", "state_dir", type=DIRECTORY,
     help="Directory of the new state; default StateSaveLocation/flurm.",
 )  # fmt: skip
 @click.option(
@@ -88,8 +88,7 @@ def command(
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:
             tls_files(config)  # a controller that could not start for want of certificates is not worth a shutdown
-            if not force:
-                founding.check_free(directory)
+            founding.check_free(directory, force)
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)
         known_tres = tres_ids(config, asking.signer)

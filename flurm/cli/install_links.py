@@ -27,6 +27,7 @@ from pathlib import Path
 
 import click
 
+from flurm.cli.common import DIRECTORY
 from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
@@ -34,13 +35,11 @@ CHECK_TIMEOUT_S = 60.0
 
 
 @click.command("install-links")
-@click.option(
-    "--libexec", type=click.Path(path_type=Path), help="Where the programs' own files go; default DIR/../libexec/flurm."
-)
+@click.option("--libexec", type=DIRECTORY, help="Where the programs' own files go; default DIR/../libexec/flurm.")
 @click.option("--force", is_flag=True, help="Replace programs of these names that are not ours, such as Slurm's.")
 @click.option("--slurmdbd", is_flag=True, help="And slurmdbd, once its accounts are imported.")
 @click.option("--clients", is_flag=True, help="Instead: sbatch, squeue and the rest, for programs that call them.")
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR", type=DIRECTORY)
 def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, directory: Path) -> None:
     """Put slurmctld and slurmd into DIR, such as /usr/local/sbin. Done again after an update of Python or FLURM."""
     if clients and (slurmdbd or libexec):

@@ -130,6 +130,22 @@ def create(
     return manifest
 
 
+def check_replaceable(file: Path) -> None:
+    """Raises StorageError where ``file`` is there and is neither empty nor a backup, whole or damaged."""
+    try:
+        if not file.exists() or (file.is_file() and (not file.stat().st_size or _begins_as_a_backup(file))):
+            return
+    except OSError as error:
+        raise from_os_error("reading", file, error) from error
+    raise StorageError(f"{file} is there and is no backup: name another file, or remove it")
+
+
+def _begins_as_a_backup(file: Path) -> bool:
+    with contextlib.suppress(EOFError, zlib.error, gzip.BadGzipFile), gzip.open(file) as stream:
+        return stream.read(len(_MANIFEST) + 1) == f"{_MANIFEST}\0".encode()
+    return False
+
+
 def create_from(directory: Path, file: Path, cluster_name: str, history: Iterable[bytes] = ()) -> Manifest:
     """Back up the state directory of a stopped controller. Raises StateDirHeld, CorruptFile, StorageError."""
     if not (directory / "raft").is_dir():
@@ -154,11 +170,17 @@ def check(file: Path) -> Manifest:
 
 def index_of(file: Path) -> int:
     """The entry after which ``file`` has the state, without a look at that. Raises DamagedBackup, StorageError."""
+    return _manifest_of(file).index
+
+
+def _manifest_of(file: Path) -> Manifest:
     with contextlib.closing(_files(file)) as files:
-        return _manifest(file, next(files)[1]).index
+        return _manifest(file, next(files)[1])
 
 
-def restore(file: Path, directory: Path, force: bool = False, alone: Configuration | None = None) -> Manifest:
+def restore(
+    file: Path, directory: Path, force: bool = False, alone: Configuration | None = None, cluster_name: str = ""
+) -> Manifest:
     """Make ``directory`` the state directory of a cluster of one that begins with the backup's state.
 
     ``alone`` is that cluster: its one member is it whatever the configuration file says of others, who could otherwise
@@ -166,7 +188,7 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     Refused where a running controller holds the directory (StateDirHeld), or it holds a cluster's state already
     (NotEmpty), unless ``force`` moves that to ``replaced-<time>`` in the same directory. Raises DamagedBackup where the
     backup is not what was written; nothing has been touched then. Job ids that the replaced state has given out are
-    not given again: users have files by those names.
+    not given again: users have files by those names. The state of ``cluster_name`` gives way to no other cluster's.
     """
     try:
         directory.mkdir(0o755, parents=True, exist_ok=True)  # as a controller makes it: clients read a slurm.conf there
@@ -175,6 +197,8 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     with StateDirLock(directory):
         if not force:
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")
+        elif cluster_name and (other := _manifest_of(file).cluster) != cluster_name:
+            check_empty(directory, f"that is {cluster_name}, and {file} is a backup of {other}: restore it elsewhere")
         try:
             with staged(directory, _STAGING) as staging:
                 manifest = _unpack(file, staging, alone, _next_job_id(directory))

@@ -22,11 +22,12 @@ _INDEX = _TERM = 1
 _ADVICE = "start the controller on it, or move what is there aside with --force"
 
 
-def check_free(directory: Path) -> None:
+def check_free(directory: Path, force: bool = False) -> None:
     """Whether a cluster can be founded there. Raises NotEmpty, StateDirHeld where a controller runs on it."""
     if directory.is_dir():
         with StateDirLock(directory):
-            check_empty(directory, _ADVICE)
+            if not force:
+                check_empty(directory, _ADVICE)
 
 
 def found(

@@ -11,6 +11,7 @@ from flurm.cli.main import main as flurm
 from flurm.config.machine import this_machine
 from flurm.core.records.cluster import Cluster
 from flurm.storage import founding
+from flurm.storage.lock import StateDirLock
 
 CONF = """\
 ClusterName=site
@@ -58,6 +59,26 @@ def test_a_state_that_is_there_is_told_before_anybody_is_asked(conf, nobody_ther
     founding.found(tmp_path / "state" / "flurm", Cluster(), {})
     assert flurm(["import", "--from", f"127.0.0.1:{nobody_there}", "-f", conf()]) == 1
     assert "already holds the state of a cluster" in capsys.readouterr().err
+
+
+def test_a_controller_on_the_state_is_told_before_slurmctld_is_ended_also_with_force(
+    conf, nobody_there, capsys, tmp_path
+):
+    founding.found(state := tmp_path / "state" / "flurm", Cluster(), {})
+    with StateDirLock(state):
+        assert flurm(["import", "--from", f"127.0.0.1:{nobody_there}", "--force", "--shutdown", "-f", conf()]) == 1
+    assert "is in use" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize(
+    "words",
+    [["import", "--from=127.0.0.1", "--state"], ["install-links", "--clients"], ["cert", "ca"], ["cluster", "remove"]],
+    ids=" ".join,
+)
+def test_an_unset_variable_names_no_directory_and_no_controller(conf, capsys, tmp_path, monkeypatch, words):
+    monkeypatch.chdir(tmp_path)
+    assert flurm([*words, ""]) == 2
+    assert "found an empty word" in capsys.readouterr().err
 
 
 def test_controllers_that_could_not_start_are_not_worth_a_shutdown(conf, nobody_there, capsys):

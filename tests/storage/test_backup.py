@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from flurm.cli.main import main as flurm
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
@@ -318,3 +319,21 @@ def test_what_a_controller_with_snapshots_only_has_is_backed_up(tmp_path, world)
     store.hard_state.save(HardState(3))
     assert read_back(store).index == 40
     store.close()
+
+
+def test_a_backup_takes_the_place_of_an_older_one_and_of_no_other_file(tmp_path, source, file, capsys):
+    config, empty, pipe = tmp_path / "flurm.toml", tmp_path / "empty", tmp_path / "pipe"
+    config.write_text(text := f'[flurm]\nstate_dir = "{source}"\n')
+    empty.touch()
+    os.mkfifo(pipe)
+    file.write_bytes(file.read_bytes()[:-20])
+    done = [flurm(["backup", "create", "--config", str(config), str(each)]) for each in (file, empty, config, pipe)]
+    assert (done, config.read_text(), pipe.is_fifo()) == ([0, 0, 1, 1], text, True)
+    assert "is no backup" in capsys.readouterr().err
+
+
+def test_the_backup_of_another_cluster_replaces_no_state(tmp_path, source, file):
+    with pytest.raises(StorageError, match=r"that is blue, and .* is a backup of linux"):
+        backup.restore(file, source, force=True, cluster_name="blue")
+    assert not list(source.glob("replaced-*"))
+    assert backup.restore(file, tmp_path / "elsewhere", force=True, cluster_name="blue").cluster == "linux"

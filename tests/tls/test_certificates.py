@@ -133,6 +133,16 @@ def test_a_renewed_certificate_is_for_the_same_controller_with_a_new_key(bootstr
     assert (place / "key.pem").read_bytes() != old_key
 
 
+def test_only_an_authority_that_the_controller_believes_renews_and_all_stay_believed(bootstrapped, tmp_path):
+    place, other = bootstrapped / "ctl1", tmp_path / "other"
+    _authority(other)
+    before = _contents(place)
+    status, _, complaints = flurm_cert("renew", "--ca", other, place)
+    assert (status, "does not believe" in complaints, _contents(place)) == (1, True, before)
+    (place / "ca.pem").write_bytes(both := (other / "ca.pem").read_bytes() + (place / "ca.pem").read_bytes())
+    assert (flurm_cert("renew", "--ca", other, place)[0], (place / "ca.pem").read_bytes()) == (0, both)
+
+
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
 def test_what_root_renews_stays_the_controllers_to_read(bootstrapped):
     for file in (bootstrapped / "ctl1").iterdir():
