@@ -188,6 +188,10 @@ def names_of(kill, state):
         ({"user_name": str(ALICE)}, ["a", "b", "c"]),
         ({"user_name": str(BOB)}, []),
         ({"nodelist": "n1"}, []),
+        *(
+            ({"user_name": str(ALICE), unset: ""}, [])
+            for unset in ("account", "job_name", "nodelist", "partition", "qos", "reservation", "wckey")
+        ),
     ],
 )
 def test_the_controller_picks_the_jobs_that_scancel_means(fields, names):
@@ -220,6 +224,21 @@ def test_the_controller_picks_the_records_of_an_array_each_by_itself(fields, lef
 def test_a_user_id_alone_names_no_job_and_a_request_without_a_condition_is_refused_as_by_slurmctld():
     record = wire.KillJobs(state=12, signal=9, user_id=BOB)
     assert mapped("REQUEST_KILL_JOBS", record, ROOT) == Rejected(Refusal.NOTHING_TO_SIGNAL)
+
+
+def test_an_empty_user_or_sibling_does_not_mean_all():
+    state, job_id = with_job(cluster())
+    assert isinstance(
+        mapped("REQUEST_KILL_JOBS", wire.KillJobs(state=0, signal=9, user_name=""), state=state), Rejected
+    )
+    record = wire.KillStep(sjob_id=str(job_id), signal=9, sibling="")
+    assert mapped("REQUEST_KILL_JOB", record, state=state) == Rejected(Refusal.JOB_NOT_FEDERATED)
+
+
+def test_root_updates_a_job_as_the_user_that_he_names():
+    state, job_id = with_job(cluster())
+    record = wire.JobDescription(job_id_str=str(job_id), user_id=BOB, comment="x")
+    assert command("REQUEST_UPDATE_JOB", record, ROOT, state=state).user_id == BOB
 
 
 def test_scancel_by_the_controller_spares_the_jobs_of_others_unless_named():

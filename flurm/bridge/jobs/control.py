@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from dataclasses import replace
 
 from flurm.bridge import releases, step_ids, users
 from flurm.bridge.calls import Mapped, for_jobs
@@ -54,6 +55,8 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
     owner = owner_of(record, context)
     if isinstance(owner, Rejected):
         return owner
+    if owner.uid != context.uid:  # scontrol --uid: root asks for no more than that user may
+        context = replace(context, uid=owner.uid)
     target = _to_change(record, context)
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
@@ -193,7 +196,7 @@ def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
 def _kill(target: Target | None, record: wire.KillStep, context: Context, *, batch_only: bool = False) -> Mapped:
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
-    if record.sibling and context.cluster.federation is None:
+    if record.sibling == "" or (record.sibling and context.cluster.federation is None):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
     return for_jobs(
         KillJob(
@@ -224,7 +227,7 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
         matching = _Filter(record)
     except HostlistError:
         return Rejected(Refusal.INVALID_NODE_NAME)
-    if matching.user_id is None and record.user_name:
+    if matching.user_id is None and record.user_name is not None:
         return Rejected(Refusal.USER_ID_MISSING)
     texts = list(dict.fromkeys(text for text in record.jobs_array if text))
     if not texts and record.state == JOB_STATE_END and not matching.is_narrow:
@@ -255,7 +258,7 @@ _MOST_NAMED = 200_000
 
 
 class _Filter:
-    """What jobs must be like to be meant."""
+    """What jobs must be like to be meant. An empty text, as of an unset variable, is a condition too."""
 
     def __init__(self, record: wire.KillJobs) -> None:
         self._spec = {
@@ -266,32 +269,33 @@ class _Filter:
                 ("reservation", record.reservation),
                 ("wckey", record.wckey),
             )
-            if value
+            if value is not None
         }
         self._name = record.job_name
         self._partition = record.partition
         self._state = None if record.state == JOB_STATE_END else record.state
-        self._nodes = set(expand(record.nodelist)) if record.nodelist else set()
+        self._nodes = None if record.nodelist is None else set(expand(record.nodelist))
         self.user_id = users.uid_of(record.user_name) if record.user_name else None
 
     @property
     def is_narrow(self) -> bool:
         """Whether there is any condition but the state."""
-        return bool(self._spec or self._name or self._partition or self._nodes or self.user_id is not None)
+        others = self._name, self._partition, self._nodes, self.user_id
+        return bool(self._spec) or any(each is not None for each in others)
 
     def accepts(self, job: Job) -> bool:
         """Whether the job is meant."""
         if any(getattr(job.spec, name) != value for name, value in self._spec.items()):
             return False
-        if self._name and job.script.name != self._name:
+        if self._name is not None and job.script.name != self._name:
             return False
-        if self._partition and self._partition not in (job.partition, *job.spec.partitions):
+        if self._partition is not None and self._partition not in (job.partition, *job.spec.partitions):
             return False
         if self.user_id is not None and job.spec.user_id != self.user_id:
             return False
         if self._state is not None and int(job.state) != self._state:
             return False
-        return not self._nodes or bool(self._nodes & set(job.node_names))
+        return self._nodes is None or bool(self._nodes & set(job.node_names))
 
 
 def _picked(matching: _Filter, context: Context) -> Iterator[Target]:
