@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import re
 import time
 
 import pytest
 
 from flurm.bridge.times import parse_minutes, parse_moment
+from flurm.client import main as client
 from flurm.client.accounting.asking import moment
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
@@ -259,3 +261,8 @@ def test_sinfo_counts_a_node_that_has_not_registered_yet_as_idle():
 
 def test_elevenses_are_at_eleven():
     assert parse_moment("elevenses", 1797975180) == parse_moment("11:00", 1797975180)
+
+
+def test_sbcast_takes_compress_and_tells_its_options(capfd):
+    assert client.run("sbcast", ["-vC", "--compress=lz4", "one"]) == 1
+    assert re.search("compress +: lz4.*Need two file names", capfd.readouterr().err, re.S)

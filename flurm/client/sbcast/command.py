@@ -10,7 +10,7 @@ from pathlib import Path
 from flurm.client import federation
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
-from flurm.client.options import UsageError, flag, parse, takes
+from flurm.client.options import UsageError, flag, maybe, parse, takes
 from flurm.client.sbatch.options import from_environment
 from flurm.client.steps.allocation import confirm
 from flurm.client.steps.asking import number
@@ -25,11 +25,13 @@ from protocol.hostlist import expand
 __all__ = ["OPTIONS", "Copy", "run"]
 
 OPTIONS = (
+    maybe("compress", "C"),  # the file arrives the same without
     flag("force", "f", variable="SBCAST_FORCE"),
     takes("jobid", "j", variable="SLURM_JOB_ID"),
     flag("preserve", "p", variable="SBCAST_PRESERVE"),
     takes("size", "s", variable="SBCAST_SIZE"),
     takes("timeout", "t", variable="SBCAST_TIMEOUT"),
+    flag("verbose", "v"),
 )
 BLOCK = 1 << 23
 PATIENCE_S = 60
@@ -38,7 +40,9 @@ PATIENCE_S = 60
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Copy, and return the exit status."""
     given, files = parse("sbcast", OPTIONS, argv)
-    options, voice = dict(from_environment(os.environ, OPTIONS)) | dict(given), Voice("sbcast")
+    options = dict(from_environment(os.environ, OPTIONS)) | dict(given)
+    voice = Voice("sbcast", is_verbose="verbose" in options)
+    voice.tell_options(options)
     if len(files) != 2:
         raise UsageError(f'Need two file names, have {len(files)} names\nTry "sbcast --help" for more information')
     if files[1].endswith("/"):
