@@ -11,7 +11,7 @@ from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
 from flurm.client.strigger import command as strigger
-from protocol.messages import JobDescription, JobInfo, JobInfoResponse
+from protocol.messages import JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
 from tests.client.test_sbatch import Submissions
 
 COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "strigger": strigger}
@@ -40,6 +40,8 @@ def sent(line):
         "scontrol setdebugflags ''",
         "scontrol delete reservation r1 r2",
         "scontrol delete nodename=n1 n2",
+        "scontrol delete partition a b",
+        "scontrol create partition=a",
         "scontrol update jobname=a name=b",
         "scontrol -u '' update jobid=7 comment=x",
         "scrontab -u '' -r",
@@ -57,6 +59,13 @@ def test_a_slip_is_refused(line):
 def test_a_users_jobs_of_a_name_are_not_everybodys():
     (update,) = sent("scontrol update jobname=a userid=daemon comment=x")
     assert (update.job_id_str, update.user_id) == ("8", JobDescription().user_id)
+
+
+def test_a_partition_is_created_and_deleted():
+    assert sent("scontrol create partition=new nodes=n1") == [PartitionUpdate(name="new", nodes="n1")]
+    assert (
+        sent("scontrol delete PartitionName=new") == sent("scontrol delete partition new") == [PartitionDelete("new")]
+    )
 
 
 def test_an_update_is_asked_for_as_the_user_of_uid():

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable
 from functools import partial
 
@@ -12,29 +11,22 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.options import flag, maybe, parse, takes
-from flurm.client.scontrol import reboot, reservations
-from flurm.client.scontrol.jobs import JOB_COMMANDS, change_jobs
+from flurm.client.scontrol import entities, reboot
+from flurm.client.scontrol.entities import asked, simple
+from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.show import Settings, ping, show
-from flurm.client.scontrol.update import pairs_of, understand
 from flurm.client.shortened import Word, find, in_full
 from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.messages import (
-    JobDescription,
     LastUpdate,
-    NodeUpdate,
-    PartitionUpdate,
-    ReservationName,
-    ReservationUpdate,
     SetDebugFlags,
     SetDebugLevel,
     SetFsDampeningFactor,
     ShutdownRequest,
-    StepUpdate,
     TokenRequest,
     TokenResponse,
 )
-from protocol.schema import Record
 
 __all__ = ["KEYWORDS", "OPTIONS", "run"]
 
@@ -56,7 +48,7 @@ OPTIONS = (
     flag("version", "V"),
     maybe("yaml"),
 )
-_RESERVATION, _UPDATE = Word("ReservationName", 3), Word("update", 1)
+_UPDATE = Word("update", 1)
 _LONGEST_LIFESPAN_S = 0x7FFFFFFE
 _LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
@@ -88,7 +80,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if "uid" in named and _UPDATE.is_meant(name):
         if (uid := uid_of(named["uid"] or "")) is None:
             raise CommandError(f'scontrol: error: --uid="{named["uid"]}" invalid')
-        return _update(rest, controller, uid)
+        return entities.update(rest, controller, uid)
     return _dispatch(name, rest, settings, controller)
 
 
@@ -113,7 +105,7 @@ def _at_most_one(words: list[str], keyword: str) -> str | None:
 
 
 def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
-    return _simple(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
+    return simple(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
 
 
 def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -121,7 +113,7 @@ def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
     if word is not None and word.lower() not in ("slurmctld", "controller"):
         raise CommandError(f"invalid shutdown argument:{word}")
     only = ShutdownOp.ALL if word is None else ShutdownOp.CTLD
-    return _simple(controller(), MessageType.REQUEST_SHUTDOWN, ShutdownRequest(options=only), "slurm_shutdown error")
+    return simple(controller(), MessageType.REQUEST_SHUTDOWN, ShutdownRequest(options=only), "slurm_shutdown error")
 
 
 def _takeover(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -139,14 +131,15 @@ def _takeover(words: list[str], controller: Callable[[], Controller]) -> int:
 def _reboot(words: list[str], controller: Callable[[], Controller]) -> int:
     """Without a RebootProgram nodes would be taken down and never come back."""
     record, found, failure = reboot.request(words), controller(), "scontrol_reboot_nodes error"
-    if not getattr(_asked(found, MessageType.REQUEST_BUILD_INFO, LastUpdate(), failure), "reboot_program", None):
+    if not getattr(asked(found, MessageType.REQUEST_BUILD_INFO, LastUpdate(), failure), "reboot_program", None):
         raise CommandError(f"scontrol: error: RebootProgram isn't defined\n{failure}: Unspecified error")
-    return _nodes(found, MessageType.REQUEST_REBOOT_NODES, record, failure)
+    asked(found, MessageType.REQUEST_REBOOT_NODES, record, failure)
+    return 0
 
 
 def _cancel_reboot(words: list[str], controller: Callable[[], Controller]) -> int:
     record = reboot.cancellation(words)
-    return _simple(controller(), MessageType.REQUEST_UPDATE_NODE, record, "slurm_update error")
+    return simple(controller(), MessageType.REQUEST_UPDATE_NODE, record, "slurm_update error")
 
 
 def _fsdampeningfactor(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -155,7 +148,7 @@ def _fsdampeningfactor(words: list[str], controller: Callable[[], Controller]) -
     if not words[0].isdecimal() or not 0 < int(words[0]) < NO_VAL16:
         raise CommandError(f"invalid dampening factor: {words[0]}")
     record, failure = SetFsDampeningFactor(int(words[0])), "slurm_set_fs_dampeningfactor error"
-    return _simple(controller(), MessageType.REQUEST_SET_FS_DAMPENING_FACTOR, record, failure)
+    return simple(controller(), MessageType.REQUEST_SET_FS_DAMPENING_FACTOR, record, failure)
 
 
 def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -166,7 +159,7 @@ def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError(f"invalid debug level: {words[0]}")
     level = int(word) if word.isdecimal() else _LEVELS.index(word)
     record = SetDebugLevel(debug_level=level)
-    return _simple(controller(), MessageType.REQUEST_SET_DEBUG_LEVEL, record, "slurm_set_debug_level error")
+    return simple(controller(), MessageType.REQUEST_SET_DEBUG_LEVEL, record, "slurm_set_debug_level error")
 
 
 def _setdebugflags(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -182,7 +175,7 @@ def _setdebugflags(words: list[str], controller: Callable[[], Controller]) -> in
         for bit in bits:
             masks[word[0]] |= bit or 0
     record = SetDebugFlags(debug_flags_plus=masks["+"], debug_flags_minus=masks["-"])
-    return _simple(controller(), MessageType.REQUEST_SET_DEBUG_FLAGS, record, "slurm_set_debug_flags error")
+    return simple(controller(), MessageType.REQUEST_SET_DEBUG_FLAGS, record, "slurm_set_debug_flags error")
 
 
 def _schedloglevel(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -192,7 +185,7 @@ def _schedloglevel(words: list[str], controller: Callable[[], Controller]) -> in
     if words[0].lower() not in levels:
         raise CommandError(f"invalid schedlog level: {words[0]}")
     record = SetDebugLevel(debug_level=levels[words[0].lower()])
-    return _simple(controller(), MessageType.REQUEST_SET_SCHEDLOG_LEVEL, record, "slurm_set_schedlog_level error")
+    return simple(controller(), MessageType.REQUEST_SET_SCHEDLOG_LEVEL, record, "slurm_set_schedlog_level error")
 
 
 def _token(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -230,89 +223,11 @@ def _pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
     return pidinfo(words, controller)
 
 
-def _simple(controller: Controller, msg_type: MessageType, record: object, failure: str) -> int:
-    try:
-        controller.ask(msg_type, record)  # type: ignore[arg-type]
-    except Refused as error:
-        raise CommandError(f"{failure}: {error}") from error
-    return 0
-
-
-def _update(words: list[str], controller: Callable[[], Controller], as_uid: int | None = None) -> int:
-    if not words:
-        raise CommandError("too few arguments for update keyword")
-    change = understand(words, time.time())
-    if isinstance(change.record, JobDescription):
-        return change_jobs(change, controller(), as_uid)
-    if isinstance(change.record, ReservationUpdate):
-        try:
-            controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)
-        except Refused as error:
-            raise CommandError(f"Error updating the reservation: {error}\nslurm_update error: {error}") from error
-        print("Reservation updated.")
-        return 0
-    return _simple(controller(), _UPDATES[type(change.record)], change.record, "slurm_update error")
-
-
-_UPDATES = {
-    NodeUpdate: MessageType.REQUEST_UPDATE_NODE,
-    PartitionUpdate: MessageType.REQUEST_UPDATE_PARTITION,
-    StepUpdate: MessageType.REQUEST_UPDATE_JOB_STEP,
-}
-
-
-def _create(words: list[str], controller: Callable[[], Controller]) -> int:
-    """create nodename=...: the words go to the controller as one line. Or create reservation ..."""
-    if words and _RESERVATION.is_meant(words[0].partition("=")[0]):
-        wish = reservations.change(pairs_of(words if "=" in words[0] else words[1:]))
-        if wish.users and wish.groups:
-            both = "Users and Groups are mutually exclusive.  You can have one or the other, but not both."
-            raise CommandError(f"scontrol: error: {both}  No reservation created.")
-        made = _asked(controller(), MessageType.REQUEST_CREATE_RESERVATION, wish, "Error creating the reservation")
-        print(f"Reservation created: {getattr(made, 'name', wish.name)}")
-        return 0
-    if not words or not words[0].lower().startswith("nodename="):
-        raise CommandError(f"scontrol: error: Invalid creation entity: {' '.join(words[:1])}")
-    record = NodeUpdate(extra=" ".join(words))
-    return _nodes(controller(), MessageType.REQUEST_CREATE_NODE, record, "Error creating the node(s)")
-
-
-def _delete(words: list[str], controller: Callable[[], Controller]) -> int:
-    """delete nodename=... or reservation=..."""
-    if len(words) > (1 if words and "=" in words[0] else 2):
-        raise CommandError("too many arguments for keyword:delete")
-    key, _, names = "=".join(words).partition("=")
-    if _RESERVATION.is_meant(key):
-        return _simple(
-            controller(),
-            MessageType.REQUEST_DELETE_RESERVATION,
-            ReservationName(names),
-            f"delete_reservation {words[0]}",
-        )
-    if key.lower() != "nodename":
-        raise CommandError(f"scontrol: error: Invalid deletion entity: {' '.join(words[:1])}")
-    record = NodeUpdate(node_names=names)
-    return _nodes(controller(), MessageType.REQUEST_DELETE_NODE, record, f"delete_node {words[0]}")
-
-
-def _nodes(controller: Controller, msg_type: MessageType, record: Record, failure: str) -> int:
-    _asked(controller, msg_type, record, failure)
-    return 0
-
-
-def _asked(controller: Controller, msg_type: MessageType, record: Record, failure: str) -> object:
-    try:
-        return controller.ask(msg_type, record)
-    except Refused as error:
-        said = f"scontrol: error: {error.message}\n" if error.message else ""
-        raise CommandError(f"{said}{failure}: {error}") from error
-
-
 _SHOW = {"sho[w]": show}
 _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "can[cel_reboot]": _cancel_reboot,
-    "cr[eate]": _create,
-    "del[ete]": _delete,
+    "cr[eate]": entities.create,
+    "del[ete]": entities.delete,
     "fsd[ampeningfactor] fai[rsharedampeningfactor]": _fsdampeningfactor,
     "l[istpids]": partial(_list, "pids"),
     "listj[obs]": partial(_list, "jobs"),
@@ -327,6 +242,6 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "shutdown": _shutdown,
     "takeover": _takeover,
     "tok[en]": _token,
-    "u[pdate]": _update,
+    "u[pdate]": entities.update,
 }
 KEYWORDS = in_full(_SHOW, JOB_COMMANDS, _COMMANDS)
