@@ -41,6 +41,14 @@ def test_what_a_steps_nodes_have_used_adds_up_once_also_after_the_end_of_its_job
     assert (step.tot_cpu_sec, step.elapsed) == (2, 5)
 
 
+def test_a_step_is_told_with_who_has_cancelled_it(ledger):
+    job = ledger.start(user=ANN)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(), now_s=1000))
+    ledger.do(c.KillStep(user_id=ANN, job_id=job, step_id=0, signal=9, now_s=1001))
+    ledger.do(c.StepEnded(job, 0, exit_status=9, now_s=1002))
+    assert [(each.state, each.requid) for each in ledger.sacct()[0].steps] == [(JobState.CANCELLED, ANN)]
+
+
 def test_the_parts_of_a_step_are_records_of_their_own(ledger):
     job = ledger.start(user=ANN, min_nodes=2)
     ledger.do(c.CreateStep(ANN, job, StepSpec(required_nodes="n1"), part=0, now_s=1000))

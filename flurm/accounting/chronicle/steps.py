@@ -112,6 +112,7 @@ def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
         exit_code=step.exit_status,
         jobacct=measured.to_wire(step.used),
         job_submit_time=queued_s,
+        req_uid=INFINITE if step.cancelled_by is None else step.cancelled_by,
         start_time=step.start_s,
         state=int(JobState.TIMEOUT if step.expired else JobState.RUNNING if is_told else JobState.CANCELLED),
         step_id=step_ids.to_wire(job.id, step.id),

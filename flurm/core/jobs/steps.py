@@ -222,8 +222,11 @@ def kill(cluster: Cluster, command: KillStep) -> Outcome:
     parts = steps.named(command.step_id)
     if not parts:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
-    if parts[0].unlaunched and command.signal == SIGKILL:  # no such step has several
-        cluster = _put(cluster, job.id, steps.with_step(parts[0].with_(is_killed=True)), command.now_s)
+    if command.signal == SIGKILL:
+        for part in parts:
+            is_killed = part.is_killed or bool(part.unlaunched)
+            steps = steps.with_step(part.with_(is_killed=is_killed, cancelled_by=command.user_id))
+        cluster = _put(cluster, job.id, steps, command.now_s)
     return Outcome(cluster, effects=tuple(each for part in parts for each in signalled(job.id, part, command.signal)))
 
 

@@ -149,6 +149,8 @@ class Step(Record, frozen=True):
     """Whether it was killed before all of them had: then it is once more after the last."""
     stood_s: int = 0
     """How long it has been suspended with its job."""
+    cancelled_by: int | None = None
+    """Who has had it killed by itself, while its job went on."""
 
     def __post_init__(self) -> None:
         if type(self.ended) is not Mask:
