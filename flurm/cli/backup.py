@@ -83,10 +83,16 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
     config = read_config(config_path)
     keep_files_from_others()
     try:
-        manifest = backup.restore(file, Path(config.state_dir), force, alone(config), config.cluster_name)
+        manifest = backup.restore(file, Path(config.state_dir), force, alone(config))
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)
+    if manifest.cluster != config.cluster_name:
+        click.echo(
+            f"Warning: this is {config.cluster_name}, and {file} is a backup of {manifest.cluster}. If it is the wrong"
+            " one, restore the right one before you start the controller, which would take its jobs into the history.",
+            err=True,
+        )
     if not as_json:
         click.echo(
             "Start the controller. Then, for each other one: delete raft, snapshots and blobs in its state directory,"

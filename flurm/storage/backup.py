@@ -170,17 +170,11 @@ def check(file: Path) -> Manifest:
 
 def index_of(file: Path) -> int:
     """The entry after which ``file`` has the state, without a look at that. Raises DamagedBackup, StorageError."""
-    return _manifest_of(file).index
-
-
-def _manifest_of(file: Path) -> Manifest:
     with contextlib.closing(_files(file)) as files:
-        return _manifest(file, next(files)[1])
+        return _manifest(file, next(files)[1]).index
 
 
-def restore(
-    file: Path, directory: Path, force: bool = False, alone: Configuration | None = None, cluster_name: str = ""
-) -> Manifest:
+def restore(file: Path, directory: Path, force: bool = False, alone: Configuration | None = None) -> Manifest:
     """Make ``directory`` the state directory of a cluster of one that begins with the backup's state.
 
     ``alone`` is that cluster: its one member is it whatever the configuration file says of others, who could otherwise
@@ -188,7 +182,7 @@ def restore(
     Refused where a running controller holds the directory (StateDirHeld), or it holds a cluster's state already
     (NotEmpty), unless ``force`` moves that to ``replaced-<time>`` in the same directory. Raises DamagedBackup where the
     backup is not what was written; nothing has been touched then. Job ids that the replaced state has given out are
-    not given again: users have files by those names. The state of ``cluster_name`` gives way to no other cluster's.
+    not given again: users have files by those names.
     """
     try:
         directory.mkdir(0o755, parents=True, exist_ok=True)  # as a controller makes it: clients read a slurm.conf there
@@ -197,8 +191,6 @@ def restore(
     with StateDirLock(directory):
         if not force:
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")
-        elif cluster_name and (other := _manifest_of(file).cluster) != cluster_name:
-            check_empty(directory, f"that is {cluster_name}, and {file} is a backup of {other}: restore it elsewhere")
         try:
             with staged(directory, _STAGING) as staging:
                 manifest = _unpack(file, staging, alone, _next_job_id(directory))

@@ -332,8 +332,9 @@ def test_a_backup_takes_the_place_of_an_older_one_and_of_no_other_file(tmp_path,
     assert "is no backup" in capsys.readouterr().err
 
 
-def test_the_backup_of_another_cluster_replaces_no_state(tmp_path, source, file):
-    with pytest.raises(StorageError, match=r"that is blue, and .* is a backup of linux"):
-        backup.restore(file, source, force=True, cluster_name="blue")
-    assert not list(source.glob("replaced-*"))
-    assert backup.restore(file, tmp_path / "elsewhere", force=True, cluster_name="blue").cluster == "linux"
+def test_the_backup_of_another_cluster_is_restored_with_a_warning(tmp_path, source, file, capsys):
+    config = tmp_path / "flurm.toml"
+    for name, is_warned in (("blue", True), ("linux", False)):
+        config.write_text(f'[flurm]\ncluster_name = "{name}"\nstate_dir = "{source}"\n')
+        assert flurm(["backup", "restore", "--force", "--config", str(config), str(file)]) == 0
+        assert ("is a backup of linux" in capsys.readouterr().err) == is_warned
