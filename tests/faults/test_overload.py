@@ -32,6 +32,7 @@ from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import BatchComplete, EpilogComplete
 from protocol.versions import Version
+from tests.application.controllers import until
 from tests.faults.daemons import Client, Daemons, Refused
 from tests.surroundings import surroundings
 
@@ -356,7 +357,12 @@ def test_a_report_of_a_node_gets_no_error_number_that_would_be_the_end_of_it(clu
 
 def test_a_newer_slurmd_is_answered_when_it_tells_of_an_epilog(cluster):
     """Else it logs an error for every job."""
-    assert cluster.client.ask(MessageType.MESSAGE_EPILOG_COMPLETE, EpilogComplete(job_id=1)).return_code == 0
+
+    def answer():
+        with contextlib.suppress(rpc.NoAnswer):  # while what another test has piled up is worked off
+            return cluster.client.ask(MessageType.MESSAGE_EPILOG_COMPLETE, EpilogComplete(job_id=1))
+
+    assert until(answer).return_code == 0
 
 
 def test_clients_that_announce_huge_requests_cost_bounded_memory_while_others_are_served(cluster):
