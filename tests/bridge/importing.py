@@ -96,4 +96,5 @@ def of_recording(release: str, moment: str, version: int) -> dict[str, Any]:
 
 def step(job_id: int, number: int) -> StepInfo:
     """A step of a job, with one task on n1."""
-    return StepInfo(step_id=StepId(job_id=job_id, step_id=number), nodes="n1", num_tasks=1, num_cpus=1)
+    whole = StepId(job_id=job_id, step_id=number, step_het_comp=NO_VAL)
+    return StepInfo(step_id=whole, nodes="n1", num_tasks=1, num_cpus=1)
