@@ -241,6 +241,12 @@ def test_root_updates_a_job_as_the_user_that_he_names():
     assert command("REQUEST_UPDATE_JOB", record, ROOT, state=state).user_id == BOB
 
 
+def test_nobody_else_updates_a_job_in_anothers_name():
+    state, job_id = with_job(cluster())
+    record = wire.JobDescription(job_id_str=str(job_id), user_id=ROOT, comment="x")
+    assert mapped("REQUEST_UPDATE_JOB", record, BOB, state=state) == Rejected(Refusal.USER_ID_MISSING)
+
+
 def test_scancel_by_the_controller_spares_the_jobs_of_others_unless_named():
     state, job_id = with_job(cluster())
     everything = wire.KillJobs(state=0, signal=9)

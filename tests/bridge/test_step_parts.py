@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from flurm.bridge import step_ids
 from flurm.bridge.calls import Call
 from flurm.bridge.jobs import news, steps
 from flurm.bridge.nodes import orders
@@ -13,6 +14,7 @@ from flurm.core import snapshot
 from flurm.core.apply import apply
 from flurm.core.effects import CallSruns, Rejected, SignalJob
 from flurm.core.records.enums import Refusal
+from flurm.node.spec import StepKey
 from protocol import messages as wire
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, MessageType, StepFlag
@@ -110,6 +112,10 @@ def test_a_step_is_cancelled_with_all_its_parts_and_each_is_told_by_its_own_name
     calls = (each for each in job.effects if isinstance(each, CallSruns))
     to_srun = [news.messages_of(each.news, job.id, each.sruns[0][1], "", 0)[0][1] for each in calls]
     assert to_srun == [job.step(0, 0), job.step(0, 1)]
+
+
+def test_nodes_have_the_wires_number_for_a_step_without_parts():
+    assert StepKey(1).part == step_ids.to_wire(1, 0).step_het_comp
 
 
 def test_each_part_ends_by_itself(job):
