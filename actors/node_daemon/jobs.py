@@ -1,11 +1,21 @@
-"""What the node daemon remembers of a job."""
+"""What the steps process remembers of the jobs here."""
 
 from __future__ import annotations
+
+from collections import OrderedDict
 
 import msgspec
 
 from actors.node_daemon import messages as m
+from actors.node_daemon.around import Around
+from actors.node_daemon.environment import NodeEnvironment
+from actors.node_daemon.settings import Settings
+from actors.node_daemon.untold import Untold
+from flurm.node.launcher import Launcher
 from flurm.node.spec import StepKey
+from flurm.otp import GenServer
+
+Process = GenServer[NodeEnvironment]
 
 
 class Job(msgspec.Struct):
@@ -35,3 +45,21 @@ class Job(msgspec.Struct):
     def ending(self) -> bool:
         """Whether a controller wants it ended."""
         return self.end is not None
+
+
+class State(msgspec.Struct):
+    """All jobs; `over` remembers steps that the spool has forgotten, with their job's start, and `revoked` when a job
+    was last told to end, and which of its runs is the first that may still come."""
+
+    launcher: Launcher
+    around: Around
+    settings: Settings
+    untold: Untold
+    jobs: dict[int, Job] = msgspec.field(default_factory=dict)
+    over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
+    revoked: OrderedDict[int, tuple[int, int | None]] = msgspec.field(default_factory=OrderedDict)
+
+
+def configured(steps: Process) -> Settings:
+    """What is configured now; the state has what was when the process started."""
+    return steps.system.env.settings

@@ -1,0 +1,151 @@
+"""How the steps process starts what it is asked to: once, not after its job was told to end, and after the prolog."""
+
+from __future__ import annotations
+
+import errno
+import signal
+
+import structlog
+
+from actors.node_daemon import messages as m
+from actors.node_daemon import reports, step_ends
+from actors.node_daemon.around import PrologRan
+from actors.node_daemon.jobs import Job, Process, State, configured
+from actors.node_daemon.registrar import PROLOG_FAILED
+from actors.node_daemon.settings import Settings
+from flurm.node.plan import LaunchRefusedError, StepPrograms
+from flurm.node.spec import EXTERN_STEP, StepKey
+from protocol.errno import Errno
+
+log = structlog.get_logger(__name__)
+
+
+def launch(steps: Process, request: m.Launch, state: State) -> int:
+    """Start a step, or have it wait for the prolog of its job; 0, or why not."""
+    spec = request.spec
+    repeated = Errno.ESLURMD_CREDENTIAL_REPLAYED if spec.key.is_sruns else 0
+    _forget_namesake(spec.key, spec.start_s, state)
+    if spec.key in state.over:
+        log.info("launch of a job that is over here", job=spec.job_id)
+        return repeated
+    if request.allocated_s <= _revoked_s(spec.job_id, spec.restart_count, state):
+        return Errno.ESLURMD_CREDENTIAL_REVOKED
+    if _overtakes_an_end(request, state.jobs.get(spec.job_id)):
+        return Errno.ESLURMD_CREDENTIAL_REVOKED
+    settings = configured(steps)
+    prolog = request.prolog if settings.programs.prolog else None
+    try:
+        fresh = state.launcher.launch(
+            spec, _step_programs(settings), prolog=prolog, propagation=settings.programs.propagation
+        )
+    except LaunchRefusedError as error:
+        log.error("launch refused", job=spec.job_id, reason=str(error))
+        return error.slurm_rc
+    except OSError as error:
+        log.error("launch failed", job=spec.job_id, reason=str(error))
+        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+        return Errno.ESLURMD_CREATE_BATCH_DIR_ERROR if full else Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR
+    if not fresh:
+        log.info("launch repeated", job=spec.job_id)
+        return repeated
+    job = state.jobs.setdefault(spec.job_id, Job(spec.uid))
+    job.uid, job.end, job.epilog_rc = spec.uid, None, None
+    job.ends_at_once, job.start_s = request.ends_at_once, max(job.start_s, spec.start_s)
+    job.leader = spec.het_job_id or job.leader
+    job.running.add(spec.key)
+    if prolog is not None:
+        await_prolog(spec.key, prolog, job, state)
+    log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
+    return 0
+
+
+def prepare(steps: Process, request: m.Prepare, state: State) -> int:
+    """A job has this node, whatever will run on it: its prolog, and the step that takes logins; 0, or why not."""
+    revoked_s = _revoked_s(request.job_id, request.restart_count, state)
+    if request.allocated_s < revoked_s or (request.extern and request.allocated_s == revoked_s):
+        return Errno.ESLURMD_CREDENTIAL_REVOKED
+    state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
+    if configured(steps).programs.prolog:
+        state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
+    if request.extern:  # without it the job runs all the same, and nobody logs in
+        launch(steps, m.Launch(request.extern, request.allocated_s, request.prolog), state)
+    if not configured(steps).programs.prolog:
+        steps.cast(m.REPORTER, reports.prolog_complete(request.job_id, state.settings.node_name))
+    return 0
+
+
+def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
+    """Let the steps begin that have waited for it, unless it failed or the job has been ended meanwhile."""
+    is_reported = state.around.prepared(ran)
+    job = state.jobs.get(ran.job_id)
+    if job is None:
+        return
+    failed = ran.failure is not None and not job.ending
+    waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
+    if drains := ran.failure is not None and ran.is_the_nodes_fault:
+        steps.cast(m.REGISTRAR, PROLOG_FAILED)
+    if failed and all(key.step_id == EXTERN_STEP for key in waiting):
+        steps.cast(m.REPORTER, step_ends.launch_failed(steps, ran.job_id, ran.restart_count))
+    if is_reported:
+        rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
+        steps.cast(m.REPORTER, reports.prolog_complete(ran.job_id, state.settings.node_name, rc))
+    for key in waiting:
+        job.waiting.discard(key)
+        if ran.failure is None and not job.ending:
+            state.launcher.begin(key)
+            state.untold.answer(key, 0)
+        else:
+            error = ran.failure or "ended before its prolog was over"
+            status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (int(signal.SIGTERM), 0)
+            state.untold.answer(key, rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED))
+            step_ends.ended(steps, state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc), state)
+    if not waiting:
+        step_ends.conclude(steps, ran.job_id, state)
+
+
+def await_prolog(key: StepKey, prolog: dict[str, str], job: Job, state: State) -> None:
+    """Hold a step back until its job's prolog has run, which begins now unless it has."""
+    job.waiting.add(key)
+    state.around.prepare((key.job_id, key.restart_count), prolog)
+
+
+def _step_programs(settings: Settings) -> StepPrograms:
+    now = settings.programs
+    return StepPrograms(
+        task_prolog=now.task_prolog,
+        task_epilog=now.task_epilog,
+        unkillable=now.unkillable,
+        unkillable_s=now.unkillable_s,
+        slurm_conf=now.slurm_conf,
+        conf_dir=now.conf_dir,
+        login_required=now.login_required,
+        appends=now.appends,
+        vsize_percent=now.vsize_percent,
+        ram_percent=settings.ram_percent,
+        least_ram_mib=settings.least_ram_mib,
+        swap_percent=settings.swap_percent,
+        private_dirs=settings.private_dirs,
+        topology=settings.topology,
+    )
+
+
+def _revoked_s(job_id: int, restart_count: int, state: State) -> int:
+    """Launches of this run are void that were made until then. A later run is told by its number: clocks go back."""
+    decided_s, next_run = state.revoked.get(job_id, (0, None))
+    return 0 if next_run is not None and restart_count >= next_run else decided_s
+
+
+def _forget_namesake(key: StepKey, start_s: int, state: State) -> None:
+    """A job that began after the one of its id that is over here is another: its cluster has begun anew, or from a
+    backup."""
+    if 0 < state.over.get(key, 0) < start_s:
+        del state.over[key]
+        if not key.is_sruns:
+            state.around.unprepare((key.job_id, key.restart_count))
+
+
+def _overtakes_an_end(request: m.Launch, job: Job | None) -> bool:
+    """Whether a job comes back while the end of its last run may be reported again, which would end the new one."""
+    if job is None or not (request.ends_at_once or job.ends_at_once):
+        return False
+    return any(key.is_batch and key.restart_count < request.spec.restart_count for key in job.unacknowledged)
