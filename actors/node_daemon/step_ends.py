@@ -137,10 +137,12 @@ def forget(job_id: int, state: State) -> None:
         _remember(state.over, key, job.start_s)
 
 
-def sweep(state: State) -> None:
-    """Forget what was acknowledged long ago and never ended by a controller."""
+def sweep(steps: Process, state: State) -> None:
+    """Forget what was acknowledged long ago and never ended by a controller; a /tmp of its own is kept for a job."""
+    if configured(steps).private_dirs:
+        return
     for job_id, job in list(state.jobs.items()):
-        is_needed = job.running or job.unacknowledged or job.ending or job.is_announced or state.settings.private_dirs
+        is_needed = job.running or job.unacknowledged or job.ending or job.is_announced
         if not is_needed and _is_old(job_id, state):
             forget(job_id, state)
 

@@ -138,7 +138,7 @@ class Steps(GenServer[NodeEnvironment]):
             case ("release", key):
                 state.untold.release(key)
             case "sweep":
-                step_ends.sweep(state)
+                step_ends.sweep(self, state)
                 self.send_after(SWEEP_S, "sweep")
         return NoReply(state)
 

@@ -1,0 +1,38 @@
+"""What the node daemon forgets by itself of jobs that no controller has ended."""
+
+import os
+import time
+from types import SimpleNamespace
+from unittest.mock import Mock
+
+import pytest
+
+from actors.node_daemon import step_ends
+from actors.node_daemon.around import Around
+from actors.node_daemon.jobs import Job, State
+from flurm.node.launcher import Launcher
+from flurm.node.spec import BATCH_STEP, StepKey
+
+
+def swept(spool, reported_s_ago, private_dirs=()):
+    """The jobs that are left of one whose end was reported, where `private_dirs` came with a reconfiguration."""
+    key = StepKey(job_id=7, step_id=BATCH_STEP, restart_count=0)
+    (spool / key.name).mkdir()
+    mark = spool / key.name / step_ends.REPORTED
+    mark.touch()
+    os.utime(mark, (time.time() - reported_s_ago,) * 2)
+    at_start = SimpleNamespace(spool_dir=str(spool), private_dirs=())
+    state = State(Mock(Launcher), Around(Mock(), Mock()), at_start, Mock(), {7: Job(1000, acknowledged={key})})
+    steps = Mock()
+    steps.system.env.settings.private_dirs = private_dirs
+    step_ends.sweep(steps, state)
+    return list(state.jobs)
+
+
+@pytest.mark.parametrize(("reported_s_ago", "left"), [(60, [7]), (step_ends.FORGET_AFTER_S + 60, [])])
+def test_a_job_is_forgotten_long_after_its_end_was_reported(tmp_path, reported_s_ago, left):
+    assert swept(tmp_path, reported_s_ago) == left
+
+
+def test_a_job_keeps_its_own_tmp_where_the_site_gave_jobs_one_after_the_daemon_had_started(tmp_path):
+    assert swept(tmp_path, step_ends.FORGET_AFTER_S + 60, private_dirs=("/tmp",)) == [7]
