@@ -14,6 +14,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import structlog
+from msgspec import structs
 
 from actors.net.descriptors import room
 from actors.net.listener import Listener
@@ -26,11 +27,11 @@ from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.lingering import LAUNCHES, LAUNCHES_OF_ONE_USER, Lingering
 from actors.node_daemon.plugins import with_plugins
 from actors.node_daemon.registrar import REGISTER
-from actors.node_daemon.settings import Settings, settings_of
+from actors.node_daemon.settings import LASTING, Settings, settings_of
 from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of
-from flurm.node import inventory, predecessor
+from flurm.node import predecessor
 from flurm.node.daemon import SpoolLock, port_refused
 from flurm.node.spank.around import Resident
 from flurm.otp import OtpError, RuntimeEvent, System
@@ -130,14 +131,14 @@ class NodeDaemon:
         log.info("node daemon stopped")
 
     def reconfigure(self, sent: ConfigResponse | None = None) -> None:
-        """Read the configuration again and use it; a faulty one changes nothing. Name, port and spool stay. `sent` are
+        """Read the configuration again and use it; a faulty one changes nothing. What is LASTING stays. `sent` are
         the files that came with the request, for a node that has none of its own."""
         assert self.system is not None
         try:
             if sent is not None and self._take_files is not None:
                 self._take_files(sent)
             config = self._read_config()
-            settings = with_plugins(self._settings(config), config, self._plugins)
+            settings = with_plugins(self._following(self.system.env.settings, config), config, self._plugins)
         except (ConfigError, OSError) as error:
             log.error("reconfigure refused", reason=str(error))
             return
@@ -153,6 +154,17 @@ class NodeDaemon:
             config, own_uid=os.getuid(), bind=self._bind, log_file=self._log_file, joins_with=self._joins_with
         )
 
+    def _following(self, running: Settings, config: Config) -> Settings:
+        """The settings of a daemon that runs: its jobs are in its spool, and its controllers know its name and port."""
+        asked = self._settings(config)
+        for key in LASTING:
+            if (now := getattr(running, key)) != (then := getattr(asked, key)):
+                log.warning("takes a restart of this node daemon", key=key, now=now, then=then)
+        if asked.node_name != running.node_name:
+            own = structs.replace(config.slurmd, node_name=running.node_name)
+            asked = self._settings(structs.replace(config, slurmd=own))
+        return structs.replace(asked, **{key: getattr(running, key) for key in LASTING})
+
     def _environment(self, settings: Settings, authority: Authority, listener: Listener) -> NodeEnvironment:
         return NodeEnvironment(
             settings=settings,
@@ -164,7 +176,6 @@ class NodeDaemon:
                 settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
             ),
             displays=Displays(authority.signer),
-            core_cpus=inventory.core_cpus() if settings.bind_cpus else (),
             started_s=int(time.time()),
             shutdown=self.request_stop,
             upkeep=Upkeep(lambda: self.system.env.settings if self.system is not None else settings),

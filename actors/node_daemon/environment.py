@@ -35,8 +35,6 @@ class NodeEnvironment(Environment):
     displays: Displays
     upkeep: Upkeep
     """The site's health check, and what reboots the node."""
-    core_cpus: tuple[tuple[int, ...], ...]
-    """The CPUs of each core; none where jobs are not bound to any."""
     started_s: int
     shutdown: Callable[[], None]
     """Ends the daemon."""

@@ -69,7 +69,7 @@ def launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
         record,
         cluster_name=settings.cluster_name,
         node_index=hosts.index(settings.node_name),
-        core_cpus=system.env.core_cpus,
+        core_cpus=settings.core_cpus,
     )
     try:
         spec = msgspec.structs.replace(spec, sight=sight_of(settings.equipment, credential.job_gres_list, spec.node_id))
@@ -115,15 +115,15 @@ def facts_of(credential: CredentialBody, record: PrologLaunch | BatchLaunch | Ki
 
 def _extern_step(credential: CredentialBody, system: NodeSystem) -> ExternSpec | None:
     """The job's, where the site wants one."""
-    env, hosts = system.env, expand(credential.job_hostlist or "")
-    if not env.settings.has_extern_steps or env.settings.node_name not in hosts:
+    settings, hosts = system.env.settings, expand(credential.job_hostlist or "")
+    if not settings.has_extern_steps or settings.node_name not in hosts:
         return None
     try:
-        spec = extern_spec(credential, hosts.index(env.settings.node_name), env.core_cpus, env.settings.equipment)
+        spec = extern_spec(credential, hosts.index(settings.node_name), settings.core_cpus, settings.equipment)
     except CardsDiffer as error:
         log.error("no extern step", job=credential.step_id.job_id, reason=str(error))
         return None
-    return msgspec.structs.replace(spec, display=env.displays.of(spec.job_id, waits=False))
+    return msgspec.structs.replace(spec, display=system.env.displays.of(spec.job_id, waits=False))
 
 
 def _prolog(facts: JobFacts, settings: Settings) -> dict[str, str]:

@@ -30,6 +30,8 @@ _NO = ("no", "false", "0")
 NEWEST_SPOKEN = Version.V24_11
 VERSIONS = tuple(sorted((version for version in Version if version <= NEWEST_SPOKEN), reverse=True))
 """What a controller is addressed in, best first; real controllers refuse versions newer than their own."""
+LASTING = ("node_name", "bind", "port", "spool_dir", "max_message")
+"""The settings that a daemon keeps from its start to its end."""
 
 
 class Settings(msgspec.Struct, frozen=True, kw_only=True):
@@ -67,7 +69,8 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True):
     connect_s: float | None = None
     max_message: int = 1 << 30
     log_file: str | None = None
-    bind_cpus: bool = True
+    core_cpus: tuple[tuple[int, ...], ...] = ()
+    """The CPUs of each core; none where jobs are not bound to any."""
     joins_with: str | None = None
     """Where the node joins without being configured: what its line says beside name and port, e.g. Feature=x."""
     node_addresses: dict[str, tuple[str, int]] = {}
@@ -124,7 +127,7 @@ def settings_of(
         log_file=log_file,
         joins_with=joins_with,
         said=dynamic.settled,
-        bind_cpus=not any(overridden) and task_plugin != "task/none",
+        core_cpus=() if any(overridden) or task_plugin == "task/none" else inventory.core_cpus(),
         shuts_down_on_reboot=config.shutdown_on_reboot,
         has_extern_steps=has_extern_steps(config),
         programs=programs_of(config),

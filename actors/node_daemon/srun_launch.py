@@ -74,7 +74,7 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
             exchange.frame.version,
             host_of(exchange, system),
             node_name=settings.node_name,
-            core_cpus=system.env.core_cpus,
+            core_cpus=settings.core_cpus,
             kill_wait_s=settings.kill_wait_s,
             addresses=settings.node_addresses,
             equipment=settings.equipment,

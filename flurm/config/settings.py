@@ -119,10 +119,10 @@ CLUSTER = (
     Key("return_to_service", v.integer(0, 2)),
     Key("licenses", v.licenses),
     Key("job_submit_plugins", v.job_submit_plugins),
-    Key("max_message_size", v.integer(1024, 1 << 30)),
+    Key("max_message_size", v.integer(1024, 1 << 30), restart=True),
     Key("max_connections", POSITIVE, restart=True),
     Key("max_request_memory", v.integer(65536), restart=True),
-    Key("connection_timeout", POSITIVE),
+    Key("connection_timeout", POSITIVE, restart=True),
     Key("embedded_node", v.flag, restart=True),
 )
 

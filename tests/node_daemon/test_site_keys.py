@@ -84,14 +84,21 @@ def test_a_job_has_as_long_to_end_as_the_site_gives_it(site, kill_wait, killed_b
 
 @pytest.mark.keys("TaskPlugin")
 @pytest.mark.skipif(len(core_cpus()) < 2, reason="this machine has one processor")
-@pytest.mark.parametrize(("plugin", "bound"), [("task/affinity", True), ("task/none", False)])
-def test_jobs_are_bound_to_their_cpus_where_the_site_wants_that(site, plugin, bound):
+def test_jobs_are_bound_to_their_cpus_from_when_the_site_wants_that(site):
+    def is_bound(job_id):
+        site.launch(job_id, "nproc", cores=len(core_cpus()))
+        site.ended(job_id)
+        return int(site.output(job_id)) < len(os.sched_getaffinity(0))
+
     site.hardware = ()  # a machine that is what it says
-    site.sets(f"TaskPlugin={plugin}")
+    site.sets("TaskPlugin=task/none")
     site.start()
-    site.launch(7, "nproc", cores=len(core_cpus()))
-    site.ended(7)
-    assert (int(site.output(7)) < len(os.sched_getaffinity(0))) is bound
+    assert not is_bound(7)
+    conf = site.place / "slurm.conf"
+    conf.write_text(conf.read_text().replace("task/none", "task/affinity"))
+    site.process.send_signal(signal.SIGHUP)
+    until(lambda: "reconfigured" in site.log.read_text())
+    assert is_bound(8)
 
 
 def test_a_prolog_that_a_launch_has_begun_is_reported_once_the_controller_asks_for_it():

@@ -125,6 +125,27 @@ def test_a_daemon_that_is_told_to_end_has_not_failed(unstarted):
     assert serving.serve_node(daemon, None, served=lambda: actions[signal.SIGTERM]()) == 0
 
 
+def test_a_daemon_that_runs_keeps_its_name_port_and_spool_and_takes_the_rest():
+    cluster = InProcess()
+    said = {"munge_key": str(cluster.key), "slurmd.node_name": "n1", "slurmd.slurmd_port": cluster.port}
+    said |= {"slurmd.spool_dir": str(cluster.place / "spool")}
+    said |= {"slurmd.controllers": [f"{host}:{port}" for host, port in cluster.controllers]}
+    cluster.daemon = NodeDaemon(lambda: load(cluster.config, overrides=said), bind="127.0.0.1")
+    cluster.daemon.start()
+    try:
+        said |= {"slurmd.node_name": "n2", "slurmd.slurmd_port": 1, "kill_wait": 7}
+        said |= {"slurmd.spool_dir": str(cluster.place / "elsewhere")}
+        with capture_logs() as logged:
+            cluster.daemon.reconfigure()
+        now = cluster.daemon.system.env.settings
+    finally:
+        cluster.close()
+    assert (now.node_name, now.port, now.spool_dir) == ("n1", cluster.port, str(cluster.place / "spool"))
+    assert now.kill_wait_s == 7
+    told = [each["key"] for each in logged if each["event"] == "takes a restart of this node daemon"]
+    assert told == ["node_name", "port", "spool_dir"]
+
+
 def test_a_sighup_during_the_start_is_obeyed_after_it(unstarted, monkeypatch):
     (daemon, actions), sighups = unstarted, []
     start = daemon.start

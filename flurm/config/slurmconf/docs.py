@@ -49,7 +49,7 @@ def _table(keys: Iterable[Key]) -> list[str]:
         for key in sorted(group, key=lambda each: each.name.lower()):
             what = _TITLES[key.state] + (f": {key.note}" if key.note else "")
             what = "refuses it" if key.kind is POWER_ACTION else what
-            what += "; a change takes a restart" if key.sets in RESTART_SETTINGS else ""
+            what += _restart(key.sets)
             rows.append(f"| {key.name} | {key.kind.name} | {_default(key)} | {_releases(key)} | {what} |")
     return [*rows, ""]
 
@@ -58,8 +58,13 @@ def _words() -> list[str]:
     rows = ["Any other word is taken, and not acted on.\n", "| key | word | value | FLURM |", "|---|---|---|---|"]
     for each in PARAMETERS:
         what = "refuses it" if each.kind is REFUSED else _TITLES[each.state] + (f": {each.note}" if each.note else "")
+        what += _restart(each.sets)
         rows.append(f"| {each.key} | {each.name} | {'' if each.kind is REFUSED else each.kind.name} | {what} |")
     return [*rows, ""]
+
+
+def _restart(setting: str) -> str:
+    return "; a change takes a restart" if setting in RESTART_SETTINGS else ""
 
 
 def _releases(key: Key) -> str:
