@@ -21,6 +21,7 @@ VERSIONS = ("5.1", "5.4")
 """In the order in which they are tried: Debian's Slurm has the first."""
 _POPEN = b"""
 local pipe, close_fd, spawn = ...
+local collectgarbage, io, next, abs = collectgarbage, io, next, math.abs  -- scripts take such names for their own
 local children, methods = setmetatable({}, {__mode = "k"}), getmetatable(io.stdout).__index
 function io.popen(command, mode)
     if next(children) then collectgarbage() end  -- many scripts never close theirs
@@ -43,14 +44,14 @@ local function waiting(close)
         close(...)
         local status = wait()
         if _VERSION == "Lua 5.1" then return true end
-        return status == 0 or nil, status < 0 and "signal" or "exit", math.abs(status)
+        return status == 0 or nil, status < 0 and "signal" or "exit", abs(status)
     end
 end
 methods.close, io.close = waiting(methods.close), waiting(io.close)
 """
 """lupa's Luas come without io.popen, which most scripts use."""
 _FORMAT = b"""
-local format = string.format
+local format, select, tostring, type, unpack = string.format, select, tostring, type, unpack
 function string.format(text, ...)
     local values, count = {...}, select("#", ...)
     for i = 1, count do

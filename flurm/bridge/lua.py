@@ -2,18 +2,20 @@
 
 SLURM_TABLE = """
 local constants, write, tell = ...
-local format = string.format
+local format, tonumber, tostring = string.format, tonumber, tostring
 slurm = {}
 for name, value in pairs(constants) do slurm[name] = value end
 for _, level in pairs({"error", "info", "verbose", "debug", "debug2", "debug3", "debug4"}) do
     slurm["log_" .. level] = function(...) write(level, format(...)) end
 end
-function slurm.log(level, ...) write("info", format(...)) end
-function slurm.error(...) write("error", format(...)) end
+function slurm.log(level, text) write((tonumber(level) or 0) > 0 and "debug" or "info", tostring(text)) end
+function slurm.error(text) write("error", tostring(text)) end
 function slurm.log_user(...) tell(format(...)) end
 function slurm.user_msg(text) tell(tostring(text)) end
 function slurm.time_str2mins(text)
+    text = tostring(text)
     if text == "-1" or text:lower() == "unlimited" or text:lower() == "infinite" then return -1 end
+    if text:find("[^%d:-]") then return -2 end
     local days, rest = text:match("^(%d+)%-(.+)$")
     local parts = {}
     for each in (rest or text):gmatch("%d+") do parts[#parts + 1] = tonumber(each) end

@@ -6,8 +6,10 @@ from actors.net.job_submit.lua_script import LuaScript
 from actors.net.job_submit.plugins import Case
 from flurm.bridge.jobs.hooked import in_one
 from flurm.bridge.jobs.hooks import JobView
+from flurm.bridge.jobs.lua_records import job_rec, part_list
 from flurm.core.commands import ArrayRequest
 from flurm.core.places.asks import valid_asks_of
+from protocol.constants import INFINITE, NICE_OFFSET, NO_VAL, NO_VAL16, NO_VAL64
 from protocol.messages import JobDescription, JobDescriptionList
 from tests.core.world import ALICE, BOB
 from tests.scheduling.site import Site, spec_of
@@ -35,7 +37,7 @@ def run(site, tmp_path):
             function slurm_job_modify(job, rec, parts) {body} return 0 end""")
         context = site.context(uid)
         case = Case(JobView(record, context), context, job and site.job(job))
-        assert (LuaScript(path).look(case, lambda: False), case.failure) == (0, None)
+        assert (LuaScript(path, context.config).look(case, lambda: False), case.failure) == (0, None)
         return " ".join(case.messages)
 
     return run
@@ -95,3 +97,53 @@ def test_the_table_slurm_knows_priorities_and_times_without_end(run):
 def test_what_is_said_to_each_part_of_a_job_has_its_number():
     assert in_one(JobDescriptionList([]), ["a\nb", None, "c"]) == "0: a\n0: b\n2: c"
     assert in_one(JobDescription(), ["a\nb"]) == "a\nb"
+
+
+@pytest.mark.parametrize(
+    ("line", "field", "value"),
+    [
+        ("job.time_limit = -1", "time_limit", INFINITE),
+        ("job.time_limit = 7.9", "time_limit", 7),
+        ('job.time_limit = "7.9"', "time_limit", 7),
+        ("job.time_limit = -5", "time_limit", NO_VAL),
+        ("job.time_limit = 2^40", "time_limit", NO_VAL),
+        ("job.time_limit = 1/0", "time_limit", NO_VAL),
+        ("job.cpus_per_task = 2 job.cpus_per_task = slurm.NO_VAL", "cpus_per_task", NO_VAL16),
+        ("job.cpus_per_task = 70000", "cpus_per_task", NO_VAL16),
+        ("job.min_mem_per_cpu = 5 job.min_mem_per_cpu = slurm.NO_VAL64", "pn_min_memory", NO_VAL64),
+        ("job.min_mem_per_node = -5", "pn_min_memory", NO_VAL64),
+        ("job.site_factor = -5 job.site_factor = job.site_factor - 1", "site_factor", NICE_OFFSET - 6),
+        ("job.site_factor = job.site_factor", "site_factor", NO_VAL),
+        ("job.comment = 1.5", "comment", "1.5"),
+        ("job.comment = 3", "comment", "3"),
+        ("job.comment = {}", "comment", None),
+        ('job.name = ""', "name", None),
+        ("job.environment.SHARE = 0.5", "environment", ["SHARE=0.5"]),
+    ],
+)
+def test_what_a_script_writes_is_something_that_clients_can_be_shown(run, line, field, value):
+    run(line, record := JobDescription())
+    assert getattr(record, field) == value
+
+
+def test_the_arguments_of_a_job_that_exists_count_from_one(run):
+    site = Site()
+    job = site.job(site.submit())
+    job = job.with_(script=job.script.with_(argv=("job.sh", "-v")))
+    assert job_rec(site.context(ALICE), job)["argv"] == {1: "job.sh", 2: "-v"}
+    assert run("say(rec.direct_set_prio, rec.resizing, rec.spank_job_env_size)", JobDescription(), job=1) == "0 0 0"
+
+
+def test_what_plugins_have_set_is_a_list_of_variables(run):
+    assert run("say(job.spank_job_env[0])", JobDescription(spank_job_env=["A=b"])) == "A=b"
+
+
+def test_partitions_that_are_closed_to_a_user_are_not_offered():
+    site = Site("PartitionName=admin Nodes=n1 RootOnly=YES", "PartitionName=users Nodes=n1 DisableRootJobs=YES")
+    offered = {uid: part_list(site.context(uid), uid).keys() & {"admin", "users"} for uid in (ALICE, 0)}
+    assert offered == {ALICE: {"users"}, 0: {"admin"}}
+
+
+def test_what_is_no_time_has_no_minutes(run):
+    body = 'for _, text in ipairs({30, "90:30", "x1", ""}) do say(slurm.time_str2mins(text)) end'
+    assert run(body, JobDescription()) == "30 91 -2 -2"

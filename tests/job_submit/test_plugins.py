@@ -229,3 +229,59 @@ def test_a_hook_that_waits_outside_python_is_left_behind_and_the_next_request_is
     assert "took too long" in site.look(name="a").message
     assert site.look(name="b").code == 0
     os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+
+
+@pytest.mark.parametrize(
+    "name",
+    ["debug", "error", "pcall", "unpack", "type", "select", "next", "table", "string", "setmetatable", "tostring"],
+)
+def test_a_script_may_give_its_own_things_the_names_of_luas(tmp_path, name):
+    site = Site(tmp_path, "lua", limit_s=0.05)
+    site.write(
+        "job_submit.lua",
+        f"""{name} = function() end
+        function slurm_job_submit(job)
+            slurm.log_user("%s %s", job.name, slurm.jobs[1])
+            for _ in pairs(slurm.jobs) do end
+            while job.name == "endless" do end
+            return 7
+        end{LUA_MODIFY}""",
+    )
+    assert (site.look(name="a").code, site.look(name="a").message) == (7, "a nil")
+    if name == "error":
+        assert "too long" in site.look(name="endless").message
+        assert not site.chain._left_behind
+
+
+def test_a_script_knows_the_cluster_while_it_is_loaded(tmp_path):
+    site = Site(tmp_path, "lua")
+    head = "local here = slurm.CLUSTER_NAME .. #slurm.reservations"
+    site.write("job_submit.lua", f"{head} function slurm_job_submit() slurm.log_user(here) return 0 end{LUA_MODIFY}")
+    assert site.look().message == "testc0"
+
+
+def test_a_script_that_ends_with_an_error_number_is_not_taken(tmp_path):
+    site = Site(tmp_path, "lua")
+    site.write("job_submit.lua", f"function slurm_job_submit() return 0 end{LUA_MODIFY} return slurm.ERROR")
+    with pytest.raises(ConfigError, match="returned -1"):
+        check(site.config)
+
+
+@pytest.mark.parametrize(
+    "body",
+    ['return "2002"', 'slurm.log(0, "100% s%") slurm.error("5%") return 2002', "slurm.time_str2mins(30) return 2002"],
+)
+def test_a_refusal_is_not_lost_on_the_way(tmp_path, body):
+    site = Site(tmp_path, "lua")
+    site.lua(body)
+    assert site.look().code == 2002
+
+
+def test_the_commands_that_a_script_runs_find_this_cluster(tmp_path):
+    (folder := tmp_path / "a site's").mkdir()
+    site = Site(folder, "lua")
+    site.lua("""
+        slurm.log_user("%s\\n%s", os.getenv("SLURM_CONF"), io.popen("printenv SLURM_CONF"):read())
+        return os.execute('test -n "$SLURM_CONF"')""")
+    verdict = site.look()
+    assert (verdict.code, verdict.message.split("\n")) == (0, [site.config.slurm_conf] * 2)

@@ -14,6 +14,7 @@ import ctypes
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from queue import SimpleQueue
 from typing import Any
@@ -59,7 +60,7 @@ def _plugin(name: str, config: Config) -> Plugin:
     try:
         match name:
             case "lua":
-                return Script(folder / "job_submit.lua", LuaScript)
+                return Script(folder / "job_submit.lua", partial(LuaScript, config=config))
             case "python":
                 return Script(folder / "job_submit.py", PythonHook)
             case "all_partitions":

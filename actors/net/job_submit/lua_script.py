@@ -7,7 +7,9 @@ read is given to 5.4. Needs lupa (the extra `lua`).
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import os
+import shlex
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -18,6 +20,7 @@ from actors.programs.lua_runtime import VERSIONS, runtime, source
 from flurm.bridge.jobs import lua_records
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
+from flurm.config import Config
 from flurm.extras import lacking
 
 __all__ = ["LuaScript"]
@@ -29,7 +32,10 @@ log = structlog.get_logger(__name__)
 
 _PRELUDE = b"""
 local job, job_ids, script, reservations, qos_priority, expired, steps = ...
-local plain_pairs = pairs
+-- Scripts take these names for things of their own.
+local error, getmetatable, pcall, setmetatable, tonumber = error, getmetatable, pcall, setmetatable, tonumber
+local globals, plain_pairs, sethook, tostring, type = _G, pairs, debug.sethook, tostring, type
+local slurm, unpack = slurm, unpack or table.unpack
 function pairs(t)
     local meta = getmetatable(t)
     if type(meta) == "table" and meta.__pairs then return meta.__pairs(t) end
@@ -47,6 +53,7 @@ slurm.jobs = setmetatable({}, {
         end
     end,
 })
+slurm.reservations = {}
 slurm.get_qos_priority = function(name) return qos_priority(name) end
 local function desc(get, set, get_variable, set_variable)
     local environment = setmetatable({}, {
@@ -60,23 +67,32 @@ local function desc(get, set, get_variable, set_variable)
 end
 local function look() if expired() then error("the script took too long", 0) end end
 return function(name, accessors, record, partitions, uid)
-    local job_desc = desc((unpack or table.unpack)(accessors))
+    local job_desc = desc(unpack(accessors))
     slurm.reservations = reservations()
-    debug.sethook(look, "", steps)
+    sethook(look, "", steps)
     local ok, result
-    if record then ok, result = pcall(_G[name], job_desc, job_rec(record), partitions, uid)
-    else ok, result = pcall(_G[name], job_desc, partitions, uid) end
-    debug.sethook()
-    return ok, result
+    if record then ok, result = pcall(globals[name], job_desc, job_rec(record), partitions, uid)
+    else ok, result = pcall(globals[name], job_desc, partitions, uid) end
+    sethook()
+    return ok, ok and type(result) == "string" and tonumber(result) or result
 end
 """
+_WITH_SLURM_CONF = b"""
+local slurm_conf, export = ...
+local execute, getenv, popen = os.execute, os.getenv, io.popen
+function os.execute(command) return execute(command and export .. command) end
+function os.getenv(name) return name == "SLURM_CONF" and slurm_conf or getenv(name) end
+function io.popen(command, mode) return popen(export .. command, mode) end
+"""
+"""As if the variable were the controller's, as it is slurmctld's: commands of Slurm find the cluster by it."""
 
 
 class LuaScript:
     """One script, read. Raises ValueError for what Slurm would not take, ImportError where lupa is not installed."""
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
+    def __init__(self, path: Path, config: Config) -> None:
+        self._path, self._slurm_conf = path, config.slurm_conf
+        self._constants = {**CONSTANTS, "CLUSTER_NAME": config.cluster_name}
         self._case: Case | None = None
         self._expired: Callable[[], bool] = lambda: False
         text = source(path)
@@ -97,16 +113,21 @@ class LuaScript:
             raise ImportError(lacking("JobSubmitPlugins=lua", "lua")) from error
         self._lua, self._error, self._table_type = lua, lupa.LuaError, lupa.lua_type
         load = lua.eval(b"loadstring or load")
-        load(SLURM_TABLE.encode(), b"=slurm")(self._table(dict[str, Any](CONSTANTS)), self._write, self._tell)
+        load(SLURM_TABLE.encode(), b"=slurm")(self._table(self._constants), self._write, self._tell)
         lent = self._job, self._job_ids, self._script, self._reservations, self._qos_priority, self._has_expired
         self._run = load(_PRELUDE, b"=slurm")(*lent, STEPS_BETWEEN_LOOKS)
+        if self._slurm_conf:
+            export = f"export SLURM_CONF={shlex.quote(self._slurm_conf)}; "
+            load(_WITH_SLURM_CONF, b"=slurm")(os.fsencode(self._slurm_conf), os.fsencode(export))
         loader = load(text, b"@" + str(self._path).encode())
         if isinstance(loader, tuple):
             raise ValueError(_text(loader[1]))
         try:
-            loader()
+            result = loader()
         except self._error as error:
             raise ValueError(str(error)) from error
+        if type(result) in (int, float) and result:
+            raise ValueError(f"{self._path}: returned {result:g} when it was loaded")
         for name in (b"slurm_job_submit", b"slurm_job_modify"):
             if lupa.lua_type(lua.globals()[name]) != "function":
                 raise ValueError(f"{self._path}: missing required function {name.decode()}")
@@ -114,7 +135,6 @@ class LuaScript:
     def look(self, case: Case, expired: Callable[[], bool]) -> int:
         """Call the one or the other function. Raises TimeoutError where the script has had its time."""
         self._case, self._expired = case, expired
-        self._lua.globals()[b"slurm"][b"CLUSTER_NAME"] = case.context.config.cluster_name.encode()
         partitions = self._table(lua_records.part_list(case.context, case.user_id))
         record = None if case.job is None else self._table(lua_records.job_rec(case.context, case.job))
         name = b"slurm_job_submit" if case.job is None else b"slurm_job_modify"
@@ -122,13 +142,11 @@ class LuaScript:
 
         def get(name: Any) -> Any:
             value = view.get(_text(name))
-            if name == b"spank_job_env":
-                value = dict(each.partition("=")[::2] for each in value if each)
             return None if value in ([], {}) else self._to_lua(value)
 
         def put(name: Any, value: Any) -> None:
             try:
-                view.set(_text(name), _from_lua(value))
+                view.set(_text(name), None if value == b"" else _from_lua(value))
             except (KeyError, TypeError, ValueError) as error:
                 log.error("job_submit/lua: unrecognized field or value", field=_text(name), reason=str(error))
 
@@ -136,7 +154,7 @@ class LuaScript:
             return self._to_lua(view.get("environment").get(_text(name)))
 
         def put_variable(name: Any, value: Any) -> None:
-            view.set_environment(_text(name), None if value is None else str(_from_lua(value)))
+            view.set_environment(_text(name), _from_lua(value))
 
         accessors = self._lua.table(get, put, variable, put_variable)
         ok, result = self._run(name, accessors, record, partitions, float(case.context.uid))
@@ -184,7 +202,7 @@ class LuaScript:
     def _qos_priority(self, name: Any) -> int | None:
         return lua_records.qos_priority(self._case.context, _text(name)) if self._case else None
 
-    def _table(self, fields: dict[str, Any]) -> Any:
+    def _table(self, fields: Mapping[Any, Any]) -> Any:
         return self._lua.table_from({self._to_lua(name): self._to_lua(value) for name, value in fields.items()})
 
     def _to_lua(self, value: Any) -> Any:
@@ -199,9 +217,10 @@ class LuaScript:
 
 
 def _from_lua(value: Any) -> Any:
-    if isinstance(value, bytes):
-        return _text(value)
-    return int(value) if isinstance(value, float) else value
+    """Raises TypeError for what no field can hold, such as a table."""
+    if not isinstance(value, bytes | int | float | None):
+        raise TypeError("neither a text nor a number")
+    return _text(value) if isinstance(value, bytes) else value
 
 
 def _text(value: Any) -> str:

@@ -7,6 +7,8 @@ What hooks are, when they run and what bounds them: actors.net.job_submit.
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -23,15 +25,24 @@ from flurm.core.policy.terms import terms_of
 from flurm.core.records.jobs import Job
 from flurm.core.records.scheduling import Payer
 from protocol import constants
-from protocol.constants import ALLOC_SID_ADMIN_HOLD, ALLOC_SID_USER_HOLD, MEM_PER_CPU, NO_VAL, NO_VAL64, PartitionFlag
+from protocol.constants import (
+    ALLOC_SID_ADMIN_HOLD,
+    ALLOC_SID_USER_HOLD,
+    INFINITE,
+    MEM_PER_CPU,
+    NICE_OFFSET,
+    NO_VAL,
+    NO_VAL64,
+    PartitionFlag,
+)
 from protocol.errno import Errno
 from protocol.messages import JobDescription
+from protocol.schema import Field, If, Scalar, epoch
 
 __all__ = ["CONSTANTS", "JobView", "Refused", "Verdict", "job_fields", "memory_fields", "partitions_for"]
 
 SUCCESS = 0
 ERROR = -1
-_TOP = 1 << 64
 
 CONSTANTS: dict[str, int] = {
     name: int(getattr(constants, name))
@@ -107,6 +118,8 @@ class JobView:
                 return users.user_name(self.get("user_id"))
             case "min_mem_per_cpu" | "min_mem_per_node":
                 return memory_fields("min", record.pn_min_memory)[name]
+            case "site_factor" if record.site_factor != NO_VAL:
+                return record.site_factor - NICE_OFFSET
             case "alloc_node":
                 return host_of_client(self._context) or record.alloc_node
             case "het_job_offset" | "pack_job_offset":
@@ -139,31 +152,29 @@ class JobView:
 
     def set(self, name: str, value: Any) -> None:
         """Change a field. Raises KeyError for a name that there is not, or is not to be changed; ValueError, TypeError
-        for a value of another kind."""
+        for a value of another kind, or one that the field has no room for."""
         record, field = self._record, _ALIASES.get(name, name)
         match name:
-            case "min_mem_per_cpu":
-                record.pn_min_memory = NO_VAL64 if value is None else int(value) | MEM_PER_CPU
+            case "min_mem_per_cpu" | "min_mem_per_node":
+                number = _number("pn_min_memory", value)
+                record.pn_min_memory = number | MEM_PER_CPU if name == "min_mem_per_cpu" else number
                 return
-            case "min_mem_per_node":
-                record.pn_min_memory = NO_VAL64 if value is None else int(value)
-                return
+            case "site_factor" if value not in (None, NO_VAL):
+                value = float(value) + NICE_OFFSET
             case "environment":
-                record.environment = [f"{key}={text}" for key, text in dict(value).items()]
+                record.environment = [f"{key}={_text(text)}" for key, text in dict(value).items()]
                 return
         if name in _READ_ONLY or field not in JobDescription.__struct_fields__:
             raise KeyError(name)
-        usual = getattr(_DEFAULTS, field)
-        if isinstance(usual, int):
-            number: int = usual if value is None else int(value)
-            setattr(record, field, min(number, NO_VAL64) if number >= _TOP - 4096 else number)
-        elif usual is None:
-            text = None if value is None or (field, value) == ("partition", "") else str(value)
+        if field in _BITS:
+            setattr(record, field, _number(field, value))
+        elif getattr(_DEFAULTS, field) is None:
+            text = None if value is None or (field, value) == ("partition", "") else _text(value)
             setattr(record, field, _with_kinds(text) if text and field in TEXTS else text)
         else:
             raise KeyError(name)
 
-    def set_environment(self, name: str, value: str | None) -> None:
+    def set_environment(self, name: str, value: str | float | None) -> None:
         """Set one variable of the job's environment, or take it away."""
         self.set("environment", {k: v for k, v in self.get("environment").items() if k != name} | (
             {} if value is None else {name: value}
@@ -182,10 +193,11 @@ class JobView:
 
 
 def partitions_for(context: Context, user_id: int) -> dict[str, dict[str, Any]]:
-    """The partitions that the user's groups let him use, by name, each with its fields."""
+    """The partitions that are open to a user, by name, each with its fields."""
     found = {}
     for partition in context.cluster.partitions.values():
-        if may_use_by_group(partition, context.cluster, user_id):
+        is_closed = partition.disable_root_jobs if user_id == 0 else partition.root_only and context.uid != 0
+        if not is_closed and may_use_by_group(partition, context.cluster, user_id):
             fields = _plain(partition_info(context.cluster, partition))
             fields["flag_default"] = int(bool(fields["flags"] & PartitionFlag.DEFAULT))
             found[partition.name] = fields
@@ -201,6 +213,38 @@ def memory_fields(stem: str, value: int) -> dict[str, int | None]:
     """Memory as it travels, by the names `stem_mem_per_cpu` and `stem_mem_per_node`, of which one at most counts."""
     per = None if value == NO_VAL64 else "cpu" if value & MEM_PER_CPU else "node"
     return {f"{stem}_mem_per_{each}": value & ~MEM_PER_CPU if each == per else None for each in ("cpu", "node")}
+
+
+def _number(field: str, value: Any) -> int:
+    """As the field holds it: a job with any other could be shown to no client. -1 is INFINITE, as in C, and NO_VAL and
+    INFINITE of a wider field are its own. Raises ValueError, TypeError."""
+    if value is None:
+        return int(getattr(_DEFAULTS, field))
+    number, top = value if isinstance(value, int) else float(value), 1 << _BITS[field]
+    if number == -1 or top <= number == INFINITE:
+        return top - 1
+    if number == float(NO_VAL64) or top <= number == NO_VAL:  # the nearest that Lua has
+        return top - 2
+    if not 0 <= number < top:
+        raise ValueError(f"{field} cannot be {value}")
+    return int(number)
+
+
+def _text(value: Any) -> str:
+    """Numbers as Lua writes them."""
+    return f"{value:.14g}" if isinstance(value, float) else str(value)
+
+
+def _bits_in(entries: Iterable[object]) -> Iterator[tuple[str, int]]:
+    for each in entries:
+        if isinstance(each, If):
+            yield from _bits_in((*each.then, *each.otherwise))
+        elif isinstance(each, Field) and isinstance(each.type, Scalar):
+            yield each.name, each.type.width * 8 - (each.type is epoch)
+
+
+_BITS = dict(sorted(_bits_in(JobDescription.WIRE), key=itemgetter(1)))
+"""Of each number of a description, where it is widest."""
 
 
 def _with_kinds(text: str) -> str:

@@ -39,12 +39,16 @@ def job_rec(context: Context, job: Job) -> Fields:
     waiting = job.array.waiting.bit_count() if job.array is not None and job.array.task_id is None else None
     own = {
         "argc": len(job.script.argv),
-        "argv": list(job.script.argv),
+        "argv": dict(enumerate(job.script.argv, 1)),
         "array_task_cnt": waiting,
+        "direct_set_prio": int(job.has_fixed_priority),
         "max_cpus": shown["max_cpus"] or NO_VAL,
         "min_cpus": requested_cpus(job),
         "min_nodes": job.spec.min_nodes,
+        "resizing": 0,
         "site_factor": shown["site_factor"] - NICE_OFFSET,
+        "spank_job_env": list(job.spec.spank_environment) or None,
+        "spank_job_env_size": len(job.spec.spank_environment),
         "total_cpus": shown["num_cpus"] * held,
         "total_nodes": shown["num_nodes"] * held,
     }
