@@ -57,6 +57,8 @@ class SubmitJob(Command, frozen=True):
     """The further parts of a heterogeneous job."""
     job_id: int = 0
     """Of a copy: the one that its origin has given it."""
+    grants_priority: bool = False
+    """The priority that is requested counts though the job is no operator's: the site's plugins want it."""
 
     @property
     def task_count(self) -> int:

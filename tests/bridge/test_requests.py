@@ -7,7 +7,7 @@ import pytest
 
 from flurm.bridge import requests
 from flurm.bridge.calls import Call
-from flurm.bridge.jobs.control import job_to_change
+from flurm.bridge.jobs.control import jobs_to_change
 from flurm.bridge.orders import Reconfigure, SetLogLevel, Shutdown
 from flurm.bridge.replies import Form, errno_of_unavailable, number
 from flurm.core import commands as c
@@ -116,7 +116,7 @@ def test_the_throttle_of_an_array_travels_as_an_array_without_tasks():
 def test_hooks_are_shown_the_job_that_is_changed_whatever_it_is_called(name):
     state, job_id = with_job(cluster(), array_inx="0-3")
     record = wire.JobDescription(job_id_str=name.format(job_id), comment="x")
-    assert job_to_change(record, context(state=state)).id == job_id
+    assert [job.id for job in jobs_to_change(record, context(state=state))] == [job_id]
     after = apply(state, command("REQUEST_UPDATE_JOB", record, state=state)).cluster
     assert any(job.script.comment == "x" for job in after.jobs.values())
 

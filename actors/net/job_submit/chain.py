@@ -27,11 +27,13 @@ from actors.net.job_submit.python_hook import PythonHook
 from actors.net.job_submit.script import Script
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.hooks import ERROR, JobView, Verdict
+from flurm.bridge.jobs.privileges import before_plugins
 from flurm.bridge.readable import make_readable
 from flurm.config import Config, ConfigError
 from flurm.core.records.jobs import Job
 from flurm.os_errors import in_words
 from flurm.threads import APPLICATION, helper, name_of
+from protocol.errno import Errno
 from protocol.messages import JobDescription
 from protocol.versions import Version
 
@@ -89,6 +91,8 @@ class Chain:
     def look(self, record: JobDescription, job: Job | None, context: Context, part: int | None = None) -> Verdict:
         """Have all plugins look at a submission, which may be a `part` of a heterogeneous job, or at a change of `job`;
         they may change the record."""
+        if refusal := before_plugins(record, context, is_change=job is not None):
+            return Verdict(Errno[refusal.code.value], refusal.text)
         try:
             worker = self._current(context.config)
         except ConfigError as error:

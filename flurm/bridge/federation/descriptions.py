@@ -18,7 +18,7 @@ __all__ = ["as_asked", "changes_of", "description_of"]
 _MEMORY = ("memory_per_node_mib", "memory_per_cpu_mib")
 _ALWAYS = {"min_cpus", "min_nodes", "requeue", "mail_type"}
 """Said even where they are what a job here has by default: that may be another one there."""
-_EACH_ITS_OWN = {"site_factor", "immediate"}
+_EACH_ITS_OWN = {"site_factor", "admin_comment", "immediate"}
 _GRES = re.compile(r"\bgres[:/]")
 
 

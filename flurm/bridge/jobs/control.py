@@ -9,6 +9,7 @@ from dataclasses import replace
 from flurm.bridge import releases, step_ids, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
+from flurm.bridge.jobs import privileges
 from flurm.bridge.jobs.admission import keep_open_partitions
 from flurm.bridge.jobs.asked import LINE, NAME, asked, dependencies_of
 from flurm.bridge.jobs.owner import owner_of, vouched_for
@@ -44,7 +45,7 @@ from protocol.constants import (
 )
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["cancel_step", "job_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
+__all__ = ["cancel_step", "jobs_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
 
 _THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,9})")
 _HOLD_KINDS = {ALLOC_SID_ADMIN_HOLD: "admin", ALLOC_SID_USER_HOLD: "user"}
@@ -99,7 +100,7 @@ def _to_change(record: wire.JobDescription, context: Context) -> Target | None:
 
 def _changes(record: wire.JobDescription, target: Target, context: Context) -> dict[str, object] | Rejected:
     """What becomes another in the specs of the jobs that are meant."""
-    changes = asked(record, context)
+    changes = privileges.of_change(record, context) or asked(record, context)
     if isinstance(changes, Rejected):
         return changes
     changes.pop("oom_kill_step", None)  # scontrol has no key for it, and sends 0
@@ -136,7 +137,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     return changes
 
 
-_OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadline_s", "exclusive", "site_factor"})
+_OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadline_s", "exclusive"})
 """What a user may ask for when he submits a job, or not at all, but not change later."""
 
 
@@ -154,10 +155,11 @@ def _check_times(changes: dict[str, object], jobs: list[Job], context: Context) 
     return None
 
 
-def job_to_change(record: wire.JobDescription, context: Context) -> Job | None:
-    """The job that an update is for, None where there is none, or none that whoever asks may change."""
-    job = _first(_to_change(record, context), context)
-    return job if job is not None and may_touch(context.cluster, job, context.uid) else None
+def jobs_to_change(record: wire.JobDescription, context: Context) -> list[Job]:
+    """The records that an update is for and that whoever asks may change; one that is over only where all are."""
+    target, cluster = _to_change(record, context), context.cluster
+    jobs = [job for job in records_named(cluster, target) if may_touch(cluster, job, context.uid)] if target else []
+    return [job for job in jobs if not job.state.is_finished] or jobs[:1]
 
 
 def kill(record: wire.KillStep, context: Context) -> Mapped:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import crontabs, will_run
-from flurm.bridge.jobs.control import job_to_change
+from flurm.bridge.jobs.control import jobs_to_change
 from flurm.bridge.jobs.owner import owner_of
 from flurm.bridge.jobs.submission import MOST_PARTS
 from flurm.core.effects import Rejected
@@ -21,13 +21,14 @@ def has_parts(record: object) -> bool:
 
 
 def in_one(record: object, said: list[str | None]) -> str:
-    """What plugins have said to each description of a request; the lines for a part begin with its number."""
-    lines = ((part, line) for part, text in enumerate(said) if text for line in text.split("\n"))
+    """What plugins have said to each look at a request, the same only once; lines for a part begin with its number."""
+    once = said if has_parts(record) else dict.fromkeys(said)
+    lines = ((part, line) for part, text in enumerate(once) if text for line in text.split("\n"))
     return "\n".join(f"{part}: {line}" if has_parts(record) else line for part, line in lines)
 
 
 def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[JobDescription, Job | None]]:
-    """Each with the job that it is to change; none in a name that is not the user's own, which is refused anyway.
+    """Each with every job that it is to change; none in a name that is not the user's own, which is refused anyway.
 
     New jobs lose their site factor here: a plugin may give them one, their users may not.
     """
@@ -42,7 +43,7 @@ def to_look_at(msg_type: int, record: object, context: Context) -> list[tuple[Jo
         return []
     own = [each for each in records if not isinstance(owner_of(each, context), Rejected)]
     if msg_type == MessageType.REQUEST_UPDATE_JOB:
-        return [(each, job) for each in own if (job := job_to_change(each, context)) is not None]
+        return [(each, job) for each in own for job in jobs_to_change(each, context)]
     return [
         (each, None) for each in own if msg_type != MessageType.REQUEST_JOB_WILL_RUN or not will_run.job_named(each)
     ]

@@ -13,6 +13,7 @@ from flurm.bridge import releases, unbuilt, users
 from flurm.bridge.buffers import directives
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
+from flurm.bridge.jobs import privileges
 from flurm.bridge.jobs.admission import host_of_client, keep_open_partitions
 from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
@@ -21,7 +22,6 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import parse_array
-from flurm.core.outcome import is_operator
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, NO_VAL64, JobFlag
@@ -74,6 +74,7 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
         dependencies=dependencies or (),
         hold=record.priority == 0,
         blobs=new,
+        grants_priority=privileges.grants_priority(record, context),
         strict=releases.refuses_what_never_fits(context.version),
     )
 
@@ -109,8 +110,14 @@ def without_script(record: JobDescription, context: Context) -> SubmitJob | Reje
         return request
     if isinstance(dependencies, Rejected):
         return dependencies
-    strict = releases.refuses_what_never_fits(context.version)
-    return SubmitJob(*request, None, dependencies or (), record.priority == 0, strict=strict, now_s=context.now_s)
+    return SubmitJob(
+        *request,
+        now_s=context.now_s,
+        dependencies=dependencies or (),
+        hold=record.priority == 0,
+        grants_priority=privileges.grants_priority(record, context),
+        strict=releases.refuses_what_never_fits(context.version),
+    )
 
 
 def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Script] | Rejected:
@@ -118,14 +125,9 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     owner = owner_of(record, context)
     if isinstance(owner, Rejected):
         return owner
-    if record.reboot == 1 and not is_operator(context.cluster, context.uid):
-        return Rejected(Refusal.ACCESS_DENIED, "rebooting of nodes is only allowed for admins")
-    fields = asked(record, context)
+    fields = privileges.of_submission(record, context) or asked(record, context)
     if isinstance(fields, Rejected):
         return fields
-    nice = fields.get("nice")
-    if isinstance(nice, int) and nice < 0 and not is_operator(context.cluster, context.uid):
-        return Rejected(Refusal.INVALID_NICE)
     if record.partition == "":
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
     refusal = keep_open_partitions(fields, context, owner.uid)

@@ -37,8 +37,8 @@ def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
         return Outcome(cluster, refusal)
     cluster, job_id = (cluster, command.job_id) if command.job_id else give_id(cluster)
-    cluster, priority = first_priority(cluster, spec, held=command.hold)
-    by_user = command.hold or not is_operator(cluster, spec.user_id)
+    cluster, priority = first_priority(cluster, spec, held=command.hold, is_granted=command.grants_priority)
+    by_user = command.hold or not (command.grants_priority or is_operator(cluster, spec.user_id))
     job = Job(
         id=job_id,
         spec=spec,
@@ -73,11 +73,11 @@ def open_queue(cluster: Cluster, command: OpenQueue) -> Outcome:
     return Outcome(cluster.with_(closed=None))
 
 
-def first_priority(cluster: Cluster, spec: JobSpec, *, held: bool) -> tuple[Cluster, int]:
+def first_priority(cluster: Cluster, spec: JobSpec, *, held: bool, is_granted: bool = False) -> tuple[Cluster, int]:
     """Priority of a new or released job as priority/basic gives it: one less than the last."""
     if held or spec.requested_priority == 0:
         return cluster, 0
-    if spec.requested_priority is not None and is_operator(cluster, spec.user_id):
+    if spec.requested_priority is not None and (is_granted or is_operator(cluster, spec.user_id)):
         return cluster, spec.requested_priority
     return next_in_line(cluster, spec.nice)
 
