@@ -15,7 +15,7 @@ from flurm.bridge.shown import nodes as show_nodes
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.apply import apply
-from flurm.core.around.programs import MAIL, TRIGGER
+from flurm.core.around.programs import MAIL, RESERVATION, TRIGGER
 from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -168,3 +168,23 @@ def test_mail_goes_to_its_owner_in_the_sites_domain_unless_somebody_is_named():
     assert mail_address("bob", ALICE, there) == "bob"
     assert mail_address(None, 987654, there) == "987654@example.org"
     assert mail_address(None, 987654, context(ALICE)) == "987654"
+
+
+def test_the_controllers_programs_are_told_of_reservation_wckey_and_parts():
+    spec = JobSpec(user_id=ALICE, reservation="course", wckey="key")
+    first, second = (Job(id=n, spec=spec, node_names=(f"n{n}",), parts=(1, 2)) for n in (1, 2))
+    state = Cluster(jobs=Cluster().jobs.update({1: first, 2: second}))
+    one, two = (
+        order(ProgramRun(id=1, kind="prolog", programs=("/p",), job=job), state)["env"] for job in (first, second)
+    )
+    assert (one["SLURM_JOB_RESERVATION"], one["SLURM_WCKEY"]) == ("course", "key")
+    assert (one["SLURM_HET_JOB_NODELIST"], one["SLURM_HET_JOB_OFFSET"]) == ("n[1-2]", "0")
+    assert (two["SLURM_HET_JOB_ID"], two["SLURM_PACK_JOB_OFFSET"], two.get("SLURM_HET_JOB_NODELIST")) == (
+        "1",
+        "1",
+        None,
+    )
+
+
+def test_the_program_of_a_reservation_finds_this_cluster():
+    assert order(ProgramRun(id=1, kind=RESERVATION, programs=("/p",)))["env"] == {"SLURM_CONF": "/etc/slurm/slurm.conf"}

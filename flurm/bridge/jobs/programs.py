@@ -16,11 +16,11 @@ from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.nodes.power_saving import resume_file, sharing_word
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
-from flurm.core.around.programs import MAIL, POWER, RESUME, TRIGGER
+from flurm.core.around.programs import MAIL, POWER, RESERVATION, RESUME, TRIGGER
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
-from protocol.hostlist import expand, fold
+from protocol.hostlist import expand, fold, fold_sorted
 from protocol.spank import control_variables
 
 __all__ = ["order_of"]
@@ -32,7 +32,7 @@ def order_of(run: ProgramRun, place: int, cluster: Cluster, config: Config) -> d
     """The order to the keeper (actors.programs.keeper) for the `place`-th program of a run."""
     environment, names = _of_job(run.job, cluster) if run.job is not None else ({}, {})
     environment |= dict(run.variables)
-    if run.kind in (TRIGGER, *POWER) and config.slurm_conf:
+    if run.kind in (TRIGGER, RESERVATION, *POWER) and config.slurm_conf:
         environment["SLURM_CONF"] = config.slurm_conf
     if run.kind in POWER:
         run = run.with_(arguments=(fold(expand(run.arguments[0])),))  # in the brackets that Slurm would write
@@ -86,6 +86,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job),
         "SLURM_JOB_PARTITION": job.partition,
         "SLURM_JOB_QOS": spec.qos,
+        "SLURM_JOB_RESERVATION": spec.reservation,
         "SLURM_JOB_RESTART_COUNT": job.restarts,
         "SLURM_JOB_START_TIME": job.start_s if job.end_s else None,
         "SLURM_JOB_STDERR": _in_work_dir(job, script.std_err),
@@ -94,7 +95,9 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_UID": spec.user_id,
         "SLURM_JOB_USER": spec.user_name,
         "SLURM_JOB_WORK_DIR": script.work_dir,
+        "SLURM_WCKEY": spec.wckey,
         **_of_allocation(job),
+        **_of_parts(job, cluster),
         **_of_array(job),
     }
     names = {"SLURM_JOB_GROUP": ("group", spec.group_id)}
@@ -109,6 +112,16 @@ def _of_allocation(job: Job) -> dict[str, object]:
     groups, repetitions = cpu_groups(job)
     cpus = [f"{cpus}(x{times})" if times > 1 else str(cpus) for cpus, times in zip(groups, repetitions, strict=True)]
     return {"SLURM_JOB_CPUS_PER_NODE": ",".join(cpus), "SLURM_JOB_NUM_NODES": len(job.node_names)}
+
+
+def _of_parts(job: Job, cluster: Cluster) -> dict[str, object]:
+    """Of a heterogeneous job, also by the names of old; its first part is told of the nodes of all."""
+    if job.id not in job.parts:
+        return {}
+    parts = () if job.is_follower else filter(None, map(cluster.jobs.get, job.parts))
+    nodes = fold_sorted({name for part in parts for name in part.node_names})
+    found = {"ID": job.parts[0], "OFFSET": job.parts.index(job.id), "NODELIST": nodes or None}
+    return {f"SLURM_{kind}_JOB_{name}": value for kind in ("HET", "PACK") for name, value in found.items()}
 
 
 def _of_array(job: Job) -> dict[str, object]:
