@@ -259,3 +259,10 @@ def test_an_earlier_run_is_no_time_in_the_queue():
     w.now_s += 5
     w.schedule()
     assert sent(w)[-1] == f"Slurm Job_id={job_id} Name=hello Began, Queued time 00:00:05"
+
+
+def test_tasks_that_never_began_are_told_of_by_their_arrays_number():
+    w = world()
+    array_id = submit(w, mail_type=ALL | int(M.ARRAY_TASKS), array="7,8")
+    w.kill(array_id)
+    assert sent(w) == [f"Slurm Job_id={array_id} Name=hello Ended, Run time 00:00:00, CANCELLED, ExitCode 0"]

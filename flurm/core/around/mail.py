@@ -203,7 +203,7 @@ def _send(
     if recipient.startswith("-"):
         return cluster  # an option: a user would have SlurmUser's mail program do what he likes
     word = _WORDS[kind]
-    subject = f"{_title(job, kind)} {word}{text}"
+    subject = f"{_title(cluster, job, kind)} {word}{text}"
     told = (
         ("SLURM_JOB_MAIL_TYPE", word),
         ("SLURM_JOB_STATE", (job.state if state is None else state).name),
@@ -215,9 +215,9 @@ def _send(
     )  # fmt: skip
 
 
-def _title(job: Job, kind: MailType) -> str:
+def _title(cluster: Cluster, job: Job, kind: MailType) -> str:
     array = job.array
-    if array is None:
+    if array is None or (array.task_id is None and not _is_summary(job) and cluster.machine_version >= 2):
         return f"Slurm Job_id={job.id} Name={job.script.name}"
     if _is_summary(job) and kind in (MailType.BEGIN, MailType.END, MailType.FAIL):
         return f"Slurm Array Summary Job_id={array.job_id}_* ({job.id}) Name={job.script.name}"
