@@ -26,8 +26,8 @@ def orders_of(printed: str, environment: Mapping[str, str]) -> Orders:
     changed, lines = dict(environment), []
     for line in printed.split("\n"):
         word, _, rest = line.partition(" ")
-        if word == "print":
-            lines.append(rest)
+        if word == "print" and line != word:
+            lines.append(rest.lstrip())
         elif word == "unset":
             changed.pop(rest.strip(), None)
         elif word == "export":

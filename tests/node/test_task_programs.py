@@ -95,3 +95,7 @@ def test_what_cannot_be_killed_is_left_to_the_sites_program(tmp_path, monkeypatc
     monkeypatch.setattr(manager, "_has_children", lambda: True)
     manager._clean_up()
     assert (manager.unkillable, (tmp_path / "pipe").read_text()) == (True, "7 batch\n")
+
+
+def test_what_is_printed_begins_at_its_first_word():
+    assert orders_of("print   a  b\nprint\n", {}).lines == ["a  b"]
