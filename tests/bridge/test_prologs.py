@@ -3,7 +3,7 @@
 import pytest
 
 from actors.net.agent_tasks import Kind, tasks_of
-from flurm.bridge.nodes import reports
+from flurm.bridge.nodes import launch, orders, reports
 from flurm.bridge.nodes.programs import awaits_prologs
 from flurm.bridge.shown.jobs import reason_number
 from flurm.bridge.shown.steps import ready_bits
@@ -75,3 +75,10 @@ def test_a_job_that_has_ended_waits_for_no_prolog():
     world, job_id = started()
     world.end(job_id)
     assert seen(world.job(job_id)) == (0, True)
+
+
+def test_prolog_and_epilog_of_a_part_are_told_whose_part_it_is():
+    world, job_id = started()
+    job, about = world.job(job_id).with_(parts=(9, job_id)), {"version": Version.V24_11, "now_s": 1}
+    assert launch.prolog_launch(job, world.cluster, signer=None, **about).het_job_id == 9
+    assert orders.termination(job_id, job, world.node("n1"), **about)[1].het_job_id == 9

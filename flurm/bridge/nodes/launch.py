@@ -126,6 +126,7 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
     record = wire.PrologLaunch(
         job_gres_prep=granted,
         job_id=job.id,
+        het_job_id=job.parts[0] if job.parts else 0,
         uid=spec.user_id,
         gid=spec.group_id,
         nodes=nodes,

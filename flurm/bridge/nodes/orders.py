@@ -56,6 +56,7 @@ def termination(
         return MessageType.REQUEST_ABORT_JOB, record
     record.job_uid = job.spec.user_id
     record.job_gid = job.spec.group_id
+    record.het_job_id = job.parts[0] if job.parts else 0
     record.job_state = _wire_state(job)
     record.start_time = job.start_s
     record.work_dir = as_given(job.script.work_dir)
