@@ -40,7 +40,7 @@ def check_words(given: Mapping[str, object], file: Source, warnings: list[str]) 
 
 def _checked(key: Key, value: object, file: Source, at: KeyPath, warnings: list[str]) -> str:
     """Return a value as text that is good for a key, with a warning where something else holds instead."""
-    text, odd = _text(value), list[str]()
+    text, odd = key.in_full(_text(value)), list[str]()
     try:
         settings_of(key, text, odd)
     except ValueError as wrong:

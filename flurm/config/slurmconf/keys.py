@@ -61,7 +61,8 @@ class Key(msgspec.Struct, frozen=True):
     sets: the setting that it sets, an attribute of Config, NodeConfig or PartitionConfig; state: what FLURM makes of
     it, and note: why, or how; told: whether clients are told; same: values, in lower case, under which nothing differs;
     restart: whether a change takes a restart of the controller, where flurm.toml has no key that says so; since and
-    until: the first and the last release that knows it, "" where all do; repeated: every line of it counts.
+    until: the first and the last release that knows it, "" where all do; repeated: every line of it counts;
+    short: the kind of its plugins, "auth/", where they may be named without it; "switch/none" where only that one may.
     """
 
     name: str
@@ -77,6 +78,15 @@ class Key(msgspec.Struct, frozen=True):
     since: str = ""
     until: str = ""
     repeated: bool = False
+    short: str = ""
+
+    def in_full(self, text: str) -> str:
+        """A value with its plugins named in full, which is all that the rest of FLURM and Slurm 22.05 know."""
+        if not self.short:
+            return text
+        folder, _, only = self.short.partition("/")
+        names = text.split(",")
+        return ",".join(f"{folder}/{n}" if n and "/" not in n and only in ("", n.lower()) else n for n in names)
 
     def default_in(self, release: str) -> str | None:
         """The text that stands for the key in a release where no file has it; None where there is none."""

@@ -38,7 +38,7 @@ DIFFERING = (
     ),
     *block(
         State.ACTS, "see burst-buffers.md",
-        Key("BurstBufferType", TEXT, "bb_type", sets="burst_buffer_type"),
+        Key("BurstBufferType", TEXT, "bb_type", sets="burst_buffer_type", short="burst_buffer/"),
     ),
     *block(
         State.ACTS, "FLURM's own commands know fed_display: see clusters.md",
@@ -53,7 +53,8 @@ DIFFERING = (
         Key("AllowSpecResourcesUsage", YES_NO, sets="allow_spec_resources_usage"),
         Key("DefCpuPerGPU", U32, sets="def_cpu_per_gpu"),
         Key("DefMemPerGPU", U32, sets="def_mem_per_gpu"),
-        Key("JobContainerType", TEXT, "namespace_plugin", was("job_container/none"), sets="job_container_type"),
+        Key("JobContainerType", TEXT, "namespace_plugin", was("job_container/none"), sets="job_container_type",
+            short="job_container/"),
         Key("GresTypes", TEXT, "gres_plugins", sets="gres_types", told=ALWAYS),
     ),
     *block(
@@ -65,7 +66,7 @@ DIFFERING = (
         Key("AccountingStorageHost", TEXT, "accounting_storage_host", "localhost", sets="accounting_storage_host"),
         Key("AccountingStoragePort", U16, "accounting_storage_port", 0, sets="accounting_storage_port", restart=True),
         Key("AccountingStorageType", ACCOUNTING_PLUGIN, "accounting_storage_type", was("accounting_storage/none"),
-            sets="accounting_storage_type", restart=True),
+            sets="accounting_storage_type", restart=True, short="accounting_storage/none"),
         Key("AccountingStoreFlags", WORDS, sets="accounting_store_flags"),
         Key("TrackWCKey", YES_NO, sets="track_wckey"),
     ),
@@ -90,7 +91,7 @@ DIFFERING = (
         State.DIFFERS, "a site's factor comes from its own policy, see hooks.md",
         Key("PriorityParameters", TEXT, "priority_params"),
         Key("PrioritySiteFactorParameters", TEXT),
-        Key("PrioritySiteFactorPlugin", TEXT, same=("site_factor/none",)),
+        Key("PrioritySiteFactorPlugin", TEXT, same=("site_factor/none",), short="site_factor/none"),
     ),
     *block(
         State.DIFFERS, "no program is run at that moment yet",
@@ -117,25 +118,26 @@ DIFFERING = (
     ),
     *block(
         State.DIFFERS, "namespace/tmpfs acts, see resources.md; under any other, flurmd gives jobs no namespaces",
-        Key("NamespaceType", TEXT, sets="namespace_type", since="25.05", same=("namespace/none", "namespace/tmpfs")),
+        Key("NamespaceType", TEXT, sets="namespace_type", since="25.05", same=("namespace/none", "namespace/tmpfs"),
+            short="namespace/"),
     ),
     *block(
         State.DIFFERS, "flurmd measures CPU, memory, I/O and RAPL's energy, and writes no profiles",
         Key("AcctGatherEnergyType", TEXT, "acct_gather_energy_type", was("acct_gather_energy/none"),
-            same=("acct_gather_energy/none", "acct_gather_energy/rapl")),
+            same=("acct_gather_energy/none", "acct_gather_energy/rapl"), short="acct_gather_energy/none"),
         Key("AcctGatherFilesystemType", TEXT, "acct_gather_filesystem_type", was("acct_gather_filesystem/none"),
-            same=("acct_gather_filesystem/none",)),
+            same=("acct_gather_filesystem/none",), short="acct_gather_filesystem/none"),
         Key("AcctGatherInfinibandType", TEXT, same=("acct_gather_infiniband/none",)),
         Key("AcctGatherInterconnectType", TEXT, "acct_gather_interconnect_type", was("acct_gather_interconnect/none"),
-            same=("acct_gather_interconnect/none",)),
+            same=("acct_gather_interconnect/none",), short="acct_gather_interconnect/none"),
         Key("AcctGatherProfileType", TEXT, "acct_gather_profile_type", was("acct_gather_profile/none"),
-            same=("acct_gather_profile/none",)),
+            same=("acct_gather_profile/none",), short="acct_gather_profile/none"),
     ),
     *block(
         State.DIFFERS, "Slurm's commands go by it, FLURM's own do not",
         Key("BcastParameters", TEXT, "bcast_parameters"),
         Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
-        Key("CliFilterPlugins", TEXT, "cli_filter_plugins", same=("cli_filter/none",)),
+        Key("CliFilterPlugins", TEXT, "cli_filter_plugins", same=("cli_filter/none",), short="cli_filter/none"),
     ),
     *block(
         State.DIFFERS, "no ports are reserved for steps",
@@ -144,7 +146,7 @@ DIFFERING = (
     *block(
         State.DIFFERS, "jobs are given nothing of the interconnect: no VNIs, no IMEX channels",
         Key("SwitchParameters", TEXT, "switch_param"),
-        Key("SwitchType", TEXT, "switch_type", was("switch/none"), same=("switch/none",)),
+        Key("SwitchType", TEXT, "switch_type", was("switch/none"), same=("switch/none",), short="switch/none"),
     ),
     *block(
         State.DIFFERS, "on flurmd each task has an Xauthority of its own, outside the home",
@@ -196,7 +198,7 @@ TAKEN = (
     ),
     *block(
         State.ACCEPTED, "tls/none alone: messages of Slurm's protocol are signed, not encrypted, see security.md",
-        Key("TLSType", TLS, "tls_type", "tls/none", since="23.11"),
+        Key("TLSType", TLS, "tls_type", "tls/none", since="23.11", short="tls/none"),
     ),
     *block(
         State.ACCEPTED, "it belongs to TLSType=tls/s2n, which FLURM does not have",
@@ -231,7 +233,7 @@ TAKEN = (
     *block(
         State.DIFFERS, "filetxt, script and elasticsearch act; kafka needs a REST proxy; mysql and lua write nothing",
         Key("JobCompType", TEXT, "job_comp_type", was("jobcomp/none"), sets="job_comp_type",
-            same=("jobcomp/none", "jobcomp/filetxt", "jobcomp/script", "jobcomp/elasticsearch")),
+            same=("jobcomp/none", "jobcomp/filetxt", "jobcomp/script", "jobcomp/elasticsearch"), short="jobcomp/none"),
     ),
     *block(
         State.ACCEPTED, "of kinds of JobCompType that FLURM does not have",

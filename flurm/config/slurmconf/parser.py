@@ -128,7 +128,7 @@ class _Reader:
             where = f"{setting.file}:{setting.line}"
             self.found.warnings.append(f"{where}: {key.name} is there twice, this one counts")
         self._seen[key.name] = setting
-        self.found.settings.append(setting)
+        self.found.settings.append(msgspec.structs.replace(setting, value=key.in_full(setting.value)))
 
     def _record(self, kind: RecordKind, name: Setting, pairs: list[tuple[str, str]]) -> None:
         values: dict[str, Setting] = {}
@@ -149,7 +149,7 @@ class _Reader:
 
     def _is_good(self, setting: Setting, key: Key) -> bool:
         try:
-            key.kind.parse(setting.value)
+            key.kind.parse(key.in_full(setting.value))
         except ValueError as wrong:
             self.found.faults.append(setting.wrong(str(wrong)))
             return False
