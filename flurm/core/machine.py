@@ -53,7 +53,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
   (`flurm.core.nodes.registration`);
-- a node that is undrained is no longer failing (the same);
+- a node that is undrained is no longer failing, and one that is in service is given no reason (the same);
 - several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);

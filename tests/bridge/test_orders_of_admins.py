@@ -19,7 +19,7 @@ from flurm.node.from_wire import job_facts
 from flurm.node.programs import prolog_environment
 from protocol import messages as wire
 from protocol.codec import decode_body, encode_body
-from protocol.constants import INFINITE, NodeStateFlag, SuspendOp
+from protocol.constants import INFINITE, NO_VAL, NodeStateFlag, SuspendOp
 from protocol.constants import MessageType as M
 from protocol.constants import NodeState as Wired
 from protocol.versions import NEWEST, Version
@@ -215,3 +215,27 @@ def test_a_prolog_is_told_whether_the_job_shares_its_nodes(exclusive, word):
     )
     told = prolog_environment(job_facts(sent.slurm_cred.credential), "n1", "here", "")
     assert (told["SLURM_JOB_OVERSUBSCRIBE"], told["SLURM_JOB_NTASKS"]) == (word, "2")
+
+
+@pytest.mark.parametrize("state", [NO_VAL, Wired.IDLE, NodeStateFlag.RESUME, NodeStateFlag.UNDRAIN])
+def test_a_node_in_service_keeps_no_reason(state):
+    site = Site()
+    if state in (NodeStateFlag.RESUME, NodeStateFlag.UNDRAIN):
+        drain(site)
+    assert update(site, node_state=state, reason="all is well") == Done()
+    assert site.cluster.nodes["n1"].reason is None
+
+
+@pytest.mark.parametrize("state", [NodeStateFlag.DRAIN, NodeStateFlag.FAIL, Wired.DOWN])
+def test_a_node_out_of_service_gets_another_reason_without_a_state(state):
+    site = Site()
+    update(site, node_state=state, reason="fan")
+    update(site, reason="disk")
+    assert site.cluster.nodes["n1"].reason == "disk"
+
+
+def test_in_a_log_of_the_first_release_any_node_keeps_a_reason():
+    site = Site()
+    site.cluster = site.cluster.with_(machine_version=1)
+    update(site, reason="all is well")
+    assert site.cluster.nodes["n1"].reason == "all is well"

@@ -284,11 +284,20 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
                 continue
             cluster, more = changed
             effects.extend(more)
+    if command.reason and cluster.machine_version >= 2:
+        for node in filter(_is_in_service, [cluster.nodes[name] for name in names]):
+            cluster = put_node(cluster, node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE))
     if command.changes:
         cluster = with_members(cluster, command.now_s)
     if command.state is not None:
         cluster = note(cluster, TriggerKind.RECONFIG)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), reply, (*effects, ScheduleSoon()))
+
+
+def _is_in_service(node: Node) -> bool:
+    """Whether there is nothing that a reason could explain."""
+    is_away = node.state in (NodeState.DOWN, NodeState.FUTURE) or node.sleep or node.reboot is not None
+    return not (is_away or node.flags & _RESUMABLE)
 
 
 def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]] | None:
