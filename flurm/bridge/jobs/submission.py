@@ -18,6 +18,7 @@ from flurm.bridge.jobs.admission import host_of_client, keep_open_partitions
 from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
 from flurm.bridge.jobs.owner import owner_of
+from flurm.bridge.jobs.sampling import is_too_seldom
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
@@ -160,6 +161,8 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         response_port=record.alloc_resp_port,
         protocol_version=context.version,
     ).with_(**asked_for)
+    if spec.acctg_freq and is_too_seldom(spec, context):
+        return Rejected(Refusal.INVALID_ACCT_FREQ)
     return spec, Script(argv=tuple(item for item in record.argv if item is not None)).with_(**own)
 
 

@@ -71,6 +71,10 @@ DIFFERING = (
         Key("TrackWCKey", YES_NO, sets="track_wckey"),
     ),
     *block(
+        State.ACTS, "the bound of --acctg-freq, see accounting.md; flurmd looks at its own pace",
+        Key("JobAcctGatherFrequency", TEXT, "job_acct_gather_freq", 30, sets="job_acct_gather_frequency"),
+    ),
+    *block(
         State.DIFFERS, "one accounting daemon is told, with the cluster's own key",
         Key("AccountingStorageExternalHost", TEXT, "accounting_storage_ext_host"),
         Key("AccountingStoragePass", TEXT, told=NEVER),
@@ -163,7 +167,6 @@ TAKEN = (
         Key("ExtSensorsFreq", U16, "ext_sensors_freq", 0),
         Key("ExtSensorsType", TEXT, "ext_sensors_type", was("ext_sensors/none")),
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
-        Key("JobAcctGatherFrequency", TEXT, "job_acct_gather_freq", 30),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
