@@ -9,16 +9,21 @@
 A controller that was killed counts as running: nobody's jobs go elsewhere while it is started again. Every controller
 leaves a slurm.conf for clients in its state directory (`CLIENT_CONF`), which says how the cluster is reached, with
 whatever file that was started.
+
+The user's own state directory lies in his home, which may hang. Where there is another cluster, and no controller of
+his own runs, it is passed over then.
 """
 
 import os
 import re
+import sys
 from pathlib import Path
 
 from flurm.config.drop_in import STANDARD_FILE, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.records import Config
+from flurm.threads import helper
 
 __all__ = [
     "CLIENT_CONF",
@@ -38,6 +43,7 @@ USERS_SOCKET = "rest.sock"
 """Beside it: what `http_port` serves, to every user of the machine in his own name."""
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
+HOME_PATIENCE_S = 3.0
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 _OWN = ("raft", "munge.key")
 """One of these is in the state directory of whoever has run a controller, or joined a cluster."""
@@ -83,7 +89,9 @@ def _slurm_conf(state_dir: str) -> Path | None:
     """The slurm.conf of that cluster; None where the defaults are to hold. Raises ConfigError."""
     named = os.environ.get("SLURM_CONF")
     own, machines = f"{state_dir}/{CLIENT_CONF}", f"{MACHINE_STATE}/{CLIENT_CONF}"
-    if is_started(state_dir):
+    others = [named] if named else [STANDARD_FILE, SENT_FILE, machines]
+    is_lost = state_dir != MACHINE_STATE and _hangs(state_dir, others)
+    if not is_lost and is_started(state_dir):
         found = [own]
     elif named:
         if not os.access(named, os.R_OK):
@@ -93,11 +101,32 @@ def _slurm_conf(state_dir: str) -> Path | None:
         found = [named]
     elif is_started(MACHINE_STATE):
         found = [machines]
-    elif any(os.access(f"{state_dir}/{name}", os.F_OK) for name in _OWN):
+    elif not is_lost and any(os.access(f"{state_dir}/{name}", os.F_OK) for name in _OWN):
         found = [own]
     else:
-        found = [STANDARD_FILE, SENT_FILE, machines]
+        found = others
     return next((Path(each).absolute() for each in found if os.access(each, os.R_OK)), None)
+
+
+def _hangs(state_dir: str, others: list[str]) -> bool:
+    """Whether to go on without the user's own state directory, to one of these files; he is told so."""
+    if not any(os.access(each, os.R_OK) for each in others):
+        return False
+    look = helper("looks into the home", lambda: is_started(state_dir))
+    look.start()
+    look.join(HOME_PATIENCE_S)
+    if not look.is_alive() or _is_bound(f"{state_dir}/{CONTROL_SOCKET}"):
+        return False
+    print(f"flurm: {state_dir} does not answer: going on without a cluster of your own", file=sys.stderr)
+    return True
+
+
+def _is_bound(path: str) -> bool:
+    """Whether a process of this machine has that socket, as Linux tells without a look at its file system."""
+    try:
+        return b" " + os.fsencode(path) + b"\n" in Path("/proc/net/unix").read_bytes()
+    except OSError:
+        return False
 
 
 def is_slurm_conf(path: str | Path) -> bool:

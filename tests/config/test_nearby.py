@@ -1,11 +1,15 @@
-"""Which controller `flurm status`, `flurm backup` and their kin mean where no file is named."""
+"""Which controller `flurm status`, `flurm squeue` and their kin mean where no file is named."""
 
+import os
+import socket
 import sys
+import threading
 from pathlib import Path
 
 import pytest
 
-from flurm.config.nearby import CONTROL_SOCKET, load_controllers
+from flurm.config import nearby
+from flurm.config.nearby import CONTROL_SOCKET, load_controllers, load_nearest
 
 HAS = {"nothing": (), "stopped": ("raft",), "runs": ("raft", CONTROL_SOCKET)}
 
@@ -32,3 +36,45 @@ def test_a_controller_that_slurmctld_has_started_is_found_by_its_slurm_conf(tmp_
         for name in HAS[how]:
             (tmp_path / whose / "flurm" / name).mkdir(parents=True)
     assert Path(load_controllers().state_dir) == tmp_path / meant / "flurm"
+
+
+@pytest.fixture
+def hanging_home(tmp_path_factory, monkeypatch):
+    """The state directory of a user's own cluster beside a site's; its home answers after half a second."""
+    folder, loading = tmp_path_factory.mktemp("h"), sys.modules["flurm.config.load"]
+    own, answers, access = folder / "flurm", threading.Event(), os.access
+    own.mkdir()
+    (own / "slurm.conf").write_text("ClusterName=own\nSlurmctldHost=localhost\n")
+    (folder / "slurm.conf").write_text(f"ClusterName=site\nSlurmctldHost=localhost\nStateSaveLocation={folder}/site\n")
+    monkeypatch.delenv("FLURM_CONF", raising=False)
+    monkeypatch.delenv("SLURM_CONF", raising=False)
+    monkeypatch.setenv("XDG_STATE_HOME", str(folder))
+    monkeypatch.setattr(loading, "STANDARD_FILES", ())
+    monkeypatch.setattr(loading, "MACHINE_STATE", str(own))
+    monkeypatch.setattr(nearby, "MACHINE_STATE", str(folder / "none"))
+    monkeypatch.setattr(nearby, "STANDARD_FILE", str(folder / "slurm.conf"))
+    monkeypatch.setattr(nearby, "HOME_PATIENCE_S", 0.01)
+
+    def slow_access(path, mode, **more):
+        if str(path).startswith(f"{own}/"):
+            answers.wait(0.5)
+            answers.set()
+        return access(path, mode, **more)
+
+    monkeypatch.setattr(os, "access", slow_access)
+    yield own, answers
+    answers.set()
+
+
+def test_a_home_that_hangs_keeps_nobody_from_the_sites_cluster(hanging_home, capsys):
+    own, answers = hanging_home
+    assert load_nearest().cluster_name == "site"
+    assert not answers.is_set()
+    assert f"{own} does not answer" in capsys.readouterr().err
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="Linux lists its sockets in a file")
+def test_a_slow_home_is_waited_for_while_the_users_own_controller_runs(hanging_home):
+    with socket.socket(socket.AF_UNIX) as control:
+        control.bind(str(hanging_home[0] / CONTROL_SOCKET))
+        assert load_nearest().cluster_name == "own"
