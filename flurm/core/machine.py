@@ -60,6 +60,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
+- of a job's partitions only the first one's default time counts (the same);
 - no memory for each CPU is all memory of the nodes (the same);
 - a job has the defaults of the partition that runs it, and an update changes what followed from its request
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);

@@ -126,5 +126,5 @@ def duration_s(wanted: Wanted, partition: Partition) -> int:
     """How long the job may run at most; a year where that has no end."""
     limit = wanted.time_limit_min
     if limit is None:
-        limit = partition.max_time_min if partition.default_time_min is None else partition.default_time_min
+        limit = partition.usual_time_min(wanted.takes_max_time)
     return YEAR_S if limit >= UNLIMITED else limit * 60

@@ -173,6 +173,7 @@ ELSEWHERE = {
     "partitions": "a list; of a job that runs, one is shown",
     "protocol_version": "of the request",
     "requested_priority": "a priority of 0 holds",
+    "takes_max_time": "follows from what is not asked",
     "response_host": "where an allocation is answered",
     "response_port": "where an allocation is answered",
     "size": "of the script",

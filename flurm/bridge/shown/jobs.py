@@ -189,7 +189,7 @@ def time_limit_min(job: Job, partition: Partition | None) -> int:
             return limit
     if partition is None:
         return UNLIMITED
-    return partition.max_time_min if partition.default_time_min is None else partition.default_time_min
+    return partition.usual_time_min(job.spec.takes_max_time)
 
 
 def reason_number(job: Job, version: int) -> int:

@@ -41,11 +41,22 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
         return spec
     first = cluster.partitions[partitions[0]]
     spec = _with_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
-    if len(partitions) > 1 or cluster.machine_version < 2:
+    if cluster.machine_version < 2:
         return spec
+    if len(partitions) > 1:
+        return with_time_of_first(spec, first)
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
         spec = spec.with_(min_nodes=first.min_nodes)
     return _within_limits(cluster, spec, first)
+
+
+def with_time_of_first(spec: JobSpec, first: Partition) -> JobSpec:
+    """Of several partitions only the first one's DefaultTime counts, wherever the job runs."""
+    if spec.time_limit_min is not None:
+        return spec
+    is_open = len(spec.partitions) > 1
+    default = first.default_time_min if is_open else None
+    return spec.with_(time_limit_min=default, takes_max_time=is_open and default is None)
 
 
 def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
@@ -102,8 +113,5 @@ def _least_minutes(cluster: Cluster, spec: JobSpec) -> int:
 
 def time_limit_of(job: Job, partition: Partition) -> int:
     """Minutes the job may run in the partition."""
-    if job.spec.time_limit_min is not None:
-        return job.spec.time_limit_min
-    if partition.default_time_min is not None:
-        return partition.default_time_min
-    return partition.max_time_min if partition.max_time_min is not None else UNLIMITED
+    spec = job.spec
+    return partition.usual_time_min(spec.takes_max_time) if spec.time_limit_min is None else spec.time_limit_min

@@ -49,6 +49,7 @@ class Wanted(NamedTuple):
     mem_per_tres: str | None
     ntasks_per_tres: int | None
     memory_is_default: bool
+    takes_max_time: bool
 
     @property
     def spreads(self) -> bool | None:

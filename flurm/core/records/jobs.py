@@ -169,6 +169,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """1: all of a step is killed with a process that is killed for its memory."""
     waivers: tuple[str, ...] = ()
     """What an operator has set, and no limit holds for (`flurm.core.policy.waivers`)."""
+    takes_max_time: bool = False
+    """Without a time limit it has the MaxTime of the partition that runs it, also where that has a DefaultTime."""
 
     @property
     def cpus(self) -> int:

@@ -250,6 +250,10 @@ class Partition(Record, frozen=True):
         if type(self.node_mask) is not Mask:
             keep_mask(self, "node_mask")
 
+    def usual_time_min(self, takes_max_time: bool) -> int:
+        """The time limit of a job that has none."""
+        return self.max_time_min if takes_max_time or self.default_time_min is None else self.default_time_min
+
     @property
     def takes_jobs(self) -> bool:
         """Whether jobs may be submitted to it."""
