@@ -49,8 +49,8 @@ class Ledger(World, Keeper):
     def commit(self, based_on, rows, told):
         return self.do(c.ChangeRegistry(based_on, rows, reports.encode(told), now_s=self.now_s)) == Done()
 
-    def client(self, uid=0):
-        """What asks in his name; `commit` is asked for with no words."""
+    def client(self, uid=0, whole=False):
+        """What asks in his name; `commit` is asked for with no words. Of a list he gets the items, unless `whole`."""
         desk = Desk(self, uid, NEWEST)
 
         def ask(number=Dbd.DBD_FINI, record=None):
@@ -62,7 +62,7 @@ class Ledger(World, Keeper):
             )
             if isinstance(body, w.PersistReply) and body.rc:
                 raise TurnedDown(body.rc, body.comment)
-            return getattr(body, "items", body)
+            return body if whole else getattr(body, "items", body)
 
         return ask
 

@@ -1,4 +1,5 @@
-"""sacctmgr: accounts, users, coordinators, QOS, clusters and federations are listed, added, modified and deleted."""
+"""sacctmgr: accounts, users, coordinators, QOS, clusters and federations are listed, added, modified and deleted; a
+cluster's tree of accounts goes to a file and back."""
 
 from __future__ import annotations
 
@@ -14,6 +15,8 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
 from flurm.client.sacctmgr import books, configuration, listing
+from flurm.client.sacctmgr.dump import dump
+from flurm.client.sacctmgr.load import load
 from flurm.client.sacctmgr.sentence import THINGS, Sentence
 from flurm.core.records.registry import ROOT
 from protocol import messages as wire
@@ -31,7 +34,7 @@ _ENTITIES = {name: name for name in (*THINGS, *books.BOOKS, "configuration")} | 
 _IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
-    "delete": "delete", "remove": "delete", "ping": "ping",
+    "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load",
 }  # fmt: skip
 
 
@@ -44,7 +47,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         kind = table.named("".join(words[1:2]), _ENTITIES, "entity") if verb == "list" else ""
     except ValueError as error:
         raise CommandError(f"sacctmgr: error: {error}") from error
-    if "readonly" in options and verb not in ("list", "ping"):
+    if "readonly" in options and verb not in ("list", "ping", "dump"):
         raise CommandError("Can't run this command in readonly mode.")
     if options.keys() & {"json", "yaml"} and (verb != "list" or kind not in _IN_DOCUMENTS):
         raise CommandError(f"sacctmgr: error: --json and --yaml are for list {', '.join(_IN_DOCUMENTS)}")
@@ -57,13 +60,14 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             return 0
         if verb == "list":
             return _list(kind, words[2:], options, asked, controller())
-        said = Sentence(verb, words[1:], asked)
-        if said.kind == "association" or said.thing.names not in said.which:
-            raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
-        if not (done := {"add": _add, "modify": _modify, "delete": _delete}[verb](said)):
-            raise ValueError(f"nothing to {verb}")
+        if verb == "dump":
+            dump(words[1:], asked, controller().config.slurm_user)
+            return 0
+        done = load(words[1:], asked) if verb == "load" else _change(verb, words[1:], asked)
         if "quiet" not in options:
-            print(done.rstrip())
+            print(done.rstrip() or " Nothing to change")
+        if not done:
+            return 0
         if "immediate" in options or _is_confirmed():
             asked.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
         else:
@@ -87,6 +91,15 @@ def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Ac
     from flurm.client.documents import Printer
 
     return Printer("sacctmgr", options, controller).listed(question, records)
+
+
+def _change(verb: str, words: list[str], asked: Accounts) -> str:
+    said = Sentence(verb, words, asked)
+    if said.kind == "association" or said.thing.names not in said.which:
+        raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
+    if not (done := {"add": _add, "modify": _modify, "delete": _delete}[verb](said)):
+        raise ValueError(f"nothing to {verb}")
+    return done
 
 
 def _is_confirmed() -> bool:

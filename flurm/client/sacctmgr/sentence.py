@@ -98,17 +98,14 @@ class Sentence:
             known = {"names": thing.names} | {each: each for each in self._filters}
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
             known = {word: it for word, it in known.items() if word not in (each.word.lower(), f"{each.word.lower()}s")}
-            known |= dict.fromkeys((each.word, each.title or each.word), each)
+            known |= dict.fromkeys(each.words, each)
         found = named(key.rstrip("+-"), known, "option")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value) and not parts(text) and (sign or found.field in _NEVER_EMPTY):
             raise ValueError(f"{key}= names nothing")
         if isinstance(found, v.Value):
-            record, value = self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked)
-            if "tres" in found.field and (before := getattr(record, found.field)):  # GrpCPUs=4 GrpNodes=2
-                value = f"{before},{value}"
-            setattr(record, found.field, value)
+            found.put(self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked))
         elif found in ("users", "partitions") and self.kind == "association" and text in ("", '""', "''"):
             self.which.setdefault(found, []).append("")
         elif not parts(text):

@@ -24,6 +24,7 @@ __all__ = [
     "OF_ASSOCIATIONS",
     "OF_CLUSTERS",
     "OF_FEDERATIONS",
+    "OF_ONE_TRES",
     "OF_QOS",
     "OF_USERS",
     "SIGNED",
@@ -52,7 +53,7 @@ class Kind(NamedTuple):
 
 
 def _count(text: str, asked: Accounts) -> int:
-    if not re.fullmatch("-1|[0-9]{1,9}", text):
+    if not re.fullmatch("-1|[0-9]{1,10}", text) or int(text) >= NO_VAL:
         raise ValueError(f"'{text}' is no count, and not -1 for none")
     return int(text) & INFINITE
 
@@ -63,7 +64,9 @@ def _tres(text: str, asked: Accounts) -> str:
 
 
 def _amount(kind: int, text: str, asked: Accounts) -> str:
-    """Memory is kept in MiB; of all else `2k` is 2048."""
+    """Memory is kept in MiB; of all else `2k` is 2048. Slurm shows 1536 MiB as `1.50G`."""
+    if found := re.fullmatch(r"([0-9]{1,9})\.50?([kmgtp])", text.lower()):
+        text = f"{1024 * int(found[1]) + 512}{' kmgt'['kmgtp'.index(found[2])].strip()}"
     if text == "-1" or asked.tres[kind] in IN_MIB:
         return f"{kind}={text if text == '-1' else memory_mib(text)}"
     if not (found := re.fullmatch("([0-9]{1,18})([kmgt]?)", text.lower())):
@@ -87,8 +90,10 @@ def _signed(text: str, asked: Accounts) -> list[str]:
 
 
 def _qos(text: str, asked: Accounts) -> list[str]:
+    """The sign of the first counts for all that have none."""
     sign = text[0] if text.startswith(("+", "-")) else ""
-    return [f"{sign}{asked.id_of('qos', each)}" for each in parts(text[len(sign) :])] or [""]
+    signed = ((each[0], each[1:]) if sign and each[0] in "+-" else (sign, each) for each in parts(text[len(sign) :]))
+    return [f"{its}{asked.id_of('qos', name)}" for its, name in signed] or [""]
 
 
 def _qos_names(ids: list[str] | None, asked: Accounts) -> str:
@@ -124,7 +129,8 @@ def _preempted(bits: Any, asked: Accounts) -> str:
 TEXT = Kind(lambda text, _: text.lower(), lambda value, _: value)
 COUNT = Kind(_count, lambda value, _: value if value < NO_VAL else None)
 SHARES = Kind(
-    lambda t, asked: AS_PARENT if t == "parent" else _count(t, asked), lambda n, _: "parent" if n == AS_PARENT else n
+    lambda t, asked: AS_PARENT if t.lower() == "parent" else _count(t, asked),
+    lambda n, _: "parent" if n == AS_PARENT else n,
 )
 MINUTES = Kind(
     lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
@@ -159,6 +165,16 @@ class Value(NamedTuple):
     title: str = ""
     told_in: str = ""
 
+    @property
+    def words(self) -> tuple[str, ...]:
+        """Those by which it is set."""
+        return self.word, self.title or self.word, self.word.replace("PerUser", "PU").replace("PerAccount", "PA")
+
+    def put(self, record: Any, value: object) -> None:
+        """Set it; amounts add up, as in GrpCPUs=4 GrpNodes=2."""
+        before = getattr(record, self.field) if "tres" in self.field else None
+        setattr(record, self.field, f"{before},{value}" if before else value)
+
 
 _GROUP = (
     Value("GrpJobs", "grp_jobs", COUNT, 7),
@@ -173,7 +189,7 @@ _LENGTH = (
     Value("MaxWallDurationPerJob", "max_wall_pj", MINUTES, 11, "MaxWall"),
     Value("MaxTRESMinsPerJob", "max_tres_mins_pj", TRES, 13, "MaxTRESMins"),
 )
-_OF_ONE_TRES = (
+OF_ONE_TRES = (
     Value("GrpCPUs", "grp_tres", one_of(CPU), 8),
     Value("GrpCPUMins", "grp_tres_mins", one_of(CPU), 11),
     Value("GrpCPURunMins", "grp_tres_run_mins", one_of(CPU), 13),
@@ -199,7 +215,7 @@ OF_ASSOCIATIONS = (
     Value("GrpJobsAccrue", "grp_jobs_accrue", COUNT, 13),
     Value("MaxJobsAccrue", "max_jobs_accrue", COUNT, 13),
     Value("MinPrioThreshold", "min_prio_thresh", COUNT, 12, "MinPrioThres"),
-    *_OF_ONE_TRES,
+    *OF_ONE_TRES,
 )
 OF_ACCOUNTS = _DESCRIPTION, Value("Organization", "organization", TEXT, 20, "Org")
 OF_USERS = (
@@ -241,7 +257,7 @@ OF_QOS = (
     Value("UsageThreshold", "usage_thres", FACTOR, 10, "UsageThres"),
     Value("LimitFactor", "limit_factor", FACTOR, 11),
     _DESCRIPTION,
-    *_OF_ONE_TRES,
+    *OF_ONE_TRES,
     Value("MaxCPUsPerUser", "max_tres_pu", one_of(CPU), 9, "MaxCPUsPU"),
     Value("MaxNodesPerUser", "max_tres_pu", one_of(NODE), 10, "MaxNodesPU"),
     Value("MinCPUsPerJob", "min_tres_pj", one_of(CPU), 8, "MinCPUs"),

@@ -1,0 +1,73 @@
+"""`sacctmgr dump CLUSTER [file=PATH]`: a cluster's tree of accounts as a file that every release of Slurm loads."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Iterator
+from pathlib import Path
+
+from flurm.client import texts
+from flurm.client.accounting.asking import Accounts
+from flurm.client.accounting.table import named
+from flurm.client.sacctmgr.flat_file import text_of_line
+from flurm.client.sacctmgr.kept import Kept
+from flurm.core.outcome import AdminLevel
+from flurm.core.records.registry import ROOT
+from protocol import messages as wire
+
+__all__ = ["dump"]
+
+_HEAD = (
+    "# Accounts and users of one cluster, for `sacctmgr load FILE`. The QOS that are named here have to be there.",
+    "# A line is TITLE - NAME:Key=Value:Key=Value; `Parent` says below which account the lines after it lie.",
+)
+
+
+def dump(words: list[str], asked: Accounts, slurm_user: str) -> None:
+    """Write the file. Raises ValueError."""
+    given: dict[str, str] = {}
+    for word in words:
+        key, _, text = word.partition("=") if "=" in word else ("cluster", "", word)
+        if (
+            (key := named(key, {"cluster": "cluster", "file": "file"}, "option")) in given
+            or not text
+            or (key == "cluster" and "," in text)
+        ):
+            raise ValueError(f"'{word}': expected one cluster, and perhaps file=PATH")
+        given[key] = text
+    if not (cluster := given.get("cluster", "").lower()):
+        raise ValueError("name the cluster to dump")
+    kept, me = Kept(cluster, asked), texts.user_name(os.getuid())
+    level = kept.users.get(me.lower(), wire.DbUser()).admin_level
+    if me not in (ROOT, slurm_user) and level < AdminLevel.OPERATOR:
+        raise ValueError("a dump is for operators and administrators: others may not see all of a cluster")
+    if kept.cluster is None:
+        raise ValueError(f"there is no cluster '{cluster}'")
+    path, text = given.get("file", f"./{cluster}.cfg"), "\n".join([*_HEAD, *_lines(cluster, kept, asked), ""])
+    try:
+        Path(path).write_bytes(os.fsencode(text))
+    except OSError as error:
+        raise ValueError(f"cannot write {path}: {error.strerror}") from error
+    if "file" not in given:
+        print(f" Written to {path}", file=sys.stderr)
+
+
+def _lines(cluster: str, kept: Kept, asked: Accounts) -> Iterator[str]:
+    """Below each account its users and accounts, by name; then what lies below those."""
+    below: dict[str | None, list[wire.DbAssocMembers]] = defaultdict(list)
+    for _, place in sorted(kept.places.items(), key=lambda each: (not each[1].user, each[0])):
+        below[place.acct if place.user else place.parent_acct].append(place)
+    yield text_of_line("Cluster", cluster, kept.cluster, kept.places.get((ROOT, "", "")), asked)
+    ahead = [ROOT]
+    while ahead:
+        if places := below.pop(parent := ahead.pop(), None):
+            yield text_of_line("Parent", parent, None, None, asked)
+        for place in places or ():
+            if place.user:
+                yield text_of_line("User", place.user, kept.users.get(place.user.lower(), wire.DbUser()), place, asked)
+            else:
+                account = kept.accounts.get(place.acct, wire.DbAccount())
+                yield text_of_line("Account", place.acct or "", account, place, asked)
+        ahead += [place.acct or "" for place in reversed(places or ()) if not place.user]
