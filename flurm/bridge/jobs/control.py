@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Iterator
 from dataclasses import replace
 
 from flurm.bridge import releases, step_ids, users
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
-from flurm.bridge.jobs import privileges
+from flurm.bridge.jobs import new_values, privileges
 from flurm.bridge.jobs.admission import keep_open_partitions
 from flurm.bridge.jobs.asked import LINE, NAME, asked, dependencies_of
 from flurm.bridge.jobs.owner import owner_of, vouched_for
@@ -47,7 +46,6 @@ from protocol.hostlist import HostlistError, expand
 
 __all__ = ["cancel_step", "jobs_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
 
-_THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,9})")
 _HOLD_KINDS = {ALLOC_SID_ADMIN_HOLD: "admin", ALLOC_SID_USER_HOLD: "user"}
 
 
@@ -67,7 +65,6 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         return changes if isinstance(changes, Rejected) else Rejected(Refusal.DEPENDENCY)
     if dependencies and (refusal := _check_dependencies(dependencies, target, context)):
         return refusal
-    limit = _THROTTLE.fullmatch(record.array_inx or "")
     return for_jobs(
         UpdateJob(
             now_s=context.now_s,
@@ -77,7 +74,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
             dependencies=dependencies,
             priority=None if record.priority == NO_VAL else record.priority,
             hold_kind=_HOLD_KINDS.get(record.alloc_sid),
-            array_limit=int(limit[1]) if limit else None,
+            array_limit=new_values.throttle(record),
             resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         )
     )
@@ -107,8 +104,10 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     if changes.get("mail_user"):
         changes["mail_user"] = mail_address(changes["mail_user"], context.uid, context)
     jobs = records_named(context.cluster, target)
+    if jobs and (slip := new_values.refusal(record, target, jobs, context)):
+        return slip
     if record.end_time:
-        limit_min = _limit_until(jobs, record.end_time)
+        limit_min = new_values.limit_until(jobs, record.end_time)
         if limit_min is None:
             return Rejected(Refusal.JOB_NOT_RUNNING)
         changes["time_limit_min"] = limit_min
@@ -395,10 +394,3 @@ def _target(text: str | None, job_id: int, context: Context) -> Target | None:
 def _targets(texts: list[str], context: Context) -> list[Target]:
     """Those of the texts that name a job."""
     return [target for text in texts if (target := _target(text, 0, context)) is not None]
-
-
-def _limit_until(jobs: list[Job], end_s: int) -> int | None:
-    """Minutes from a job's start to the end that is wanted, None where it does not run."""
-    if not jobs or jobs[0].state is not JobState.RUNNING:
-        return None
-    return min(max(1, (end_s - jobs[0].start_s + 59) // 60), UNLIMITED - 2)

@@ -1,0 +1,60 @@
+"""Values of `scontrol update job` that mean something only beside the job: its end, an array's throttle; and those
+that would be taken and change nothing, or end it."""
+
+from __future__ import annotations
+
+import re
+
+from flurm.bridge.context import Context
+from flurm.core.effects import Rejected
+from flurm.core.jobs.arrays import each_record_of, tasks_of
+from flurm.core.jobs.control import may_touch
+from flurm.core.jobs.targets import Target
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.jobs import Job
+from flurm.core.records.record import UNLIMITED
+from protocol.messages import JobDescription
+
+__all__ = ["limit_until", "refusal", "throttle"]
+
+_THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
+_MOST_TASKS = 0x7FFFFFFF
+
+
+def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Context) -> Rejected | None:
+    """Of an update of these records. Who may not change them learns nothing here: he is refused for that."""
+    if not may_touch(context.cluster, jobs[0], context.uid):
+        return None
+    if 0 < record.end_time < context.now_s and jobs[0].state is JobState.RUNNING:
+        return Rejected(Refusal.INVALID_TIME_VALUE)
+    if record.min_nodes == 0:
+        return Rejected(Refusal.INVALID_NODE_COUNT)
+    if record.cpus_per_task == 0:
+        return Rejected(Refusal.INVALID_CPU_COUNT)
+    if record.partition and not record.partition.strip(","):
+        return Rejected(Refusal.INVALID_PARTITION_NAME)
+    if throttle(record) is not None and not _is_all_that_waits(context.cluster, target, jobs[0]):
+        return Rejected(Refusal.NOT_SUPPORTED, "ArrayTaskThrottle is for a whole array: give its id alone")
+    return None
+
+
+def throttle(record: JobDescription) -> int | None:
+    """How many tasks of an array are to run at a time, 0 for all; None where nothing is said."""
+    found = _THROTTLE.fullmatch(record.array_inx or "")
+    return min(int(found[1]), _MOST_TASKS) if found else None
+
+
+def limit_until(jobs: list[Job], end_s: int) -> int | None:
+    """The minutes that a job has run by the end that is wanted, None where it does not run."""
+    if not jobs or (job := jobs[0]).state is not JobState.RUNNING:
+        return None
+    run_s = job.pause.ran_s + end_s - (job.pause.since_s or job.start_s)
+    return min(max(1, (run_s + 59) // 60), UNLIMITED - 2)
+
+
+def _is_all_that_waits(cluster: Cluster, target: Target, job: Job) -> bool:
+    if job.array is None or job.array.job_id != target.job_id:
+        return False
+    waiting = (each for each in each_record_of(cluster, target.job_id) if each.is_pending)
+    return target.tasks is None or not any(tasks_of(each) & ~target.tasks for each in waiting)

@@ -1,0 +1,56 @@
+"""Values in `scontrol update job` that nobody can have meant."""
+
+import pytest
+
+from flurm.core.effects import Done
+from flurm.core.jobs.targets import parse_array
+from flurm.core.records.enums import Refusal
+from protocol import messages as wire
+from protocol.constants import MessageType, SuspendOp
+from tests.scheduling.site import Site
+
+
+def update(site, job, **fields):
+    return site.ask(MessageType.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job), **fields), 0)
+
+
+def test_an_end_in_the_past_ends_no_job():
+    site = Site()
+    job = site.run(minutes=600)
+    site.wait(120)
+    assert update(site, job, end_time=site.now_s - 1).code is Refusal.INVALID_TIME_VALUE
+    site.wait(1)
+    assert site.states(job) == "RUNNING"
+
+
+def test_a_job_that_was_suspended_ends_when_it_is_told_to():
+    site = Site()
+    job = site.run(minutes=600)
+    for op, seconds in ((SuspendOp.SUSPEND, 3600), (SuspendOp.RESUME, 0)):
+        site.ask(MessageType.REQUEST_SUSPEND, wire.SuspendJob(op=op, job_id_str=str(job)), 0)
+        site.wait(seconds)
+    update(site, job, end_time=site.now_s + 600)
+    assert site.job(job).end_s == site.now_s + 600
+
+
+@pytest.mark.parametrize(
+    ("slip", "code"),
+    [
+        ({"min_nodes": 0}, Refusal.INVALID_NODE_COUNT),
+        ({"cpus_per_task": 0}, Refusal.INVALID_CPU_COUNT),
+        ({"partition": ","}, Refusal.INVALID_PARTITION_NAME),
+        ({"array_inx": "2"}, Refusal.NOT_SUPPORTED),
+    ],
+    ids=str,
+)
+def test_what_would_change_nothing_is_refused(slip, code):
+    site = Site()
+    assert update(site, site.submit(), **slip).code is code
+
+
+def test_a_throttle_is_for_all_tasks_that_wait():
+    site = Site()
+    job = site.run(array=parse_array("1-6%2"))
+    assert [update(site, f"{job}_{task}", array_inx="3").code for task in (1, 5)] == [Refusal.NOT_SUPPORTED] * 2
+    assert update(site, f"{job}_[3-6]", array_inx="3") == update(site, job, array_inx="1000000000") == Done()
+    assert site.job(job).array.max_running == 1_000_000_000
