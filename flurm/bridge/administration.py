@@ -210,6 +210,8 @@ def create_partition(record: wire.PartitionUpdate, context: Context) -> Mapped:
     partition = Partition(name=record.name or "").with_(**_partition_changes(record, context))
     if record.state_up != NO_VAL16:
         partition = partition.with_(state=PartitionState(record.state_up))
+    if (partition.default_time_min or 0) > partition.max_time_min:  # no job could start that names no time
+        partition = partition.with_(default_time_min=None)
     command = CreatePartition(now_s=context.now_s, user_id=context.uid, partition=partition)
     return Call(PARTITION_MANAGER, command)
 
@@ -271,12 +273,16 @@ _PARTITION_FLAGS = {
 
 
 _JOB_DEFAULT = re.compile(r"def(cpu|mem)pergpu=([0-9]{1,9})")
+_TRES = re.compile(r"(cpu|mem|energy|node|billing|vmem|pages)=|(gres|license|bb|fs|ic)[/=]")
 
 
 def _refusal_of_partition(record: wire.PartitionUpdate, context: Context) -> Rejected | None:
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)
+    for word in filter(None, (record.billing_weights_str or "").lower().replace("(null)", "").split(",")):
+        if not _TRES.match(word.strip()):  # it would count for nothing, and jobs might cost nothing
+            return Rejected(Refusal.INVALID_ARGUMENT, f"{word[:40]}: expected weights such as CPU=1,Mem=1G,GRES/gpu=2")
     return unbuilt.refusal(record, context.cluster.settings)
 
 
@@ -286,7 +292,8 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
     for name, field in _PARTITION_TEXTS.items():
         text = getattr(record, name)
         if text is not None:
-            changes[field] = None if text in ("", "ALL", "(null)") else text
+            is_for_all = name.startswith("allow_") and text.upper() == "ALL"
+            changes[field] = None if is_for_all or text in ("", "(null)") else text
     if (record.alternate or "").upper() == "NONE":
         changes["alternate"] = None
     if record.nodes is not None:

@@ -12,10 +12,10 @@ __all__ = ["features_named", "without_sets"]
 
 def without_sets(text: str | None, context: Context) -> str:
     """The list with the nodes of each set in its place, and the set's sign, if any, before each of these."""
-    sets = context.config.node_sets
+    sets, text = context.config.node_sets, _with_commas(text)
     parts = [(part[0], part[1:]) if part.startswith(SIGNS) else ("", part) for part in _parts(text)]
     if not any(name in sets for _, name in parts):
-        return text or ""
+        return text
     lists = ((sign, _members(sets[name], context) if name in sets else [name]) for sign, name in parts)
     return ",".join(sign + each for sign, members in lists for each in members)
 
@@ -26,9 +26,14 @@ def features_named(text: str | None, context: Context) -> tuple[str, ...]:
     return tuple(each.feature for each in named if each.feature)
 
 
+def _with_commas(text: str | None) -> str:
+    """Blanks and line ends part names too, as in `NodeName="$(cat broken)"`."""
+    return ",".join(filter(None, (word.strip(",") for word in (text or "").split()))) or text or ""
+
+
 def _parts(text: str | None) -> list[str]:
     try:
-        return split(text or "")
+        return split(_with_commas(text))
     except BadNodeList:
         return []  # for the core to refuse
 

@@ -60,16 +60,23 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
 
 def _added_and_removed(cluster: Cluster, nodes: str, change: str) -> str | None:
     """A partition's list after `+n[1-2],-n4`; None unless each part has its sign, and names nodes."""
-    mask = members(cluster, Partition("", nodes=nodes), {})
+    mask = edited_nodes(cluster, members(cluster, Partition("", nodes=nodes), {}), change)
+    return None if mask is None else compress(cluster.names_in(mask))
+
+
+def edited_nodes(cluster: Cluster, mask: int, change: str, *, signs_last: bool = False) -> int | None:
+    """These nodes after such a change; where `signs_last`, a part without one has that of the part before."""
     try:
         parts = split(change)
     except BadNodeList:
         return None
+    sign = ""
     for part in parts:
-        if part[0] not in SIGNS or not (named := resolve_nodes(cluster, part[1:])):
+        sign, names = (part[0], part[1:]) if part.startswith(SIGNS) else (sign if signs_last else "", part)
+        if not sign or not (named := resolve_nodes(cluster, names)):
             return None
-        mask = mask | named if part[0] == "+" else mask & ~named
-    return compress(cluster.names_in(mask))
+        mask = mask | named if sign == "+" else mask & ~named
+    return mask
 
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:

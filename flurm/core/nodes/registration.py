@@ -264,7 +264,8 @@ def update(cluster: Cluster, command: UpdateNode) -> Outcome:
         return rejected(
             cluster, Refusal.MAX_POWERED_NODES, "more nodes would be powered up than max_powered_nodes allows"
         )
-    for place, name in enumerate(names):
+    is_each_once = not own and cluster.machine_version >= 2  # sinfo -N lists a node for each of its partitions
+    for place, name in enumerate(dict.fromkeys(names) if is_each_once else names):
         node = cluster.nodes[name]
         if command.state == RESUME_IN_TIME and not 0 < node.resume_s <= command.now_s:
             continue  # an administrator has come in between

@@ -3,7 +3,7 @@
 from flurm.core.commands import Reserve, Unreserve
 from flurm.core.effects import Done, Reserved
 from flurm.core.jobs.defaults import default_partition
-from flurm.core.nodes.partitions import resolve_nodes
+from flurm.core.nodes.partitions import SIGNS, edited_nodes, resolve_nodes
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.places import features
 from flurm.core.policy.terms import qos_named
@@ -104,6 +104,8 @@ def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:
 
 def _with_people(cluster: Cluster, new: Reservation, wish: Wish) -> Reservation:
     for field, words in wish.lists.items():
+        if fault := _fault_of_edit(getattr(new, field), words):
+            raise _Refused(_BAD_NAMES[field], fault)
         names = _edited(getattr(new, field), words)
         added = (name.removeprefix("-") for name in names if name not in getattr(new, field))
         if len({name.startswith("-") for name in names}) > 1 or not all(
@@ -125,6 +127,15 @@ def _check_jobs(cluster: Cluster, new: Reservation, was: Reservation) -> None:
         had, has = (any(admits(cluster, e, job.spec, name) for name in job.possible_partitions) for e in (was, new))
         if had and not has:
             raise _Refused(Refusal.RESERVATION_BUSY, f"job {job.id} could no longer use the reservation")
+
+
+def _fault_of_edit(names: tuple[str, ...], words: tuple[str, ...]) -> str | None:
+    """A name to take out that is not there is a slip, after which the one who was meant would stay."""
+    if len({word.startswith(SIGNS) for word in words}) > 1:
+        return "expected + or - before each name, or before none"
+    takes_out, mark = ("+", "-") if names and names[0].startswith("-") else ("-", "")
+    absent = (word[1:] for word in words if names and word[0] == takes_out and mark + word[1:] not in names)
+    return next((f"the reservation does not name {name}" for name in absent), None)
 
 
 def _edited(names: tuple[str, ...], words: tuple[str, ...]) -> tuple[str, ...]:
@@ -152,6 +163,8 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
         raise _Refused(Refusal.INVALID_PARTITION_NAME)
     if features.check(new.features, {each for node in cluster.nodes.values() for each in node.features}):
         raise _Refused(Refusal.INVALID_FEATURE)
+    if was.nodes and wish.nodes is None:
+        _check_choice(new, was, wish)
     if not choosing.has_its_licenses(cluster, new, now_s):
         raise _Refused(Refusal.INVALID_LICENSES)
     new = new if wish.nodes is None else _with_named_nodes(cluster, new, wish.nodes)
@@ -179,14 +192,24 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     return new
 
 
+def _check_choice(new: Reservation, was: Reservation, wish: Wish) -> None:
+    """Refuse what seems to give a reservation other nodes, and would leave it those that it has."""
+    if wish.node_count == 0:
+        raise _Refused(Refusal.INVALID_NODE_COUNT)
+    if new.has("SPEC_NODES") and new.features not in (None, was.features) and not wish.node_count:
+        raise _Refused(Refusal.NOT_SUPPORTED, "its nodes are named: give Nodes= too, to have them chosen by features")
+
+
 def _with_named_nodes(cluster: Cluster, new: Reservation, text: str) -> Reservation:
     flags = {*new.flags} - {"SPEC_NODES", "ALL_NODES"}
     if not text:
         return new.with_(flags=tuple(sorted(flags)), nodes=())
-    mask, had = resolve_nodes(cluster, text.lstrip("+-").replace(",+", ",").replace(",-", ",")), nodes_of(cluster, new)
+    if text.startswith(SIGNS):
+        mask = edited_nodes(cluster, nodes_of(cluster, new), text, signs_last=True)
+    else:
+        mask = resolve_nodes(cluster, text)
     if mask is None:
         raise _Refused(Refusal.INVALID_NODE_NAME)
-    mask = {"+": had | mask, "-": had & ~mask}.get(text[0], mask)
     if text.upper() == "ALL" and new.partition in cluster.partitions:
         mask = cluster.partitions[new.partition or ""].node_mask
     elif text.upper() == "ALL":
