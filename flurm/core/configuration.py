@@ -2,7 +2,8 @@
 nodes that joined without being configured.
 
 Jobs whose partition or node is gone fail (NODE_FAIL, reason NodeDown), waiting ones too that ask for nothing else, and
-none is requeued: so slurmctld 22.05 and 24.11 have it.
+none is requeued: so slurmctld 22.05 and 24.11 have it. But a configuration without any node, or without any partition,
+is taken for a file that was cut short, and refused where it would end a job.
 """
 
 from immutables import Map
@@ -14,11 +15,11 @@ from flurm.core.jobs import lifecycle
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import is_dynamic, members, renumbered
 from flurm.core.nodes.power import rounds as power
-from flurm.core.outcome import Outcome
+from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.names import expand
 from flurm.core.policy.priority import lined_up, measured
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, Reason
+from flurm.core.records.enums import JobState, NodeFlag, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import with_site, with_tres
@@ -35,6 +36,23 @@ _CONFIGURED = (
 
 def configure(cluster: Cluster, command: Configure) -> Outcome:
     """Make the cluster what the configuration says, keeping jobs, node states and run-time changes."""
+    if cluster.machine_version < 2:
+        return _configured(cluster, command)
+    name, new_name = cluster.settings.cluster_name, command.settings.cluster_name
+    if new_name != name and cluster.fingerprint and not command.keep_changes:  # accounts and history go by it
+        return rejected(cluster, Refusal.INVALID_ARGUMENT, f"this is {name}: to name it {new_name} takes a restart")
+    outcome = _configured(cluster, command)
+    if not (command.nodes and command.partitions) and (lost := _unfinished(cluster) - _unfinished(outcome.cluster)):
+        text = f"it names no {'partition' if command.nodes else 'node'}, and would end {lost} of the jobs"
+        return rejected(cluster, Refusal.INVALID_ARGUMENT, f"{text}; if that is meant, cancel them first")
+    return outcome
+
+
+def _unfinished(cluster: Cluster) -> int:
+    return sum(not cluster.jobs[job_id].state.is_finished for job_id in {*cluster.pending, *cluster.active})
+
+
+def _configured(cluster: Cluster, command: Configure) -> Outcome:
     fresh = not cluster.nodes and not cluster.jobs
     changed = _of_cluster(command.fingerprint) != _of_cluster(cluster.fingerprint) or not command.keep_changes
     cluster, effects = _drop_nodes(cluster, command)
