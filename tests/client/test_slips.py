@@ -4,7 +4,7 @@ import shlex
 
 import pytest
 
-from flurm.client.errors import CommandError
+from flurm.client.errors import CommandError, Refused
 from flurm.client.options import UsageError
 from flurm.client.sacctmgr import command as sacctmgr
 from flurm.client.sacctmgr.sentence import Sentence
@@ -92,3 +92,9 @@ def test_sacctmgr_reads_no_change_into_a_slip(line):
 def test_the_account_root_is_not_emptied():
     with pytest.raises(ValueError, match="only with its cluster"):
         sacctmgr._delete(Sentence("delete", ["account", "root", "cluster=a"], None))
+
+
+def test_who_reconfigures_is_told_what_is_wrong_in_the_file():
+    refusing = Submissions(Refused(1, "slurm.conf:5: KillWiat: unknown key"))
+    with pytest.raises(CommandError, match="KillWiat"):
+        scontrol.run(["reconfigure"], lambda: refusing)

@@ -105,7 +105,8 @@ def _at_most_one(words: list[str], keyword: str) -> str | None:
 
 
 def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
-    return simple(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
+    asked(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
+    return 0
 
 
 def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:

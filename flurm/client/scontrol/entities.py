@@ -105,7 +105,7 @@ def simple(controller: Controller, msg_type: MessageType, record: Record | None,
     return 0
 
 
-def asked(controller: Controller, msg_type: MessageType, record: Record, failure: str) -> object:
+def asked(controller: Controller, msg_type: MessageType, record: Record | None, failure: str) -> object:
     """The answer; as `simple`, but with the controller's own words of a refusal."""
     try:
         return controller.ask(msg_type, record)
