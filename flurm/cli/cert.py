@@ -110,7 +110,7 @@ def show(config_path: Path | None, as_json: bool, file: Path | None) -> None:
 @config_option
 @cluster_option
 @days_option
-@force_option
+@click.option("--force", is_flag=True, help="Begin anew: the authority is replaced too, and its key is gone.")
 @click.argument("directory", type=DIRECTORY)
 @click.argument("names", nargs=-1, required=True, metavar="NAME...")
 def bootstrap(
@@ -121,12 +121,19 @@ def bootstrap(
     Copy DIRECTORY/NAME to <state_dir>/tls of controller NAME, and keep DIRECTORY/ca.key in a safe place. An authority
     that is there already is used, so that the command can be repeated for further controllers.
     """
+    for name in names:
+        _check_name(name)
+        if not force and (directory / name / CERTIFICATE).exists():
+            raise click.ClickException(
+                f"{directory / name / CERTIFICATE} exists already: leave {name} out, or replace that one with "
+                f"`flurm cert issue --force --ca {directory} {name}`. Here --force would make a new authority"
+            )
     if force or not (directory / CA).exists():
         _make_authority(directory, cluster or read_config(config_path).cluster_name, CA_DAYS, force)
     authority = _authority(directory)
     if cluster is not None and authority.cluster != cluster:
         raise click.ClickException(f"{directory / CA} is the authority of {authority.cluster}, not of {cluster}")
-    for name in names:
+    for name in dict.fromkeys(names):
         _issue(authority, name, (), days, directory / name, force)
 
 
@@ -137,9 +144,13 @@ def _make_authority(directory: Path, cluster: str, days: int, force: bool) -> No
     click.echo(f"  keep {directory / CA_KEY} safe: whoever has it can make controllers of cluster {cluster}")
 
 
-def _issue(authority: tls.Authority, name: str, hosts: tuple[str, ...], days: int, place: Path, force: bool) -> None:
-    if not name or "/" in name or name.startswith("."):
+def _check_name(name: str) -> None:
+    if not name or "/" in name or "," in name or name.startswith("."):
         raise click.UsageError(f"expected the name of a controller, found {name!r}")
+
+
+def _issue(authority: tls.Authority, name: str, hosts: tuple[str, ...], days: int, place: Path, force: bool) -> None:
+    _check_name(name)
     try:
         issued = tls.issue(authority, name, hosts, now_s=time.time(), days=days)
     except ValueError as error:

@@ -32,6 +32,7 @@ from flurm.cli.daemons.daemon import keep_files_from_others
 from flurm.cli.main import CLIENT_COMMANDS, DAEMON_COMMANDS
 
 CHECK_TIMEOUT_S = 60.0
+_PTH = "flurm-links.pth"
 
 
 @click.command("install-links")
@@ -55,6 +56,7 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
         if clients:
             _write_clients(directory)
             return
+        _check_libexec(libexec, directory, force)
         _make_environment(libexec)
         for name, module in daemons.items():
             program = _copy_interpreter(libexec, name)
@@ -63,6 +65,13 @@ def command(libexec: Path | None, force: bool, slurmdbd: bool, clients: bool, di
     except OSError as error:
         raise click.ClickException(f"cannot write {error.filename}: {error.strerror}") from error
     _check(libexec, daemons)
+
+
+def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
+    if (libexec / "bin").resolve() == directory.resolve():
+        raise click.ClickException(f"the programs in {directory} would start themselves: take another --libexec")
+    if not force and (libexec / "pyvenv.cfg").exists() and not any(libexec.glob(f"lib*/*/site-packages/{_PTH}")):
+        raise click.ClickException(f"{libexec} is another's environment of Python: take another --libexec")
 
 
 def _write_clients(directory: Path) -> None:
@@ -89,7 +98,7 @@ def _make_environment(libexec: Path) -> None:
     packages = Path(sysconfig.get_path("purelib", "venv", {"base": str(libexec)}))
     lines = [f"import sys; sys.executable = {sys.executable!r}"]
     lines += [f"import site; site.addsitedir({path!r})" for path in _site_directories()]
-    _write(packages / "flurm-links.pth", "\n".join(lines) + "\n", mode=0o644)
+    _write(packages / _PTH, "\n".join(lines) + "\n", mode=0o644)
 
 
 def _site_directories() -> list[str]:

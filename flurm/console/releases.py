@@ -137,9 +137,9 @@ class Releases:
             shutil.rmtree(each, ignore_errors=True)
 
     def _directory(self, where: str) -> Path:
-        for path in (self._home / where, Path(where)):
+        places = dict.fromkeys((self._home / where, Path(where)))
+        for path in places:
             if (path / "release.toml").exists():
                 return path.absolute()
-        raise UpgradeFailed(
-            f"there is no release in {where}, nor in {self._home / where}; `flurm release make` makes one"
-        )
+        looked_in = ", nor in ".join(map(str, reversed(places)))
+        raise UpgradeFailed(f"there is no release in {looked_in}; `flurm release make` makes one")

@@ -33,6 +33,8 @@ REFUSED = [
     ("cert show noise", FAILED, "noise holds no certificate"),
     ("cert ca noise/x", FAILED, "noise/x"),
     ("install-links noise/x", FAILED, "Not a directory"),
+    ("install-links --libexec directory directory/bin", FAILED, "would start themselves"),
+    ("install-links --libexec environment sbin", FAILED, "another's environment"),
     ("import --from localhost -f none", FAILED, "none"),
     ("wire check directory", FAILED, "directory"),
     ("wire show NOPE", FAILED, "NOPE"),
@@ -41,13 +43,15 @@ REFUSED = [
 
 @pytest.fixture
 def place(tmp_path, monkeypatch):
-    """Where a command is typed: a file of noise, an empty one and a directory."""
+    """Where a command is typed: a file of noise, an empty one, a directory and an environment of Python."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("PYTHONHASHSEED", "0")  # else a simulation begins anew in this process's place
     monkeypatch.setenv("FLURM_CONF", str(write_config(tmp_path)))
     Path("noise").write_bytes(bytes(range(256)))
     Path("empty").touch()
     Path("directory").mkdir()
+    Path("environment").mkdir()
+    Path("environment/pyvenv.cfg").touch()
     return tmp_path
 
 

@@ -106,7 +106,6 @@ def test_bootstrap_again_adds_controllers_with_the_same_authority(bootstrapped):
 @pytest.mark.parametrize(
     "again",
     [
-        ("bootstrap", "--cluster", "blue", "PLACE", "ctl1"),
         ("issue", "ctl1", "--ca", "PLACE"),
         ("ca", "--cluster", "blue", "PLACE"),
     ],
@@ -119,6 +118,19 @@ def test_nothing_is_overwritten_unless_asked(bootstrapped, again):
     assert _contents(bootstrapped) == kept
     assert flurm_cert(*words, "--force")[0] == 0
     assert _contents(bootstrapped) != kept
+
+
+def test_who_bootstraps_a_controller_again_is_not_advised_to_lose_the_authority(bootstrapped):
+    words, kept = ("bootstrap", "--cluster", "blue", bootstrapped, "ctl3", "ctl1"), _contents(bootstrapped)
+    status, _, complaints = flurm_cert(*words)
+    assert (status, _contents(bootstrapped)) == (1, kept)
+    assert "flurm cert issue --force" in complaints and "new authority" in complaints
+    assert flurm_cert(*words, "--force")[0] == 0
+
+
+def test_bootstrap_makes_nothing_of_a_list_with_commas_and_one_of_a_name_twice(tmp_path):
+    assert flurm_cert("bootstrap", "--cluster", "blue", tmp_path, "ctl1,ctl2")[0] == 2 and not _contents(tmp_path)
+    assert flurm_cert("bootstrap", "--cluster", "blue", tmp_path, "ctl1", "ctl1")[0] == 0
 
 
 def test_a_renewed_certificate_is_for_the_same_controller_with_a_new_key(bootstrapped):
