@@ -236,6 +236,29 @@ def test_a_singleton_waits_for_its_namesakes_of_the_same_user():
     assert world.schedule() == [second]
 
 
+def test_a_singleton_waits_for_a_later_namesake_that_runs():
+    world = World()
+    single = world.submit(name="db", dependency="singleton", hold=True)
+    later = world.start(name="db")
+    world.update(single, priority=UNLIMITED)
+    assert world.schedule() == []
+    world.end(later)
+    assert world.schedule() == [single]
+
+
+def test_a_singleton_waits_for_all_tasks_of_an_earlier_array_whatever_ids_they_have_got():
+    world = World()
+    array = world.submit(name="db", array="0-1")
+    single = world.submit(name="db", dependency="singleton")
+    task = max(world.schedule())
+    world.end(array)
+    world.requeue(task, hold=True)
+    world.clean(task)
+    assert (task > single, world.schedule()) == (True, [])
+    world.kill(task)
+    assert world.schedule() == [single]
+
+
 def test_one_of_several_is_enough_with_question_marks():
     world = World()
     good, bad = world.start(), world.start()

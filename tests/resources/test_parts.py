@@ -7,6 +7,7 @@ from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.jobs import Dependency
 from flurm.core.records.registry import CPU
 from flurm.sched.plan import plan
 from protocol.constants import MessageType
@@ -71,6 +72,16 @@ def test_all_begin_anew_or_fail_when_one_loses_its_node():
     assert site.states(*again, *once) == "PENDING PENDING NODE_FAIL NODE_FAIL"
     site.wait()
     assert site.states(*again) == "RUNNING RUNNING"
+
+
+def test_the_parts_of_a_singleton_wait_for_other_jobs_and_not_for_each_other():
+    site = Site()
+    part = c.SubmitJob(spec_of(), dependencies=(Dependency("singleton"),), now_s=site.now_s)
+    first, second = (site.job(site.do(part.with_(followers=(part,))).job_id).parts for _ in range(2))
+    site.wait()
+    assert site.states(*first, *second) == "RUNNING RUNNING PENDING PENDING"
+    site.cancel(first[0])
+    assert site.states(*second) == "RUNNING RUNNING"
 
 
 def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():

@@ -212,15 +212,20 @@ class Look:
         return state
 
     def _has_earlier_namesake(self, job: Job) -> bool:
-        own, jobs = job.array.job_id if job.array else None, self._cluster.jobs
-        known = namesakes.of(self._cluster.namesakes, namesakes.name_of(job))
-        earlier = (jobs[other].array for other in known if other < job.id or _has_overtaken(jobs[other], job))
-        return any(array is None or array.job_id != own for array in earlier)
+        """One that came before it, or has overtaken it."""
+        cluster, own = self._cluster, _first_id(job)
+        known = map(cluster.jobs.__getitem__, namesakes.of(cluster.namesakes, namesakes.name_of(job)))
+        others = (other for other in known if _first_id(other) != own)
+        if cluster.machine_version < 2:
+            return any(other.id < job.id for other in others)
+        return any(_first_id(other) < own or not other.is_pending or other.is_elsewhere for other in others)
 
 
-def _has_overtaken(other: Job, job: Job) -> bool:
-    """Ids of different origins say nothing of which job is the earlier one: that is the one that runs."""
-    return (other.state is not JobState.PENDING or other.is_elsewhere) and origin_of(other.id) != origin_of(job.id)
+def _first_id(job: Job) -> int:
+    """That of its submission: tasks of an array get theirs later, and each part of a heterogeneous job has one."""
+    if job.array is not None:
+        return job.array.job_id
+    return job.parts[0] if job.parts else job.id
 
 
 def test(cluster: Cluster, job: Job, now_s: int, look: Look | None = None) -> tuple[tuple[Dependency, ...], str]:

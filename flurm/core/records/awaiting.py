@@ -65,7 +65,7 @@ def stirred_by(waiting: Waiting, before: Job | None, job: Job) -> Iterator[Await
 def _condition(job: Job) -> tuple[object, ...]:
     """All of a job that a dependency may ask for."""
     tasks = job.array.waiting if job.array is not None else None
-    return job.state, job.start_s, job.completing, job.is_completing, job.script.name, tasks, job.buffer
+    return job.state, job.start_s, job.completing, job.is_completing, job.script.name, tasks, job.parts, job.buffer
 
 
 def _known_as(job: Job) -> Iterator[Awaited]:
