@@ -10,6 +10,8 @@ from flurm.bridge.context import Context
 from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core import snapshot
+from flurm.core.effects import JobEnded
+from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.steps import StepSpec, id_of
@@ -60,6 +62,38 @@ def test_the_parts_of_a_step_are_records_of_their_own(ledger):
         return [(each.step_id.step_het_comp, each.nodes, each.exitcode) for each in told.steps]
 
     assert (parts(NO_VAL), parts(1)) == ([(0, "n1", 0), (1, "n2", 256)], [(1, "n2", 256)])
+
+
+def test_a_step_belongs_to_the_size_that_its_job_had_when_it_began(ledger):
+    job = ledger.start(user=ANN, min_nodes=2)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(overlap=True), now_s=1000))
+    ledger.now_s += 10
+    ledger.update(job, ANN, min_nodes=1)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(overlap=True), now_s=1010))
+    for step in (0, 1):
+        ledger.do(c.StepEnded(job, step, now_s=1015))
+    told = [[(step.step_id.step_id, step.elapsed) for step in each.steps] for each in ledger.sacct()]
+    assert told == [[(0, 15)], [(1, 5)]]
+
+
+def test_a_job_that_loses_a_node_while_it_is_suspended_has_not_run_meanwhile(ledger):
+    job = ledger.start(user=ANN, min_nodes=2, kill_on_node_fail=False)
+    ledger.do(c.SuspendJob(0, Target(job), now_s=1010))
+    ledger.do(c.UpdateNode(0, "n2", "down", "broken", now_s=1030))
+    ledger.do(c.SuspendJob(0, Target(job), resumes=True, now_s=1100))
+    ledger.now_s = 1105
+    ledger.end(job)
+    assert [(each.elapsed, each.suspended) for each in ledger.sacct()] == [(10, 20), (5, 70)]
+
+
+def test_a_run_that_is_called_off_while_the_one_before_completes_has_had_no_nodes(ledger):
+    job = ledger.start(user=ANN, begin_s=1000)
+    ledger.now_s += 10
+    ledger.kill(job, ANN)
+    ledger.requeue(job, ANN, hold=True)
+    ledger.kill(job, ANN)
+    assert JobEnded(job, "CANCELLED") in ledger.effects
+    assert [each.alloc_nodes for each in ledger.sacct()] == [1, 0]
 
 
 def test_a_contained_job_has_an_extern_step_on_all_its_nodes(tmp_path):

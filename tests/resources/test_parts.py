@@ -84,6 +84,13 @@ def test_the_parts_of_a_singleton_wait_for_other_jobs_and_not_for_each_other():
     assert site.states(*second) == "RUNNING RUNNING"
 
 
+def test_all_parts_count_as_preempted_when_one_is_requeued_for_that():
+    site = Site("PreemptType=preempt/partition_prio", "PreemptMode=REQUEUE", "PartitionName=up Nodes=n2 PriorityTier=2")
+    parts = run(site, spec_of(2), spec_of(2))
+    site.run(2, partition="up")
+    assert [site.job(each).preempted_s for each in parts] == [site.now_s] * 2
+
+
 def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():
     site, kind = Site("JobSubmitPlugins=require_timelimit"), MessageType.REQUEST_HET_JOB_ALLOCATION
     hers, his = (JobDescription(user_id=each, group_id=each) for each in (ALICE, BOB))

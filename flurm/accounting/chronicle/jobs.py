@@ -90,6 +90,8 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
             if runs(job):
                 return
         if runs(was) and was.queued_s != job.queued_s:
+            if job.state is JobState.SUSPENDED:
+                yield from _pause_goes_on(was, job, cluster)
             has_lost_a_node = isinstance(command, LookAtPower | NodesMissing | RegisterNode | UpdateNode)
             how = (
                 JobStateFlag.RESIZING if runs(job) else JobState.NODE_FAIL if has_lost_a_node else JobStateFlag.REQUEUE
@@ -118,6 +120,13 @@ def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
     return DbdJobSuspend(
         association.id if association else 0, index_of(was.id, queued_s), was.id, state, queued_s, now_s
     )
+
+
+def _pause_goes_on(was: Job, job: Job, cluster: Cluster) -> Iterator[Report]:
+    """A job that loses a node while it is suspended stays so, in its next record."""
+    yield Dbd.DBD_JOB_SUSPEND, _pause(was, job.queued_s, cluster)
+    yield Dbd.DBD_JOB_START, _start(cluster, job, was)
+    yield Dbd.DBD_JOB_SUSPEND, _pause(job.with_(state=JobState.RUNNING), job.queued_s, cluster)
 
 
 def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:

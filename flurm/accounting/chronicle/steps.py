@@ -76,8 +76,13 @@ def _of_extern(job: Job, change: Change) -> Report:
     return _start(cluster, job, step)
 
 
+def _record_of(job: Job, step: Step) -> int:
+    """The time that names the record of its job to which it belongs: a job that shrinks goes on in a further one."""
+    return step.queued_s or job.run_queued_s or job.submit_s
+
+
 def _start(cluster: Cluster, job: Job, step: Step) -> Report:
-    spec, names, queued_s = step.spec, [share.node for share in step.shares], job.run_queued_s or job.submit_s
+    spec, names, queued_s = step.spec, [share.node for share in step.shares], _record_of(job, step)
     held = sum((share.held for share in step.shares), NOTHING)
     shares, mask = job.allocation.shares if job.allocation else (), cluster.mask_of(names)
     memory_mib = held.memory_mib or sum(share.held.memory_mib for share in shares if mask >> share.node & 1)
@@ -105,7 +110,7 @@ def _start(cluster: Cluster, job: Job, step: Step) -> Report:
 
 
 def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
-    queued_s = job.run_queued_s or job.submit_s
+    queued_s = _record_of(job, step)
     return Dbd.DBD_STEP_COMPLETE, DbdStepComplete(
         db_index=index_of(job.id, queued_s),
         end_time=now_s,

@@ -5,7 +5,7 @@ import msgspec
 from flurm.core.around import mail
 from flurm.core.buffers import stages
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
-from flurm.core.effects import Effect, Rejected, Result, Results, ScheduleSoon, SignalJob
+from flurm.core.effects import Effect, JobEnded, Rejected, Result, Results, ScheduleSoon, SignalJob
 from flurm.core.jobs import accounts, arrays, dependencies, entitlement, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.following import followed
@@ -323,7 +323,9 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
             return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
         if job.flags & JobFlag.COMPLETING:
             ended = job.with_(state=JobState.CANCELLED, reason=Reason.NONE, end_s=command.now_s)
-            return Outcome(mail.ended(put(cluster, ended), ended, command.now_s))
+            ended = ended.with_(start_s=0) if cluster.machine_version >= 2 else ended  # that was only expected
+            cluster = mail.ended(put(cluster, ended), ended, command.now_s)
+            return Outcome(cluster, effects=(JobEnded(job.id, ended.state.name),))
         return lifecycle.cancel_pending(cluster, job, command.now_s)
     if cancels:
         return lifecycle.finish(cluster, job.with_(kill_requested_s=command.now_s), "cancel", command.now_s)

@@ -4,7 +4,7 @@ They start in one plan (`flurm.sched.together`). After each command they are put
 all are, and all end with the leader, or with a part that fails to start, is preempted or loses a node.
 """
 
-from flurm.core.effects import Effect
+from flurm.core.effects import Effect, JobEnded
 from flurm.core.jobs import lifecycle
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
@@ -32,11 +32,12 @@ def _follow(cluster: Cluster, job: Job, moved: Job, now_s: int) -> Outcome:
         job = job.with_(spec=job.spec.with_(begin_s=moved.spec.begin_s))
         if job.state.is_finished:
             return Outcome(lifecycle.waiting_anew(cluster, job, now_s, hold=False, delay=False))
-        return lifecycle.requeue(cluster, job, now_s, delay=False)
+        return lifecycle.requeue(cluster, job.with_(preempted_s=moved.preempted_s), now_s, delay=False)
     if not moved.state.is_finished or job.state.is_finished:
         return Outcome(cluster)
     if waits and job.is_completing:
-        return Outcome(put(cluster, job.with_(state=JobState.CANCELLED, end_s=now_s)))
+        ended = job.with_(state=JobState.CANCELLED, start_s=0, end_s=now_s)
+        return Outcome(put(cluster, ended), effects=(JobEnded(job.id, ended.state.name),))
     if waits:
         return lifecycle.cancel_pending(cluster, job, now_s)
     if moved.is_follower and moved.state not in _OF_ALL:

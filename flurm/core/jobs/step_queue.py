@@ -27,7 +27,7 @@ def go_on(cluster: Cluster, job: Job, steps: JobSteps, now_s: int) -> tuple[JobS
             break
         steps = steps.with_(queued=steps.queued[1:])
         if not isinstance(shares, Refusal):
-            step = Step(first.id, kept(first.spec), shares, now_s)
+            step = Step(first.id, kept(first.spec), shares, now_s, queued_s=job.queued_s)
             steps = steps.with_(running=(*steps.running, step))
             effects += launches(job.id, step)
     return steps, (*effects, *drained(job.id, steps))

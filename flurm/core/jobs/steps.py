@@ -67,7 +67,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
         after = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
         return Outcome(after, Rejected(shares))
-    step = Step(id_of(number, command.part), kept(command.spec), shares, command.now_s)
+    step = Step(id_of(number, command.part), kept(command.spec), shares, command.now_s, queued_s=job.queued_s)
     steps = steps.with_(
         next_id=steps.next_id if number == INTERACTIVE else max(steps.next_id, number + 1),
         running=(*steps.running, step),

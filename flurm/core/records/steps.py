@@ -151,6 +151,8 @@ class Step(Record, frozen=True):
     """How long it has been suspended with its job."""
     cancelled_by: int | None = None
     """Who has had it killed by itself, while its job went on."""
+    queued_s: int = 0
+    """That of its job when it began, which names the job's record in the history; 0: the first of this run."""
 
     def __post_init__(self) -> None:
         if type(self.ended) is not Mask:
