@@ -9,11 +9,14 @@ from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
 
 from flurm.accounting.books import Books
+from flurm.accounting.chronicle import census
 from flurm.accounting.errors import Away
 from flurm.accounting.history import pages, purge, rollup, schema
+from flurm.accounting.history.taking import take_census
 from flurm.accounting.periods import DAY, HOUR, MONTH
 from flurm.config.ages import ages
 from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
@@ -98,6 +101,25 @@ def test_a_log_that_begins_anew_is_not_taken_for_the_old_one(ledger, tmp_path):
     anew.now_s = 5000
     anew.run()
     assert [each.jobid for each in anew.sacct()] == [1, 1, 2, 3]
+
+
+def test_a_run_that_a_restored_cluster_does_not_know_ends_though_it_knows_the_job(ledger):
+    job = ledger.start()
+    backup = ledger.cluster
+    ledger.now_s += 10
+    ledger.requeue(job)
+    take_census(ledger.books.current(), "cluster", list(census(backup, 1020)), [job], 1020)
+    assert [each.end for each in ledger.sacct()] == [1010, 1020]
+
+
+def test_a_suspension_that_a_restored_cluster_does_not_know_ends(ledger):
+    job = ledger.start()
+    backup = ledger.cluster
+    ledger.do(c.SuspendJob(0, Target(job), now_s=1010))
+    take_census(ledger.books.current(), "cluster", list(census(backup, 1020)), [job], 1020)
+    ledger.cluster, ledger.now_s = backup, 1100
+    ledger.end(job)
+    assert [(each.elapsed, each.suspended) for each in ledger.sacct()] == [(90, 10)]
 
 
 def test_what_cannot_be_read_or_held_is_put_aside_and_keeps_nothing_else_out(ledger):

@@ -10,10 +10,13 @@ import sqlalchemy as sa
 
 from flurm.accounting import reports
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import Database
+from flurm.accounting.history.database import Database, having
 from flurm.accounting.history.intake import Intake
 from flurm.accounting.history.job_filter import one_of
 from flurm.accounting.outbox import Stretch
+from flurm.core.records.enums import JobState
+from protocol.constants import DbdMessageType as Dbd
+from protocol.messages import DbdJobStart, DbdJobSuspend
 
 __all__ = ["position_of", "take", "take_census"]
 
@@ -73,15 +76,36 @@ def _fits(database: Database, cluster: str, one: reports.Report, put_aside: Call
 
 
 def take_census(database: Database, cluster: str, told: list[reports.Report], ids: list[int], now_s: int) -> None:
-    """In the place of what nobody has any more: what is known now. Jobs that are not among `ids` are over."""
+    """In the place of what nobody has any more: what is known now. Jobs that are not among `ids` are over, and so
+    are other runs of those that are."""
     with database.writing() as connection:
         intake = Intake(connection, cluster)
         intake.end_jobs(~one_of(t.jobs.c.jobid, [0, *ids]), now_s)
         job = t.jobs.c
+        _end_what_is_unknown(connection, intake, cluster, told, now_s)
         over = sa.select(job.jobid, job.submit).where(job.cluster == cluster, one_of(job.jobid, ids), job.end < t.NEVER)
         known = set(map(tuple, connection.execute(over)))
         intake.take(each for each in told if _job_of(each[1]) not in known)
         intake.finish()
+
+
+def _end_what_is_unknown(
+    connection: sa.Connection, intake: Intake, cluster: str, told: list[reports.Report], now_s: int
+) -> None:
+    """Runs and suspensions of known jobs that go on in the history alone."""
+    current = {each.job_id: each for _, each in told if isinstance(each, DbdJobStart)}
+
+    def going_on(table: sa.Table) -> list[tuple[DbdJobStart, int]]:
+        rows = sa.select(table.c.jobid, table.c.submit).where(having(table, cluster=cluster, end=t.NEVER))
+        return [(current[job_id], submit_s) for job_id, submit_s in connection.execute(rows) if job_id in current]
+
+    for job, submit_s in going_on(t.suspensions):
+        if job.job_state != JobState.SUSPENDED or submit_s != job.submit_time:
+            resumed = DbdJobSuspend(job.assoc_id, job.db_index, job.job_id, JobState.RUNNING, submit_s, now_s)
+            intake.take([(Dbd.DBD_JOB_SUSPEND, resumed)])
+    for job, submit_s in going_on(t.jobs):
+        if submit_s != job.submit_time:
+            intake.end_jobs(having(t.jobs, jobid=job.job_id, submit=submit_s), now_s)
 
 
 def _job_of(told: object) -> tuple[int, int]:
