@@ -1,6 +1,6 @@
 """What becomes of a state out of a backup: the world has gone on since, and some of what it says may be so no more.
 
-Nodes tell what they run when they register. Here is what nobody would tell unasked.
+Nodes tell what they run when they register, and get no job before. Besides, there is what nobody would tell unasked.
 """
 
 from flurm.core.around.programs import forget
@@ -18,9 +18,21 @@ def restored(cluster: Cluster, next_job_id: int) -> Cluster:
     """The state to go on with, in the place of one that would have given this id next."""
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):
         cluster = _to_be_staged_anew(cluster, job) if job.id in cluster.buffers else _in_doubt(cluster, job)
+    for job in map(cluster.jobs.__getitem__, sorted(cluster.active)):
+        cluster = _to_be_told_whether_it_runs(cluster, job)
+    for node in map(cluster.nodes.__getitem__, cluster.node_order):
+        if node.state is NodeState.IDLE and not (node.sleep or node.is_off):
+            cluster = put_node(cluster, node.with_(state=NodeState.UNKNOWN))
     if cluster.settings.power is not None:
         cluster = _to_be_switched_off(cluster, cluster.settings.power)
     return cluster.with_(next_job_id=next_job_id) if cluster.next_job_id < next_job_id else cluster
+
+
+def _to_be_told_whether_it_runs(cluster: Cluster, job: Job) -> Cluster:
+    """It may have been suspended since, or resumed."""
+    if job.is_completing or not job.is_launched:
+        return cluster
+    return put(cluster, job.with_(pause=job.pause.with_(untold=job.node_names)))
 
 
 def _to_be_switched_off(cluster: Cluster, power: PowerSaving) -> Cluster:

@@ -32,6 +32,7 @@ class Ending:
         self._unkillable_s = float(plan.get("programs", {}).get("unkillable_s", UNKILLABLE_S))
         self._kill_at_s: float | None = None
         self._stop_at_s: float | None = None
+        self._is_suspended = False
         watches_memory = bool(self._memory_mib) and not (cgroup and cgroup.limits_memory)
         self._memory_check_s = time.monotonic() + MEMORY_CHECK_S if watches_memory else None
 
@@ -75,11 +76,13 @@ class Ending:
         """SIGTSTP now, SIGSTOP in two seconds."""
         processes.signal_all(self.everyone(), signal.SIGTSTP)
         self._stop_at_s = time.monotonic() + SUSPEND_NOTICE_S
+        self._is_suspended = True
 
     def resume(self) -> None:
-        """Lets everything go on."""
-        self._stop_at_s = None
-        processes.signal_all(self.everyone(), signal.SIGCONT)
+        """Lets everything go on. What was not suspended hears nothing: a controller may be making sure."""
+        if self._is_suspended:
+            self._stop_at_s, self._is_suspended = None, False
+            processes.signal_all(self.everyone(), signal.SIGCONT)
 
     def kill_all(self) -> None:
         """SIGKILL to whatever there is."""

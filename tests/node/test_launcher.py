@@ -288,6 +288,16 @@ def test_a_suspended_job_stops_and_a_resumed_one_goes_on(node):
     assert exit_code(node.wait_for(StepEnded, 1)) == 8
 
 
+def test_a_job_that_is_not_suspended_hears_nothing_of_being_resumed(node):
+    heard = node.work / "heard"
+    traps = f"trap 'echo CONT >> {heard}' CONT; trap 'exit 8' WINCH; : > {heard}"
+    node.launcher.launch(batch(1, f"{traps}; while :; do sleep 0.02; done", node.work))
+    wait_until(heard.exists)
+    node.launcher.resume(1)
+    node.launcher.signal(1, signal.SIGWINCH)
+    assert (exit_code(node.wait_for(StepEnded, 1)), heard.read_text()) == (8, "")
+
+
 def test_a_job_that_outgrows_its_memory_is_killed_and_reported_as_such(node):
     hog = "exec python3 -c 'x = b\"x\" * (200 << 20); input()'"
     gate = node.fifo("gate")

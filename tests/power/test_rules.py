@@ -371,3 +371,11 @@ def test_nodes_that_were_off_in_a_backup_may_be_on_by_now_and_are_powered_down_o
     assert site.after(30) == [] and site.shown("c1", "c2", "c3") == "idle~ idle~ drain~"
     site.end(job)
     assert site.after(99) == []
+
+
+def test_a_cloud_node_that_was_up_in_a_backup_is_asked_what_it_runs():
+    site = Cloud()
+    site.comes("c1")
+    site.cluster = restored(site.cluster, 0)
+    site.configure(*SAVING)
+    assert site.shown("c1") == "unk"

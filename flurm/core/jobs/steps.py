@@ -12,7 +12,7 @@ from flurm.core.jobs import step_ends, step_queue
 from flurm.core.jobs.step_places import kept, place
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.enums import JobState, NodeState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import (
@@ -184,8 +184,11 @@ def ends_with_job(job: Job) -> bool:
 
 def lost_on(cluster: Cluster, node: Node, command: RegisterNode) -> list[StepEnded]:
     """The ends of steps that a node should have and has not: their srun died before it had launched them, or their end
-    was not heard. A step may wait long for its prolog, or for the files that it is sent."""
-    before_s = command.now_s - LOST_AFTER_S
+    was not heard. A step may wait long for its prolog, or for the files that it is sent; but one out of a backup
+    has rather ended since (`flurm.core.restoring`)."""
+    known = cluster.nodes[node.name]
+    is_restored = known.state is NodeState.UNKNOWN and known.facts is not None
+    before_s = command.since_s if is_restored else command.now_s - LOST_AFTER_S
     found = []
     for job_id in node.jobs:
         for step in cluster.steps.get(job_id, NO_STEPS).running:

@@ -205,7 +205,8 @@ def reconfigured(cluster: Cluster, before: PowerSaving | None, configured: tuple
     for given in configured:
         node, cloud = cluster.nodes[given.name], given.flags & NodeFlag.CLOUD
         node = node.with_(flags=node.flags & ~NodeFlag.CLOUD | cloud)
-        cluster = put_node(cluster, states.powered_down(node) if cloud and node.state is NodeState.UNKNOWN else node)
+        is_unseen = node.state is NodeState.UNKNOWN and node.facts is None
+        cluster = put_node(cluster, states.powered_down(node) if cloud and is_unseen else node)
     return Outcome(cluster)
 
 
