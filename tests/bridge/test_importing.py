@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
+from flurm.accounting.chronicle import census
 from flurm.bridge.context import Context
 from flurm.bridge.importing.cluster import login_environment
 from flurm.bridge.nodes import reports as node_reports
@@ -19,6 +21,7 @@ from flurm.core.records.jobs import HIGHEST_PRIORITY
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
 from protocol.constants import NICE_OFFSET, NO_VAL, JobReason
+from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import JobFlag as BitFlag
 from protocol.messages import AllocationComplete, NodeInfo, ReservationInfo
 from tests.bridge import importing, recorded
@@ -224,6 +227,13 @@ def test_jobs_go_on_counting_their_steps():
     steps = (step(70000, 0), step(70000, 3), step(70000, 0xFFFFFFFB), step(70002, 1))
     imported = taken([running(70000), running(70001)], steps=steps)
     assert {job_id: known.next_id for job_id, known in imported.cluster.steps.items()} == {70000: 4}
+
+
+def test_a_job_that_has_shrunk_goes_on_in_the_record_that_the_history_has_of_it_since():
+    before, after = (replace(step(70000, n), start_time=NOW_S - ago_s) for n, ago_s in enumerate((9, 3)))
+    cluster = taken([running(70000, resize_time=NOW_S - 5)], steps=(before, after)).cluster
+    assert [each.submit_time for kind, each in census(cluster, NOW_S) if kind == Dbd.DBD_JOB_START] == [NOW_S - 5]
+    assert [each.queued_s for each in cluster.steps[70000].running] == [0, NOW_S - 5]
 
 
 def test_drained_nodes_stay_drained_and_fresh_reasons_are_told():

@@ -173,6 +173,7 @@ def job_of(
         partition=spec.partitions[0] if spec.partitions else "",
         time_limit_min=None if waits else info.time_limit,
         submit_s=info.submit_time,
+        queued_s=0 if waits else info.resize_time,
         eligible_s=info.eligible_time,
         ageless_s=info.accrue_time or asked_s if waits else 0,
         start_s=info.start_time,

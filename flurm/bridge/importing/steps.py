@@ -71,7 +71,8 @@ def _step(cluster: Cluster, job: JobInfo, info: StepInfo, kept: LoadStepState | 
     )
     tasks, cpus = _dealt(info.num_tasks, len(names)), _dealt(info.num_cpus, len(names))
     shares = tuple(StepShare(name, 0, Resources(cpus[at], 0), tasks[at]) for at, name in enumerate(names))
-    step = Step(step_ids.from_wire(info.step_id), spec, shares, info.start_time)
+    queued_s = job.resize_time if job.resize_time < info.start_time else 0
+    step = Step(step_ids.from_wire(info.step_id), spec, shares, info.start_time, queued_s=queued_s)
     return step if kept is None else _with_saved(cluster, job, step, kept)
 
 
