@@ -5,6 +5,7 @@ from hypothesis import strategies as st
 
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
+from flurm.core.effects import SignalJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
@@ -89,6 +90,18 @@ def test_all_parts_count_as_preempted_when_one_is_requeued_for_that():
     parts = run(site, spec_of(2), spec_of(2))
     site.run(2, partition="up")
     assert [site.job(each).preempted_s for each in parts] == [site.now_s] * 2
+
+
+def test_all_parts_have_the_grace_time_of_one_and_begin_anew_though_their_script_ends_in_it():
+    site = Site(
+        "PreemptType=preempt/partition_prio", "PreemptMode=REQUEUE", "PartitionName=up Nodes=n2 PriorityTier=2",
+        "PartitionName=safe Nodes=n1 PreemptMode=OFF", "PartitionName=low Nodes=n2 GraceTime=30",
+    )  # fmt: skip
+    parts = run(site, spec_of(2, partition="safe"), spec_of(2, partition="low"))
+    site.run(2, partition="up")
+    assert {each.job_id for each in site.effects if isinstance(each, SignalJob)} == set(parts)
+    site.do(c.BatchEnded(parts[0], "n1", 143 << 8, now_s=site.now_s))
+    assert site.states(*parts) == "PENDING PENDING"
 
 
 def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():

@@ -200,7 +200,7 @@ def _as_its_code_says(cluster: Cluster, job: Job) -> Job | None:
 
 def evict(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     """End the run of a job that has been preempted."""
-    if job.may_begin_anew and precedence.mode_of(cluster, job) == precedence.REQUEUE:
+    if job.may_begin_anew and precedence.is_requeued(cluster, job):
         return requeue(cluster, job, now_s)
     return finish(cluster, job, "preempt", now_s)
 

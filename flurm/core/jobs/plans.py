@@ -51,10 +51,17 @@ def _preempt(cluster: Cluster, order: Preemption, now_s: int) -> Outcome:
         return Outcome(cluster)
     if order.mode == precedence.SUSPEND:
         return suspension.suspend(cluster, job, now_s)
-    job = job.with_(preempted_s=now_s)
     if not order.grace_s or job.state is JobState.SUSPENDED or not job.is_launched:
-        return evict(cluster, job, now_s)
-    job = job.with_(end_s=min(job.end_s, now_s + order.grace_s))
+        return evict(cluster, job.with_(preempted_s=now_s), now_s)
+    effects: list[Effect] = []
+    for part in (each for each in cluster.parts_of(job) if each.state is JobState.RUNNING):
+        cluster, _, signals = _give_notice(cluster, part, order, now_s)
+        effects += signals
+    return Outcome(cluster, effects=tuple(effects))
+
+
+def _give_notice(cluster: Cluster, job: Job, order: Preemption, now_s: int) -> Outcome:
+    job = job.with_(preempted_s=now_s, end_s=min(job.end_s, now_s + order.grace_s))
     signals: list[Effect] = [SignalJob(job.id, job.node_names, each, steps_only=True) for each in _WAKE_AND_END]
     if job.spec.warn_signal and (cluster.scheduling.preempting.sends_user_signal or order.has_borrowed):
         job, signals[1] = warning.warn(job)

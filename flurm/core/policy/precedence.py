@@ -27,6 +27,12 @@ def mode_of(cluster: Cluster, job: Job) -> str:
     return next((word for word in _modes(cluster, job) if word in (SUSPEND, REQUEUE, CANCEL, OFF)), OFF)
 
 
+def is_requeued(cluster: Cluster, job: Job) -> bool:
+    """Whether it waits again once it has given way. Of several parts the first decides that can be made to leave."""
+    modes = (mode_of(cluster, part) for part in cluster.parts_of(job))
+    return next((mode for mode in modes if mode in (REQUEUE, CANCEL)), CANCEL) == REQUEUE
+
+
 def rank_of(cluster: Cluster, job: Job) -> int:
     """The lowest give way first."""
     if cluster.scheduling.preempting.by == "qos":
