@@ -49,6 +49,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a dependency that has failed stays so when the job that it is about is forgotten (`flurm.core.jobs.dependencies`);
 - who holds his job while the administrator holds it does not make that hold his own (`flurm.core.jobs.control`);
 - each task of an array waits for its own counterpart (`--dependency=aftercorr`, `flurm.core.jobs.dependencies`);
+- a singleton waits for whole submissions, and for later ones that run (the same);
+- a job is requeued without a reservation that is gone, and not into such a partition (`flurm.core.jobs.control`);
 - the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.plans`);
 - jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it

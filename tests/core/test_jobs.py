@@ -377,3 +377,11 @@ def test_a_user_gets_no_job_out_of_the_administrators_hold():
     assert code(world.update(job, priority=UNLIMITED)) is Refusal.ACCESS_DENIED
     assert world.update(job, user=ROOT, priority=UNLIMITED) == Done()
     assert world.schedule() == [job]
+
+
+def test_a_job_whose_partition_is_gone_cannot_be_requeued():
+    world = World()
+    job = world.start(partition="long")
+    world.end(job)
+    world.do(c.DeletePartition(ROOT, "long", now_s=world.now_s))
+    assert code(world.requeue(job)) is Refusal.DISABLED

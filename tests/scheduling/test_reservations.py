@@ -8,6 +8,7 @@ from flurm.bridge import configure, users
 from flurm.bridge.importing.reservations import reservation_of
 from flurm.core import commands as c
 from flurm.core.effects import Done
+from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import Wish
 from flurm.sched.forecast import will_run
@@ -44,6 +45,17 @@ def test_flags_let_jobs_outlive_it(flags, states):
     jobs = [site.run(4, reservation="r") for _ in range(2)]
     site.wait(301)
     assert site.states(*jobs) == states and site.job(jobs[1]).priority
+
+
+@pytest.mark.parametrize("minutes", [1, 10])
+def test_a_job_that_is_requeued_when_its_reservation_is_no_more_goes_on_without_it(minutes):
+    site = Site()
+    site.reserve(minutes=5, flags="FLEX", nodes="n1")
+    job = site.run(1, minutes, reservation="r")
+    site.wait(301)
+    site.do(c.RequeueJob(ALICE, Target(job), now_s=site.now_s))
+    site.wait(130)
+    assert (site.states(job), site.job(job).restarts) == ("RUNNING", 1)
 
 
 @pytest.mark.parametrize(

@@ -382,6 +382,9 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)
+    has_a_partition = any(name in cluster.partitions for name in (job.partition, *job.spec.partitions))
+    if not has_a_partition and cluster.machine_version >= 2:
+        return rejected(cluster, Refusal.DISABLED)
     if command.special_exit and cluster.machine_version >= 2:
         job = job.with_(flags=job.flags | JobFlag.SPECIAL_EXIT)
     if job.state.is_finished:

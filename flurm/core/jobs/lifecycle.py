@@ -36,6 +36,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate
 from flurm.core.records.statuses import exit_parts, signal_text
 from flurm.core.records.tables import drop_all, put, put_node
+from flurm.core.reservations import access
 
 _ENDS = {
     "succeed": JobState.COMPLETED,
@@ -284,9 +285,10 @@ def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: b
 
 def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
+    reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
     again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
-        spec=job.spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else job.spec.reservation),
+        spec=job.spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
         is_drawn=False,
         pause=NO_PAUSE,
         reason=reason,

@@ -52,6 +52,11 @@ def names_in(spec: JobSpec) -> list[str]:
     return spec.reservation.split(",") if spec.reservation else []
 
 
+def still_there(cluster: Cluster, spec: JobSpec) -> str | None:
+    """Those of them that have not ended for good, as a job names them."""
+    return ",".join(name for name in names_in(spec) if name in cluster.reservations) or None
+
+
 def jobs_in(cluster: Cluster, name: str) -> Iterator[Job]:
     """Those that wait for it or run in it."""
     jobs = map(cluster.jobs.__getitem__, sorted((*cluster.active, *cluster.pending)))
