@@ -54,3 +54,10 @@ def test_a_throttle_is_for_all_tasks_that_wait():
     assert [update(site, f"{job}_{task}", array_inx="3").code for task in (1, 5)] == [Refusal.NOT_SUPPORTED] * 2
     assert update(site, f"{job}_[3-6]", array_inx="3") == update(site, job, array_inx="1000000000") == Done()
     assert site.job(job).array.max_running == 1_000_000_000
+
+
+def test_a_job_moves_to_a_larger_partition_and_grows_in_one_go():
+    site = Site("PartitionName=small Nodes=n1")
+    job = site.submit(partition="small")
+    assert update(site, job, min_nodes=2).code is Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE
+    assert update(site, job, min_nodes=2, partition="debug") == Done()

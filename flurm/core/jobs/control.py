@@ -173,7 +173,7 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
 
 
 def _check_nodes(cluster: Cluster, job: Job, changes: dict[str, object]) -> Rejected | None:
-    """Refuse nodes that are none, and more of them than the job's partition has."""
+    """Refuse nodes that are none, and more of them than any partition has that the job is in or goes to."""
     for field in ("required_nodes", "excluded_nodes"):
         text = changes.get(field)
         try:
@@ -182,8 +182,12 @@ def _check_nodes(cluster: Cluster, job: Job, changes: dict[str, object]) -> Reje
             return Rejected(Refusal.INVALID_NODE_NAME)
         if any(name not in cluster.nodes for name in names):
             return Rejected(Refusal.INVALID_NODE_NAME)
-    wanted, partition = changes.get("min_nodes"), cluster.partitions.get(job.partition)
-    if isinstance(wanted, int) and partition is not None and wanted > partition.node_mask.bit_count():
+    wanted, new = changes.get("min_nodes"), changes.get("partitions", ())
+    if not isinstance(wanted, int):
+        return None
+    others = (*job.possible_partitions, *new) if cluster.machine_version >= 2 else ()  # type: ignore[misc]
+    partitions = filter(None, map(cluster.partitions.get, (job.partition, *others)))
+    if wanted > max((each.node_mask.bit_count() for each in partitions), default=wanted):
         return Rejected(Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE)
     return None
 
