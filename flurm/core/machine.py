@@ -57,6 +57,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.nodes.registration`);
 - a node that is undrained is no longer failing, and one that is in service is given no reason (the same);
 - several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
+- a node that is named twice is changed once (the same);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
 - `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
@@ -72,6 +73,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - to resume a node takes back the reboot that it waits for (`flurm.core.nodes.registration`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - a run that fails is told under FAIL also where the job is requeued (the same);
+- a mail about tasks that have never begun has their array's number (the same);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
@@ -79,6 +81,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - job ids go on at a FirstJobId that was raised (`flurm.core.configuration`);
+- a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
+- a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.control`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - jobs may have burst buffers (`flurm.core.buffers`);
