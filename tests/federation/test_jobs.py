@@ -139,6 +139,13 @@ def test_a_siblings_plugins_and_partitions_have_their_say_about_a_copy():
     assert (league.a.job(refused).tie.active, league.a.job(taken).tie.active) == (0b001, 0b111)
 
 
+def test_a_job_that_its_origins_plugins_have_put_ahead_is_taken_elsewhere_as_any_other():
+    league = League("ab")
+    job = league.a.submit(nice=-100)
+    league.talk()
+    assert (league.a.job(job).spec.nice, league.b.job(job).spec.nice) == (-100, 0)
+
+
 def test_when_the_origin_starts_a_job_the_copies_go():
     league = League("abc")
     job = league.a.submit()

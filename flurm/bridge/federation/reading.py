@@ -21,12 +21,13 @@ from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.federation.post import federation_of
 from flurm.core.jobs import acceptance
+from flurm.core.outcome import is_operator
 from flurm.core.records import letters as said
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.ties import bit
 from protocol import messages as wire
-from protocol.constants import JOB_STATE_BASE, NO_VAL, JobStateFlag, KillFlag, MessageType
+from protocol.constants import JOB_STATE_BASE, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
 from protocol.siblings import Item, SiblingKind
 from protocol.versions import Version, is_supported
 
@@ -98,6 +99,8 @@ def _copy(
     record.resp_host, host = message.resp_host or record.resp_host, message.submit_host or record.alloc_node
     version = next(filter(is_supported, (message.submit_proto_ver, message.data_version, context.version)))
     user = replace(context, uid=record.user_id, gid=record.group_id, version=version, peer=("", 0), submit_host=host)
+    if record.nice < NICE_OFFSET and not is_operator(context.cluster, record.user_id):  # its origin has granted that
+        record.nice = NO_VAL
     if _is_objected_to(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, user, plugins):
         return _BY_A_PLUGIN
     call = submission.submit(record, user) if record.script else allocations.allocate(record, user)
