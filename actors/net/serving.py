@@ -335,7 +335,7 @@ class Service:
 
     def _asked_hooks(self, exchange: Exchange, context: Context, system: SystemPort) -> Verdict:
         """What job submit plugins say of a submission, a test of one, a change of a job, or the jobs of a crontab."""
-        if exchange.verdict is None:
+        if exchange.verdict is None or exchange.verdict is _NO_OBJECTION:  # then none has looked: there may be some now
             verdict, said = _NO_OBJECTION, []
             for part, (record, job) in enumerate(to_look_at(exchange.frame.msg_type, exchange.record, context)):
                 step_aside()

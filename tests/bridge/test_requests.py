@@ -1,6 +1,7 @@
 """Recorded requests become the commands that they are meant to be; what may not be done is refused."""
 
 import errno
+from functools import cache
 
 import msgspec
 import pytest
@@ -25,7 +26,18 @@ from tests.bridge.sent import ALICE, BOB, CONFIG, NOW_S, ROOT, SLURM, ask, clust
 from tests.core.world import World
 
 
+@cache
+def queue():
+    """A cluster that has the jobs which recorded updates name; each is an array."""
+    state = cluster()
+    for _ in range(12):
+        state, _ = with_job(state, array_inx="0-1")
+    return state
+
+
 def mapped(message, record, uid=ALICE, **kwargs):
+    if message == "REQUEST_UPDATE_JOB":
+        kwargs.setdefault("state", queue())
     return ask(MessageType[message], record, context(uid, **kwargs))
 
 

@@ -4,6 +4,7 @@ import msgspec
 import pytest
 
 from actors.net.job_submit import Chain
+from flurm.bridge.jobs import control
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core.commands import ArrayRequest
 from flurm.core.effects import Rejected
@@ -69,6 +70,13 @@ def test_a_user_may_not_ask_for_it_himself_with_a_script_or_without(tmp_path, fi
     found = Site().ask(SUBMIT, description(**fields))
     assert isinstance(found, Rejected)
     assert found.code is refusal
+
+
+def test_a_change_that_is_sent_ahead_of_its_job_does_not_pass_the_script_by(tmp_path):
+    site = Scripted(tmp_path, "")
+    early = JobDescription(job_id=site.cluster.next_job_id, site_factor=NICE_OFFSET + 5)
+    assert to_look_at(UPDATE, early, site.context(ALICE)) == []
+    assert control.update(early, site.context(ALICE)) == Rejected(Refusal.INVALID_JOB_ID)
 
 
 def test_a_script_does_not_make_a_users_own_priority_count(tmp_path):

@@ -65,6 +65,8 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         return changes if isinstance(changes, Rejected) else Rejected(Refusal.DEPENDENCY)
     if dependencies and (refusal := _check_dependencies(dependencies, target, context)):
         return refusal
+    if not records_named(context.cluster, target):  # one that came meanwhile would be changed unseen by any check
+        return Rejected(Refusal.INVALID_JOB_ID)
     return for_jobs(
         UpdateJob(
             now_s=context.now_s,
