@@ -109,7 +109,7 @@ def facts_of(credential: CredentialBody, record: PrologLaunch | BatchLaunch | Ki
     """What the site's programs are told of the job that a request is about."""
     return from_wire.job_facts(
         credential, work_dir=record.work_dir, cards=settings.equipment.cards, node=settings.node_name,
-        control=record.spank_job_env,
+        control=record.spank_job_env, het_job_id=record.het_job_id,
     )  # fmt: skip
 
 

@@ -96,7 +96,7 @@ def launch_spec(
 
 def job_facts(
     credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = "",
-    control: Sequence[str | None] = (),
+    control: Sequence[str | None] = (), het_job_id: int = 0,
 ) -> JobFacts:  # fmt: skip
     """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about."""
     identity = credential.id
@@ -109,6 +109,7 @@ def job_facts(
         job_id=credential.step_id.job_id,
         uid=uid,
         gid=gid,
+        het_job_id=0 if het_job_id == NO_VAL else het_job_id,
         user_name=credential.pw_name or identity.pw_name or _user_name(uid),
         partition=credential.job_partition or "",
         node_list=credential.job_hostlist or "",

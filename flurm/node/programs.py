@@ -77,6 +77,7 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     job_id: int
     uid: int
     gid: int
+    het_job_id: int = 0
     user_name: str = ""
     partition: str = ""
     node_list: str = ""
@@ -186,6 +187,8 @@ def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf:
     }
     told = {
         "SLURM_CONF": slurm_conf,
+        "SLURM_HET_JOB_ID": str(facts.het_job_id or ""),
+        "SLURM_PACK_JOB_ID": str(facts.het_job_id or ""),
         "SLURM_JOB_ACCOUNT": facts.account,
         "SLURM_JOB_COMMENT": facts.comment,
         "SLURM_JOB_CONSTRAINTS": facts.constraints,

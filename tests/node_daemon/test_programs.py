@@ -20,14 +20,14 @@ def test_a_job_waits_for_its_prolog_and_its_end_for_its_epilog(site):
     (site.work / "trace").touch()
     (site.work / "trace").chmod(0o666)
     site.says("prolog", "$SLURM_SCRIPT_CONTEXT $SLURM_JOB_ID $SLURM_JOB_USER", f"echo prolog >> {site.work}/trace")
-    site.says("epilog", "$SLURM_SCRIPT_CONTEXT $SLURM_JOB_EXIT_CODE2")
+    site.says("epilog", "$SLURM_SCRIPT_CONTEXT $SLURM_JOB_EXIT_CODE2 $SLURM_HET_JOB_ID")
     site.start()
     assert site.launch(7, f"echo job >> {site.work}/trace; exit 3") == 0
     assert site.said("prolog") == f"prolog_slurmd 7 {USER.pw_name}"
     assert site.ended(7).job_rc == 3 << 8
     assert (site.work / "trace").read_text() == "prolog\njob\n"
-    assert site.terminate(7, exit_code=3 << 8) == 0
-    assert site.said("epilog") == "epilog_slurmd 3:0"
+    assert site.terminate(7, exit_code=3 << 8, het_job_id=6) == 0
+    assert site.said("epilog") == "epilog_slurmd 3:0 6"
     assert site.epilog(7) == 0
 
 
