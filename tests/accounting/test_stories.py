@@ -13,11 +13,9 @@ pytestmark = pytest.mark.slurm
 NAMES = sorted(each.name for each in (story.HERE / "stories").iterdir())
 DATABASES = ("sqlite", "postgresql", "mariadb")
 DAILY = {
-    "accounts-24.11-embedded-sqlite",
     "rights-24.11-embedded-sqlite",
     "history-24.11-flurmdbd-postgresql",
     "jobs-22.05-embedded-sqlite-flurm-flurmd",
-    "enforced-22.05-embedded-sqlite-flurm-flurmd",
     "enforced-24.11-flurmdbd-sqlite-slurmctld-slurmd",
 }
 

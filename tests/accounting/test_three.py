@@ -3,7 +3,7 @@
 import pytest
 
 from tests.faults.controllers import Controllers
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 pytestmark = pytest.mark.slurm
 KILLS = 10 if THOROUGH else 1
@@ -23,6 +23,7 @@ def history(cluster, name, ids):
     return sorted(at(cluster, name, ask).splitlines())
 
 
+@thorough_only
 @pytest.mark.timeout(600)
 def test_every_acknowledged_job_stands_once_on_every_controller_whoever_is_killed_or_comes_new():
     with Controllers(snapshot_interval=500 if THOROUGH else 100, max_job_count=1_000_000, min_job_age=2) as cluster:

@@ -11,6 +11,7 @@ from actors.net.listener import Listener
 from flurm.raft import election
 from tests.application.controllers import is_refused, until
 from tests.application.three import NAMES, Submitters, Three
+from tests.thorough import thorough_only
 
 ELECTION_MS = [2500, 5000]
 """So long that whatever waits for an election timeout is seen to."""
@@ -33,6 +34,7 @@ def listener():
     listener.close()
 
 
+@thorough_only
 def test_a_rolling_restart_costs_clients_no_error_and_no_election_timeout(cluster, monkeypatch):
     waited, handed_over = [], 0
     ask = election.ask_beforehand

@@ -12,6 +12,7 @@ from flurm.cli.main import group
 from flurm.otp import debug
 from tests.application.controllers import is_refused, until
 from tests.application.three import Three
+from tests.thorough import thorough_only
 
 
 @pytest.fixture
@@ -39,6 +40,7 @@ def test_a_controller_that_was_removed_refuses_clients_at_once(cluster):
     assert cluster.client("c1").submit("true", priority=0)
 
 
+@thorough_only
 def test_a_newcomer_is_added_whichever_member_it_knows(cluster):
     cluster.newcomer("c4", "127.0.0.4", known=["c3"]).start()
     Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
@@ -59,6 +61,7 @@ def test_why_a_newcomer_that_knows_no_member_is_not_added_is_said_on_every_contr
     until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
 
 
+@thorough_only
 def test_a_member_that_comes_back_finds_a_leader_that_was_added_while_it_was_away(cluster):
     cluster.controllers["c2"].stop()
     cluster.newcomer("c4", "127.0.0.4").start()
@@ -74,6 +77,7 @@ def flurm(words, path):
     return CliRunner().invoke(group, [*words.split(), "--config", str(path)])
 
 
+@thorough_only
 def test_start_says_what_a_controller_waits_for_and_leaves_it_waiting(cluster):
     path = cluster.newcomer("c4", "127.0.0.4").config_path
     addition = f"flurm cluster add c4 {cluster.raft_address('c4')}"
@@ -100,6 +104,7 @@ def test_start_of_the_first_of_several_says_that_the_others_are_missing(tmp_path
         flurm("stop", path)
 
 
+@thorough_only
 def test_a_controller_moves_to_another_address_with_its_disk(cluster):
     job = cluster.client("c1").submit("true", priority=0)
     cluster.controllers["c2"].stop()
@@ -114,6 +119,7 @@ def test_a_controller_moves_to_another_address_with_its_disk(cluster):
     assert cluster.client("c2").jobs().keys() == {job}
 
 
+@thorough_only
 def test_whoever_starts_a_controller_hears_whether_it_serves(cluster):
     assert cluster.controllers["c1"].await_service() == ""
     cluster.controllers["c2"].stop()

@@ -8,6 +8,7 @@ import flurm
 from flurm.threads import ProcessThread, by_owner
 from tests.application.three import Three
 from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 SOURCE = Path(flurm.__file__).parents[1]
 BEGIN_THREADS = {"threading.Thread", "threading.Timer", "ThreadPoolExecutor"}
@@ -53,6 +54,7 @@ def test_threads_between_controllers_say_what_they_are_for(tmp_path):
         assert {"raft to c2", "call to c3", "waits for other controllers"} <= purposes
 
 
+@thorough_only
 def test_no_daemon_begins_a_thread_without_a_name():
     """Also where no test comes by. One that must, as a library wants its own kind, gives it a name."""
     named = {"flurm/threads.py", "flurm/api/crew.py", "actors/net/job_submit/chain.py"}

@@ -58,7 +58,10 @@ def reads() -> frozenset[Read]:
 @functools.cache
 def reads_of(path: Path) -> frozenset[Read]:
     """Every attribute of a record that a module reads."""
-    tree = ast.parse(path.read_text())
+    text = path.read_text()
+    if not any(name in text for name in (*RECORDS, *_BY_NAME)):
+        return frozenset()
+    tree = ast.parse(text)
     functions = [each for each in ast.walk(tree) if isinstance(each, ast.FunctionDef)]
     makers = {each.name: found for each in functions if (found := _record_in(each.returns))}
     return frozenset(_inside(tree, {}, makers))

@@ -66,6 +66,7 @@ def test_every_job_ends_with_its_own_exit_code(kill):
         assert sorted(map(int, ran)) == sorted(expected), "each job ran exactly once"
 
 
+@thorough_only
 def test_a_job_that_ends_while_both_daemons_are_gone_is_reported_with_its_exit_code():
     with Daemons() as cluster:
         cluster.await_node()

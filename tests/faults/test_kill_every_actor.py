@@ -129,6 +129,7 @@ def test_a_handler_that_dies_takes_nothing_along(how):
         cluster.client.ping()
 
 
+@thorough_only
 @pytest.mark.parametrize(
     "victim", ["flurm_protocol_decoder", "flurm_queue_manager", "flurm_scheduler_engine", "flurm_tracer"]
 )
@@ -151,6 +152,7 @@ def test_a_process_that_dies_too_often_takes_its_supervisor_along_and_the_root_s
         assert cluster.client.submit("true", priority=0)
 
 
+@thorough_only
 def test_a_controller_whose_root_dies_ends_and_can_be_started_again():
     with Daemons() as cluster:
         cluster.await_node()

@@ -56,6 +56,7 @@ def test_jobs_go_on_while_leaders_come_and_go_and_end_with_their_own_exit_code(c
     assert cluster.command("sinfo -h -o %T") == "idle"
 
 
+@thorough_only
 def test_leadership_goes_where_it_is_told_to_go(cluster):
     for name in cluster.members:
         assert f"{name} leads" in cluster.flurm(
@@ -92,6 +93,7 @@ def test_a_wish_that_makes_no_sense_is_refused_and_changes_nothing(cluster):
     assert submit(cluster)
 
 
+@thorough_only
 def test_a_single_controller_with_a_certificate_is_a_cluster_of_one_that_others_may_join(tmp_path):
     tls = tmp_path / "tls"
     flurm = [sys.executable, "-m", "flurm.cli.main"]

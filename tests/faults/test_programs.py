@@ -8,6 +8,7 @@ import pytest
 
 from tests.faults.controllers import Controllers, why_not
 from tests.slurm.sandbox import CLUSTER_DIR
+from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.skipif(why_not() is not None, reason=str(why_not()))]
 
@@ -15,6 +16,7 @@ PROLOG, HOLD, RUNS, TELL, TOLD = (f"{CLUSTER_DIR}/{name}" for name in ("prolog.s
 TEXT = f"#!/bin/sh\necho $$ $SLURM_JOB_ID >> {RUNS}\nwhile [ -e {HOLD} ]; do sleep 0.05; done\n"
 
 
+@thorough_only
 def test_the_next_leader_runs_the_prolog_that_the_last_one_did_not_finish():
     with Controllers(**{"slurm.PrologSlurmctld": PROLOG}) as cluster:
         cluster.sandbox.write(PROLOG, TEXT, mode=0o755)

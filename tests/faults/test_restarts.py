@@ -16,6 +16,7 @@ from flurm.otp import GenServer, Ok, System
 from protocol.auth import Authority, MungeKey, Signer
 from tests.faults.daemons import Daemons, Refused
 from tests.surroundings import surroundings
+from tests.thorough import thorough_only
 
 
 def kill(cluster: Daemons, name: str) -> None:
@@ -110,6 +111,7 @@ def test_a_spare_handler_counts_until_it_is_gone_however_it_went():
         system.stop()
 
 
+@thorough_only
 def test_a_single_controller_that_is_called_otherwise_after_a_restart_goes_on():
     with Daemons(controller_name="before", raft_snapshot_interval=10) as cluster:
         jobs = {cluster.client.submit("true", priority=0) for _ in range(15)}

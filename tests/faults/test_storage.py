@@ -34,6 +34,7 @@ def test_a_second_controller_on_the_same_state_directory_says_who_holds_it():
         cluster.client.ping()
 
 
+@thorough_only
 def test_a_full_log_disk_costs_log_lines_only(tmp_path):
     """Every write to /dev/full fails with ENOSPC."""
     with Daemons() as cluster:
@@ -237,6 +238,7 @@ def test_what_is_not_the_tail_is_never_skipped():
         assert segment.read_bytes() == before
 
 
+@thorough_only
 def test_a_node_daemon_goes_with_the_cluster_it_belongs_to():
     """The embedded node daemon ends with `flurm stop`, and its jobs do not."""
     with Daemons() as cluster:

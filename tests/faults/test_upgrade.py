@@ -105,6 +105,7 @@ def state(cluster: Daemons) -> dict:
     return cluster.evaluate('sys.get_state("flurm_job_manager")')
 
 
+@thorough_only
 @pytest.mark.timeout(300)
 def test_a_release_with_new_states_a_new_policy_and_a_fix_goes_in_and_out_under_load(tmp_path):
     with Daemons() as cluster:

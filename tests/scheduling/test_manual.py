@@ -40,6 +40,7 @@ def shows(office, command, text, user="root"):
     office.does(f"{SHELL}until {command} | grep -q '{text}'; do sleep 0.1; done", user)
 
 
+@thorough_only
 def test_the_recipes_work_together_and_are_explained(office):
     office.does(SHELL + "job spare -p spare -c 2 -t 60; job more -p spare -t 60; job long -p spare -t 600", "bob")
     shows(office, "queue", "long PENDING ReqNodeNotAvail, Reserved for maintenance")

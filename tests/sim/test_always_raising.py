@@ -84,6 +84,7 @@ def run(directory: Path, kind: Kind | None) -> SickLeader:
     return world
 
 
+@thorough_only
 @pytest.mark.parametrize("kind", [
     Kind("flurm_state_manager", "cast", "Committed"),
     Kind("flurm_node_manager", "info", "Sent(Task)"),

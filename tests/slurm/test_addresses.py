@@ -27,6 +27,7 @@ def await_up(sandbox: Sandbox, foreign: bool) -> None:
         time.sleep(0.1)
 
 
+@thorough_only
 @pytest.mark.parametrize("release", RELEASES)
 def test_clients_are_answered_on_whichever_port_of_the_range_they_choose(release: str) -> None:
     if reason := why_not(release):
@@ -43,6 +44,7 @@ def test_clients_are_answered_on_whichever_port_of_the_range_they_choose(release
         assert [port for port in range(6810, 6830) if f":{port} " in listening] == [6817, 6818, 6819, 6820]
 
 
+@thorough_only
 @pytest.mark.parametrize("release", RELEASES)
 def test_clients_and_nodes_find_the_controller_over_ipv6(release: str) -> None:
     if reason := why_not(release):

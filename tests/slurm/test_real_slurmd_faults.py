@@ -179,6 +179,7 @@ def test_a_job_under_real_slurmd_ends_when_its_time_is_up(site: Site) -> None:
     assert field(site.sandbox, site.limited, "ExitCode") == "0:15"
 
 
+@thorough_only
 @pytest.mark.trixie
 def test_slurmd_24_11_runs_batch_jobs_and_is_found_by_a_controller_that_has_forgotten_it() -> None:
     if reason := why_not("24.11"):
