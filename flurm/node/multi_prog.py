@@ -4,8 +4,8 @@
     0,4-5            ./server --rank %t
     *                ./worker "two words"
 
-A task goes by the first line that names it; * stands for all. A backslash continues a line. Read by the task itself:
-the text is its user's. Standard library only.
+A task goes by the first line that names it; * stands for all. A backslash continues a line. Within single quotes
+and after a backslash nothing is replaced. Read by the task itself: the text is its user's. Standard library only.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import re
 __all__ = ["command_of", "tasks_named"]
 
 _WORD = re.compile(r"""(?:[^\s"'\\]|\\.|"[^"]*"|'[^']*')+""", re.DOTALL)
-_QUOTED = re.compile(r"""\\(.)|"([^"]*)"|'([^']*)'""", re.DOTALL)
+_PIECE = re.compile(r"""\\(.)|'([^']*)'|"([^"]*)"|(%[to])""", re.DOTALL)
 
 
 def command_of(text: str, task_id: int) -> list[str]:
@@ -23,7 +23,7 @@ def command_of(text: str, task_id: int) -> list[str]:
     for tasks, *words in _lines(text):
         place = _place(tasks, task_id)
         if place is not None:
-            return [_unquoted(word).replace("%t", str(task_id)).replace("%o", str(place)) for word in words]
+            return [_meant(word, task_id, place) for word in words]
     return []
 
 
@@ -38,8 +38,14 @@ def _lines(text: str) -> list[list[str]]:
     return [words for line in whole.splitlines() if (words := _WORD.findall(line))]
 
 
-def _unquoted(word: str) -> str:
-    return _QUOTED.sub(lambda found: "".join(filter(None, found.groups())), word)
+def _meant(word: str, task_id: int, place: int) -> str:
+    """A word without its quotes, and with the task's numbers."""
+
+    def piece(found: re.Match[str]) -> str:
+        kept, filled = found[1] or found[2], found[3] or found[4] or ""
+        return kept or filled.replace("%t", str(task_id)).replace("%o", str(place))
+
+    return _PIECE.sub(piece, word)
 
 
 def _place(tasks: str, task_id: int) -> int | None:

@@ -7,7 +7,7 @@ from flurm.node.multi_prog import command_of
 TEXT = """\
 # the first has a program of its own
 0      ./server --rank %t
-1,4-5  ./two "of them" '%t and %o' \\
+1,4-5  ./two "of them" "%t and %o" \\
        a\\ b
 *      ./rest %o
 """
@@ -26,6 +26,10 @@ def test_a_task_goes_by_the_first_line_that_names_it(task_id, command):
     assert command_of(TEXT, task_id) == command
     from_windows = "\ufeff" + TEXT.partition("\n")[2].replace("\n", "\r\n")
     assert command_of(from_windows, task_id) == command
+
+
+def test_single_quotes_and_a_backslash_keep_a_percent_sign_as_it_is():
+    assert command_of(r"* printf '%o%t' %o'%o' \%t", 3) == ["printf", "%o%t", "3%o", "%t"]
 
 
 @pytest.mark.parametrize("text", ["", "# 1 ./a", "0 ./a", "x ./a", "1-", "\\", "'"])
