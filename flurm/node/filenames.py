@@ -6,7 +6,7 @@ for the whole name, and one backslash is taken off each that is there.
 
     %j job id       %A array's job id   %a array task id   %n node id (from 0)   %t task id (from 0)
     %J job[.step]   %x job name         %u user            %N host               %s step name ('batch')
-    %b array task id modulo ten (array tasks only; releases before 23.02 keep it as written)
+    %b array task id modulo ten (releases before 23.02 keep it as written)
 """
 
 from __future__ import annotations
@@ -61,6 +61,7 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
     numbers = {
         "A": spec.array_job_id if spec.is_array_task else spec.job_id,
         "a": spec.array_task_id,
+        "b": spec.array_task_id % 10,
         "j": spec.job_id,
         "n": spec.node_id,
         "t": task_id,
@@ -68,8 +69,6 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
     words = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}
     if words["s"].isdecimal():
         numbers["s"] = int(words.pop("s"))
-    if spec.is_array_task:
-        numbers["b"] = spec.array_task_id % 10
     if spec.step_id == BATCH_STEP:
         numbers["J"] = spec.job_id
     else:

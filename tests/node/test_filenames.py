@@ -13,7 +13,7 @@ TASK = msgspec.structs.replace(PLAIN, job_id=46, array_job_id=20, array_task_id=
 @pytest.mark.parametrize(
     ("pattern", "name"),
     [
-        ("a_%j_%J_%x_%u_%N_%n_%s_%t_%A_%a_%%_%b", "a_19_19_nm_alice_host_0_batch_0_19_4294967294_%_%b"),
+        ("a_%j_%J_%x_%u_%N_%n_%s_%t_%A_%a_%%_%b", "a_19_19_nm_alice_host_0_batch_0_19_4294967294_%_4"),
         ("c_%5j_%10n_%3t_%4s_%6N_%4u_%20j", "c_00019_0000000000_000_batch_host_alice_0000000019"),
         (r"d_\%j_x", "d_%j_x"),
         (r"e_\\%j_x", r"e_\%j_x"),
