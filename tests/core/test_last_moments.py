@@ -5,12 +5,14 @@ from __future__ import annotations
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.effects import Done
+from flurm.core.effects import Done, Rejected
+from flurm.core.jobs import acceptance
 from flurm.core.jobs.deadlines import due
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
+from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
-from tests.core.world import BOB, ROOT, World, code
+from tests.core.world import ALICE, BOB, ROOT, World, code
 
 AGAIN, AGAIN_LATER = 85, 86
 SITE = Settings(
@@ -77,6 +79,14 @@ def test_a_job_that_cannot_end_by_its_deadline_does_not_begin(asked):
         world.do(command)
     ended = world.job(job)
     assert (ended.state, ended.reason, ended.exit_status) == (JobState.DEADLINE, Reason.DEADLINE, 1 << 8)
+
+
+@pytest.mark.parametrize(("minutes", "is_refused"), [(15, False), (16, True)])
+def test_a_job_that_may_begin_too_late_for_its_deadline_is_refused(minutes, is_refused):
+    world = World()
+    spec = JobSpec(user_id=ALICE, time_limit_min=minutes, begin_s=world.now_s + 2700, deadline_s=world.now_s + 3600)
+    refusal = acceptance.check(world.cluster, c.SubmitJob(spec, strict=True, now_s=world.now_s))
+    assert refusal == (Rejected(Refusal.INVALID_TIME_LIMIT) if is_refused else None)
 
 
 def test_a_job_without_a_limit_has_until_its_deadline():

@@ -43,7 +43,7 @@ def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         check_features(spec.batch_features, known) or not names_in(spec.batch_features) <= names_in(spec.features)
     ):
         return Rejected(Refusal.BATCH_CONSTRAINT)
-    out_of_reach = command.strict and misses_its_deadline(cluster, spec, command.now_s)
+    out_of_reach = command.strict and misses_its_deadline(cluster, spec, max(command.now_s, spec.begin_s))
     return Rejected(Refusal.INVALID_TIME_LIMIT) if out_of_reach else None
 
 
