@@ -19,6 +19,7 @@ from flurm.config.records import Config
 from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, StepCreated
+from flurm.core.places.asks import asks_of
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.enums import Refusal
 from flurm.core.records.tables import put_node
@@ -125,6 +126,22 @@ def test_the_credential_of_a_step_is_signed(version):
     sent = unpack(wire.StepCreateResponse, pack(answer, version), version)
     assert check_launch_credential(sent.slurm_cred, version, KEY, NOW_S).uid == 0
     assert sent.slurm_cred.credential.step_id.step_id == 0
+
+
+@pytest.mark.parametrize(
+    "of_the_job",
+    [
+        {"tres_per_step": "gres/gpu:4"},
+        {"tres_per_task": "cpu=2,gres/gpu=1"},
+        {"tres_per_node": "gres:gpu:1,none", "mem_per_tres": "gres:gpu:500"},
+        {"ntasks_per_tres": 2},
+    ],
+)
+def test_a_step_that_wants_no_cards_gets_none_of_those_that_its_variables_name(of_the_job):
+    cluster, job_id = a_job_of_two_nodes()
+    cluster, reply = asked(plain(**{"tres_per_node": "none"} | of_the_job), cluster, job_id)
+    assert isinstance(reply, StepCreated)
+    assert asks_of(cluster.steps[job_id].running[0].spec) == ()
 
 
 def plain(**fields: Any) -> wire.StepCreateRequest:

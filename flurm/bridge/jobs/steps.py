@@ -37,6 +37,7 @@ _NO_SWITCH = 100
 _SHOWN = 1024
 """Characters that are kept of texts that are only shown."""
 _LISTED = 128 * 1024
+_NONE = re.compile(r"(^|,)(gres[:/])?none(,|$)", re.IGNORECASE)
 
 
 def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
@@ -148,8 +149,15 @@ def _unbuilt_option(record: wire.StepCreateRequest, job: Job) -> str | None:
     return "--resv-ports" if record.resv_port_cnt != NO_VAL16 else None
 
 
+def _wants_no_gres(record: wire.StepCreateRequest) -> bool:
+    """--gres=none, beside which srun sends whatever its job's variables say of cards."""
+    return bool(_NONE.search(record.tres_per_node or ""))
+
+
 def _of_gres(record: wire.StepCreateRequest) -> dict[str, Any]:
     """The texts that speak of generic resources."""
+    if _wants_no_gres(record):
+        return {"tres_per_node": "none"}
     texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TEXTS}
     return {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
 
@@ -188,7 +196,7 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         cpu_freq_min=None if record.cpu_freq_min == NO_VAL else record.cpu_freq_min,
         cpu_freq_max=None if record.cpu_freq_max == NO_VAL else record.cpu_freq_max,
         cpu_freq_governor=None if record.cpu_freq_gov == NO_VAL else record.cpu_freq_gov,
-        ntasks_per_tres=_given(record.ntasks_per_tres, 0) or None,
+        ntasks_per_tres=None if _wants_no_gres(record) else _given(record.ntasks_per_tres, 0) or None,
         **({} if external else _of_gres(record)),
     )
 
