@@ -171,8 +171,12 @@ def test_a_script_is_told_whether_its_steps_are_killed_whole_for_their_memory(si
     assert launch_spec(record).environment[-1] == f"SLURM_OOM_KILL_STEP={told}"
 
 
-def test_the_script_of_a_heterogeneous_job_is_told_the_tasks_of_its_own_part():
-    job = Job(7, JobSpec(num_tasks=2), parts=(7, 8))
+@pytest.mark.parametrize(
+    "job",
+    [Job(7, JobSpec(num_tasks=2), parts=(7, 8)), Job(7, JobSpec(num_tasks=2, tres_per_task="gres/gpu=1"))],
+    ids=["of a part", "that follow from GPUs"],
+)
+def test_a_script_is_told_the_tasks_that_sbatch_has_not_written_down(job):
     assert {"SLURM_NTASKS=2", "SLURM_NPROCS=2"} < {*launch._environment(job, Blobs())}
 
 

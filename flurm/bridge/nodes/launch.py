@@ -172,7 +172,7 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
         items.append(named)
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
-    if (job.spec.ntasks_per_node or job.parts) and job.spec.num_tasks and "SLURM_NTASKS" not in given:
+    if job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
 
