@@ -10,6 +10,7 @@ from flurm.core.records.enums import JobState, Reason, Refusal
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import AllocationComplete
+from protocol.versions import Version
 from tests.bridge.sent import ALICE, BOB, ask, context, description
 from tests.core.world import World
 
@@ -46,6 +47,15 @@ def test_whoever_asks_is_told_what_he_has_got_or_that_he_waits():
         MessageType.RESPONSE_RESOURCE_ALLOCATION, "n[1-2]", "hello",
     )  # fmt: skip
     assert (told(world, second)[1].node_cnt, told(world, second)[1].error_code) == (0, 0)
+
+
+@pytest.mark.parametrize(
+    ("version", "environment"), [(Version.V24_11, []), (Version.V26_05, ["SLURM_TASKS_PER_NODE=2,1"])]
+)
+def test_a_newer_salloc_is_told_the_tasks_of_each_node_which_mpirun_needs(version, environment):
+    world = World()
+    job = world.start(num_tasks=3, min_cpus=3, protocol_version=version)
+    assert told(world, job)[1].environment == environment
 
 
 @pytest.mark.parametrize(

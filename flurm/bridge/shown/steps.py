@@ -10,6 +10,7 @@ from functools import reduce
 from typing import Protocol
 
 from flurm.bridge import step_ids
+from flurm.bridge.nodes.credentials import task_count
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
@@ -23,6 +24,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import NOTHING
 from flurm.core.records.steps import NO_STEPS, Step, WaitingStep, means, number_of
+from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
@@ -243,7 +245,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         account=spec.account,
         alias_list=aliases(cluster, job),
         batch_host=job.batch_host,
-        environment=list(job.buffer.variables) if job.buffer else [],
+        environment=[*(job.buffer.variables if job.buffer else ()), *(() if version else _of_tasks(job))],
         gid=spec.group_id,
         group_name=names.group(spec.group_id),
         uid=spec.user_id,
@@ -268,6 +270,13 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         tres_per_node=spec.tres_per_node,
         tres_per_task=spec.tres_per_task,
     )
+
+
+def _of_tasks(job: Job) -> Iterator[str]:
+    """The variable that mpirun goes by, which salloc up to 24.11 reckons by itself."""
+    if job.spec.protocol_version > Version.V24_11 and job.allocation is not None:
+        tasks = tasks_per_node(task_count(job), job.spec.cpus_per_task or 1, expand_counts(*cpu_groups(job)))
+        yield f"SLURM_TASKS_PER_NODE={compress_counts(tasks)}"
 
 
 def _spoken_to_its_nodes(cluster: Cluster, job: Job, asker: int) -> int:
