@@ -61,7 +61,7 @@ TYPED = (
     "level", "yes", "1", "",
 )  # fmt: skip
 """Of these at least one makes sense to every option and key; the first is also a file."""
-BESIDE = {"gpus": "2", "ntasks": "4", "sockets_per_node": "2"}
+BESIDE = {"gpus": "4", "ntasks": "4", "sockets_per_node": "2"}
 """What some options make no sense without."""
 OF_JOBS = [field.option for field in JOB_FIELDS if field.option]
 UPDATES = {

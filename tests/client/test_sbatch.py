@@ -66,6 +66,10 @@ def test_counts_become_what_slurm_sends():
     assert "SLURM_NTASKS=2" in job.environment and "SLURM_NPROCS=2" in job.environment
 
 
+def test_the_cards_of_each_node_are_dealt_to_as_many_tasks_as_they_suffice_for():
+    assert describe({"nodes": "2", "gpus_per_node": "4", "gpus_per_task": "1"}, SCRIPT, "sbatch", 0).num_tasks == 8
+
+
 def test_memory_nice_and_flags():
     options = {"mem_per_cpu": "1G", "nice": None, "hold": None, "no_requeue": None, "exclusive": "user"}
     job = describe(options, SCRIPT, "sbatch", 0)

@@ -19,6 +19,7 @@ __all__ = ["put_counts"]
 
 _FACTORS = {"": 1, "k": 1024, "m": 1 << 20}
 _MOST_CPUS = 0xFFFD
+_SHAPE = ("sockets_per_node", "cores_per_socket", "threads_per_core")
 
 
 def put_counts(job: JobDescription, options: Options) -> None:
@@ -44,7 +45,7 @@ def put_counts(job: JobDescription, options: Options) -> None:
     if tasks:
         job.num_tasks = tasks
         job.bitflags |= int(JobFlag.NTASKS_SET)
-    elif by_gpu := tasks_of_gpus(options, nodes):
+    elif by_gpu := tasks_of_gpus(options, least or 1, is_fixed=least is not None and least == most):
         job.num_tasks = by_gpu
     if cpus:
         job.cpus_per_task = job.pn_min_cpus = cpus
@@ -63,6 +64,8 @@ def _implied(options: Options, least: int | None, most: int | None) -> int | Non
     if per_node is None and "extra_node_info" in options:
         shape = [each for each in shape_of(options) if each is not None]
         per_node = prod(shape) if shape else None
+    if per_node is None and most and (shape := [each for name in _SHAPE if (each := _number(options, name))]):
+        per_node = prod(shape)
     return None if per_node is None else (least or 1) * per_node
 
 

@@ -8,7 +8,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields.reading import count, mebibytes
 from flurm.client.job_fields.row import Options
 from flurm.client.job_fields.told import tell
-from protocol.constants import JobFlag
+from protocol.constants import NO_VAL, JobFlag
 from protocol.messages import JobDescription
 
 __all__ = ["put_gpus", "read_bind", "read_flags", "read_frequency", "tasks_of_gpus"]
@@ -17,6 +17,8 @@ _BIND = re.compile(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_g
 _LEVEL = r"(low|medium|high|highm1|\d+)"
 _FREQUENCY = re.compile(rf"({_LEVEL}(,memory={_LEVEL})?|memory={_LEVEL})(,verbose)?", re.IGNORECASE)
 _FLAGS = {"enforce-binding": JobFlag.GRES_ENFORCE_BIND, "disable-binding": JobFlag.GRES_DISABLE_BIND}
+_GPU = re.compile(r"(gres[:/])?gpu(:|$)")
+_NOT_WITH_TASKS_PER_GPU = ("gpus_per_task", "gpus_per_socket", "ntasks_per_node")
 _TOLD = ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task", "cpus_per_gpu", "ntasks_per_gpu")
 
 
@@ -26,13 +28,17 @@ def _number_of(given: str | None) -> int:
     return sum(int(each) if each.isdecimal() else 1 for each in counts)
 
 
-def tasks_of_gpus(options: Options, nodes: int) -> int | None:
-    """The tasks that a number of GPUs stands for, where there are so many to each task or the reverse."""
-    gpus = _number_of(options.get("gpus")) or _number_of(options.get("gpus_per_node")) * nodes
-    if gpus and (per_gpu := options.get("ntasks_per_gpu")):
-        return gpus * count(per_gpu, 0)
-    if gpus and (per_task := _number_of(options.get("gpus_per_task"))):
-        return max(1, gpus // per_task)
+def tasks_of_gpus(options: Options, nodes: int, *, is_fixed: bool) -> int | None:
+    """The tasks that a number of GPUs stands for, where there are so many to each task or the reverse. `nodes` are the
+    fewest; without a number of GPUs they count only where theirs `is_fixed`."""
+    in_gres = ",".join(each for each in (options.get("gres") or "").split(",") if _GPU.match(each))
+    in_all, on_a_node = _number_of(options.get("gpus")), _number_of(options.get("gpus_per_node") or in_gres)
+    if per_gpu := options.get("ntasks_per_gpu"):
+        return (in_all or nodes * (on_a_node or is_fixed)) * count(per_gpu, 0) or None
+    if per_task := _number_of(options.get("gpus_per_task")):
+        if in_all:
+            return max(1, in_all // per_task)
+        return nodes * max(1, on_a_node // per_task) if is_fixed else None
     return None
 
 
@@ -40,9 +46,15 @@ def put_gpus(job: JobDescription, options: Options) -> None:
     """Refuse what does not go together, as sbatch does before anybody is asked, and tell the job the rest."""
     if per_gpu := options.get("ntasks_per_gpu"):
         job.ntasks_per_tres = count(per_gpu, 0)
+        if other := next((name.replace("_", "-") for name in _NOT_WITH_TASKS_PER_GPU if options.get(name)), None):
+            both = f"--{other} is mutually exclusive with --ntasks-per-gpu and SLURM_NTASKS_PER_GPU"
+            raise CommandError(f"sbatch: fatal: {both}")
     wants_gpus = any(options.get(name) for name in _TOLD[:4]) or "gpu" in (options.get("gres") or "")
-    counts_tasks = bool(options.get("ntasks") or options.get("nodes"))
-    if options.get("gpus_per_task") and not (options.get("gpus") or options.get("ntasks")):
+    counts_tasks, is_step = job.num_tasks != NO_VAL, "jobid" in options
+    per_task, in_all = _number_of(options.get("gpus_per_task")), _number_of(options.get("gpus"))
+    if per_task and in_all and not is_step and in_all != per_task * job.num_tasks:
+        raise _wrong(f"{job.num_tasks} tasks with --gpus-per-task={per_task} do not come to --gpus={in_all}")
+    if per_task and not counts_tasks:
         without = "--gpus-per-task used without either --gpus or -n/--ntasks is not allowed."
         raise _wrong(f"Failed to validate job spec. {without}")
     if options.get("gpus_per_socket") and not options.get("sockets_per_node"):
@@ -52,7 +64,7 @@ def put_gpus(job: JobDescription, options: Options) -> None:
         raise _wrong(f"gres_job_state_validate: {needs}")
     if memory := options.get("mem_per_gpu"):
         mib = mebibytes(memory, 0)
-        if not wants_gpus:
+        if not (wants_gpus or is_step):
             raise _wrong(f"Requested mem_per_tres=gres:gpu:{mib} but did not request any GPU.")
         tell(job, SLURM_MEM_PER_GPU=str(mib))
     if any(each.count(":") > 2 for each in (options.get("gres") or "").removeprefix("gres:").split(",")):

@@ -26,7 +26,7 @@ from flurm.config import Config
 from flurm.node.environment import compress_counts, tasks_per_node
 from flurm.threads import helper
 from protocol import messages as wire
-from protocol.constants import NO_VAL16
+from protocol.constants import NO_VAL, NO_VAL16
 
 __all__ = ["OPTIONS", "run"]
 
@@ -130,6 +130,7 @@ class _Stay:
         per_task = 1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task
         tasks = tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(self._got))
         own = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
+        own |= dict.fromkeys(("SLURM_NTASKS", "SLURM_NPROCS") if job.num_tasks != NO_VAL else (), str(job.num_tasks))
         own |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
         return asked | allocation.variables_of(self._got, self._controller) | own
 

@@ -17,7 +17,7 @@ from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
-from flurm.client.sbatch.options import OPTIONS, from_environment, settled
+from flurm.client.sbatch.options import OPTIONS, from_environment, memory_left_out, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
@@ -81,6 +81,7 @@ def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list
     for text, own in zip_longest(parts_of(script.text), typed):
         kept = {name: value for before in found[-1:] for name, value in before.items() if name in _OF_ALL_PARTS}
         told = dict(from_script(text or "", script.name)) | dict(from_environment(os.environ))
+        Voice("sbatch").tell(memory_left_out(told, own or {}))
         found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))
     return found
 

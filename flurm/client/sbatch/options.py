@@ -7,14 +7,16 @@ in the table of job fields.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from itertools import combinations
 
 from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
 from flurm.client.options import Argument, Given, Option, flag, maybe, takes
 
-__all__ = ["OPTIONS", "from_environment", "settled"]
+__all__ = ["OPTIONS", "from_environment", "memory_left_out", "settled"]
 
+_OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
 _OF_SBATCH = (
     takes("export", variable="SBATCH_EXPORT"),
     takes("export_file"),
@@ -52,10 +54,10 @@ def settled(
     weaker: Mapping[str, str | None], typed: Mapping[str, str | None], program: str = "sbatch"
 ) -> dict[str, str | None]:
     """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
-    if len({"mem", "mem_per_cpu", "mem_per_gpu"} & typed.keys()) > 1:
+    if len({*_OF_MEMORY} & typed.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
     options = {**weaker, **typed}
-    for one, other in (("mem", "mem_per_cpu"), ("requeue", "no_requeue"), ("exclusive", "oversubscribe")):
+    for one, other in (*combinations(_OF_MEMORY, 2), ("requeue", "no_requeue"), ("exclusive", "oversubscribe")):
         if one in options and other in options:
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
@@ -63,6 +65,14 @@ def settled(
     if given := options.pop("tres_per_task", None):
         options.update(_each_task(given, program))
     return options
+
+
+def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | None]) -> str | None:
+    """What is to be said where memory is asked for in two ways, and nothing that was typed decides between them."""
+    asked = [f"--{name.replace('_', '-')}" for name in _OF_MEMORY if name in weaker]
+    if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
+        return None
+    return f"Warning: {' and '.join(asked)} exclude each other: only {asked[0]} counts"
 
 
 def _each_task(given: str, program: str) -> dict[str, str]:
