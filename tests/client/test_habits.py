@@ -11,6 +11,7 @@ from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
 from protocol import messages as wire
+from protocol.constants import StepFlag
 from protocol.errno import Errno
 from tests.client.test_sbatch import Submissions
 from tests.client.test_scancel_choice import Listing
@@ -69,19 +70,55 @@ def test_a_folder_that_was_removed_under_the_shell_is_named_as_the_cause(tmp_pat
         submitted("--wrap=true")
 
 
+@pytest.mark.parametrize(("typed", "is_told"), [((), True), (("--mem=1G",), False)])
+def test_a_script_that_asks_for_memory_in_two_ways_is_told_which_counts(tmp_path, capfd, typed, is_told):
+    (script := tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --mem-per-cpu=2G --mem=1G\n")
+    assert submitted(*typed, str(script)).pn_min_memory == 1024
+    assert ("only --mem counts" in capfd.readouterr().err) is is_told
+
+
 def test_signal_0_warns_nobody_and_is_refused():
     with pytest.raises(CommandError, match="Invalid --signal"):
         submitted("--signal=0@5", "--wrap=true")
 
 
-def step_of(**typed):
-    got, voice = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3), Voice("srun")
-    options = step.within(got, {"jobid": "7", **typed}, typed, voice)
+def step_of(inherited=(), **typed):
+    got = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3, cpus_per_node=[16, 8], cpu_count_reps=[2, 1])
+    voice = Voice("srun")
+    options = step.within(got, {"jobid": "7", **dict(inherited), **typed}, typed, voice)
     return step.request_for(described(options, "step", [], voice), got, options, voice)
 
 
 def test_a_step_with_gres_none_does_not_take_the_cards_of_its_job():
     assert (step_of(gres="NONE").tres_per_node, step_of().tres_per_node) == ("none", None)
+    asked = step_of({"gpus_per_node": "2", "gpus": "6"}, gres="none")
+    assert (asked.tres_per_node, asked.tres_per_step) == ("none", None)
+
+
+def test_a_step_need_not_name_the_cards_by_which_its_job_has_memory():
+    assert step_of({"mem_per_gpu": "500"}).mem_per_tres == "gres:gpu:500"
+
+
+def test_only_a_number_of_cpus_narrows_a_step_to_what_its_tasks_want():
+    assert step_of({"threads_per_core": "1"}).flags & StepFlag.WHOLE
+    assert step_of(cpus_per_task="4", overcommit=None).flags & StepFlag.WHOLE
+    assert not step_of(cpus_per_task="4").flags & StepFlag.WHOLE
+
+
+@pytest.mark.parametrize(("typed", "tasks"), [({"exclusive": None}, 4), ({"exclusive": "user"}, 1), ({}, 1)])
+def test_tasks_fill_a_job_of_their_own_only_where_it_has_whole_nodes(typed, tasks):
+    got = wire.Allocation(job_id=7, node_list="n1", node_cnt=1, cpus_per_node=[4], cpu_count_reps=[1])
+    options, voice = {"cpus_per_task": "1", **typed}, Voice("srun")
+    assert step.request_for(described(options, "step", [], voice), got, options, voice).num_tasks == tasks
+
+
+@pytest.mark.parametrize(
+    ("typed", "tasks"),
+    [({}, 10), ({"nodes": "1"}, 4), ({"nodelist": "n3"}, 2), ({"exclude": "n1"}, 6), ({"ntasks": "3"}, 3)],
+)
+def test_a_step_that_says_only_how_large_its_tasks_are_fills_its_nodes(typed, tasks):
+    asked = step_of(cpus_per_task="4", **typed)
+    assert (asked.num_tasks, asked.cpu_count) == (tasks, 4 * tasks)
 
 
 @pytest.mark.parametrize(("distribution", "least"), [("block,Pack", 1), ("block,NoPack", 3)])

@@ -47,7 +47,7 @@ __all__ = ["OPTIONS", "run"]
 LAUNCH_S = 3600.0
 """A node answers when the job's prolog is over."""
 _OF_THE_JOB = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
-_OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
+_OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
 
 @with_exit_variables()

@@ -11,7 +11,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_fields.layout import is_arbitrary
 from flurm.client.sbatch.request import Options
-from flurm.client.steps.allocation import AWAY_S, ENDING
+from flurm.client.steps.allocation import AWAY_S, ENDING, cpus_of
 from flurm.client.steps.asking import number
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import step_id
@@ -68,6 +68,17 @@ def within(got: wire.Allocation, options: Options, typed: Collection[str], voice
     return found
 
 
+def _uncounted_tasks(got: wire.Allocation, nodes: int, options: Options, voice: Voice) -> int:
+    """One for each node; with -c as many as the nodes have room for, in a job that is there or has whole nodes."""
+    each = number(options, "cpus_per_task", voice)
+    if not (each and ("jobid" in options or ("exclusive" in options and not options["exclusive"]))):
+        return nodes
+    named, excluded = (set(expand(options.get(name))) for name in ("nodelist", "exclude"))
+    pairs = [*zip(expand(got.node_list), cpus_of(got), strict=False)][number(options, "relative", voice) or 0 :]
+    pairs = sorted((pair for pair in pairs if pair[0] not in excluded), key=lambda pair: pair[0] not in named)
+    return max(nodes, sum(max(1, cpus // each) for _, cpus in pairs[:nodes]))
+
+
 def request_for(
     job: wire.JobDescription, got: wire.Allocation, options: Options, voice: Voice
 ) -> wire.StepCreateRequest:
@@ -75,7 +86,9 @@ def request_for(
     is_alone = "jobid" not in options
     nodes = got.node_cnt if is_alone else len(set(expand(job.req_nodes))) if is_arbitrary(options) else job.min_nodes
     per_node, relative = number(options, "ntasks_per_node", voice), number(options, "relative", voice)
-    tasks = job.num_tasks if job.num_tasks != NO_VAL else nodes * (per_node or 1)
+    tasks = job.num_tasks
+    if tasks == NO_VAL:
+        tasks = nodes * per_node if per_node else _uncounted_tasks(got, nodes, options, voice)
     asked = wire.StepCreateRequest(
         step_id=step_id(got.job_id), array_task_id=NO_VAL, user_id=os.getuid(), min_nodes=nodes, max_nodes=nodes,
         num_tasks=tasks,
@@ -90,7 +103,7 @@ def request_for(
         asked.time_limit = 0 if job.time_limit == NO_VAL else job.time_limit
         asked.exc_nodes, asked.features = job.exc_nodes, job.features
         if (options.get("gres") or "").lower() == "none":  # a step that says nothing has all of its job's
-            asked.tres_per_node = asked.tres_per_node or "none"
+            asked.tres_per_node, asked.tres_per_step, asked.tres_per_task = "none", None, None
     if asked.task_dist == TaskDistribution.UNKNOWN and tasks <= nodes:
         asked.task_dist = int(TaskDistribution.CYCLIC)
     elif asked.task_dist == TaskDistribution.UNKNOWN and per_node:
@@ -102,7 +115,7 @@ def request_for(
 
 def _flags(options: Options) -> int:
     shares_job = "jobid" in options
-    is_exact = any(name in options for name in ("exact", "cpus_per_task", "threads_per_core"))
+    is_exact = "exact" in options or ("cpus_per_task" in options and "overcommit" not in options)
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= StepFlag.EXCLUSIVE if shares_job and "overlap" not in options else 0
     return int(flags | (0 if is_exact or (shares_job and "exclusive" in options) else StepFlag.WHOLE))
