@@ -449,15 +449,22 @@ def test_the_time_limit_of_steps_is_changed_by_owner_and_operators():
         ({"tasks": 4, "threads_per_core": 1, "exact": True}, 8, 400, [2, 2]),
         ({"tasks": 2, "cpus": 4, "threads_per_core": 1, "exact": True}, 8, 400, [1, 1]),
         ({"tasks": 4, "tasks_per_core": 1}, 8, 800, [2, 2]),
+        ({"tasks": 2, "tasks_per_core": 1, "exact": True}, 4, 400, [1, 1]),
     ],
 )
 def test_on_nodes_with_two_threads_per_core_steps_get_what_slurm_gives_them(spec, cpus, memory_mib, tasks_on):
-    """Seen with srun 22.05 and 24.11 in a job that has two such nodes for itself."""
+    """Seen with srun 22.05 and 24.11 in a job that has two such nodes for itself; of the last, with 24.11."""
     spec = {"nodes": 2, "memory_per_cpu_mib": 100, "whole_nodes": not spec.pop("exact", False)} | spec
     step = threaded().step(**spec)
     held = [share.held for share in step.shares]
     assert (sum(each.cpus for each in held), sum(each.memory_mib for each in held)) == (cpus, memory_mib)
     assert [share.tasks for share in step.shares] == tasks_on
+
+
+@pytest.mark.parametrize(("tasks", "cpus", "cores"), [(2, 2, 0b11), (1, 1, 0b1), (1, 3, 0b11)])
+def test_tasks_that_want_a_core_each_share_none(tasks, cpus, cores):
+    (share,) = threaded().step(tasks=tasks, cpus=cpus, tasks_per_core=1).shares
+    assert (share.cores, share.held.cpus) == (cores, 2 * cores.bit_count())
 
 
 def threaded() -> Job:

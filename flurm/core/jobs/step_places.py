@@ -70,7 +70,12 @@ class Room(NamedTuple):
             return 0
         if spec.overcommit:
             return min(cpus, spec.num_tasks)
-        return min(cpus // cpus_per_task(spec), self.cores.bit_count() * (spec.tasks_per_core or self.threads))
+        on_cores = self.cores.bit_count() * (spec.tasks_per_core or self.threads) // (self.cores_apart(spec) or 1)
+        return min(cpus // cpus_per_task(spec), on_cores)
+
+    def cores_apart(self, spec: StepSpec) -> int:
+        """The cores that each task has for itself; 0 where tasks may share one."""
+        return -(-cpus_per_task(spec) // self.threads) if spec.tasks_per_core == 1 and not spec.overcommit else 0
 
 
 def cpus_per_task(spec: StepSpec) -> int:
@@ -274,10 +279,18 @@ def _share(room: Room, tasks: int, picked: Devices, spec: StepSpec) -> StepShare
     amounts = [(each.count, ask) for ask in room.asks for each in picked if ask.matches(each)]
     if not spec.whole_nodes:
         used = min(max(tasks * cpus_per_task(spec), sum(count * ask.cpus_each for count, ask in amounts)), used)
-        cores = cores_for(-(-used // room.threads), tasks, [cores & e for e in room.sockets], spec.distribution)
-    counts_cores = spec.whole_nodes or room.threads < room.all_threads
+        count = max(-(-used // room.threads), tasks * room.cores_apart(spec))
+        cores = cores_for(count, tasks, [cores & e for e in room.sockets], spec.distribution)
+    counts_cores = spec.whole_nodes or room.threads < room.all_threads or room.cores_apart(spec)
     cpus = cores.bit_count() * room.all_threads if counts_cores else used
-    memory_mib = spec.memory_per_node_mib or (spec.memory_per_cpu_mib or 0) * used or room.all_memory_mib
+    memory_mib = spec.memory_per_node_mib or _memory_of_cpus(room, cores, used, spec) or room.all_memory_mib
     memory_mib = sum(count * ask.memory_each_mib for count, ask in amounts) or memory_mib
     grants = tuple(sorted(each.grant(each.count) for each in picked))
     return StepShare(room.node, cores, Resources(cpus, memory_mib), tasks, grants)
+
+
+def _memory_of_cpus(room: Room, cores: int, used: int, spec: StepSpec) -> int:
+    """--mem-per-cpu for those in use, and for the idle threads of tasks' own cores as far as the job has it."""
+    each, count = spec.memory_per_cpu_mib or 0, cores.bit_count() if room.cores_apart(spec) else 0
+    due = room.all_memory_mib * count // max(1, room.all_cores.bit_count())
+    return max(each * used, min(each * count * room.threads, due, room.memory_mib))
