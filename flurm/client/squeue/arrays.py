@@ -37,17 +37,23 @@ def narrowed(job: JobInfo, wanted: Collection[int]) -> JobInfo:
 
 def join_tasks(found: Sequence[JobInfo]) -> list[JobInfo]:
     """The jobs, with the waiting tasks of each array on one line."""
-    rest = {_place(job): task_ids(job.array_task_str) for job in found if job.array_task_str and jobs.is_pending(job)}
+    rest = {_place(job) for job in found if job.array_task_str and jobs.is_pending(job)}
     alone = [job for job in found if _is_waiting_task(job) and _place(job) in rest]
-    joined: dict[tuple[object, ...], list[int]] = {}
+    joined: dict[tuple[object, ...], list[JobInfo]] = {}
     for job in alone:
-        joined.setdefault(_place(job), rest[_place(job)]).append(job.array_task_id)
+        joined.setdefault(_place(job), []).append(job)
     gone = {id(job) for job in alone}
     return [
-        _with_tasks(job, joined[_place(job)]) if job.array_task_str and _place(job) in joined else job
+        _joined(job, joined[_place(job)]) if job.array_task_str and _place(job) in joined else job
         for job in found
         if id(job) not in gone
     ]
+
+
+def _joined(rest: JobInfo, alone: Sequence[JobInfo]) -> JobInfo:
+    """The tasks of both, with each reason that any of them waits for."""
+    line = _with_tasks(rest, [*task_ids(rest.array_task_str or ""), *(job.array_task_id for job in alone)])
+    return msgspec.structs.replace(line, state_desc=",".join(dict.fromkeys(map(jobs.reason, (rest, *alone)))))
 
 
 def _place(job: JobInfo) -> tuple[object, ...]:

@@ -1,0 +1,33 @@
+"""What squeue and sinfo must not leave out."""
+
+from flurm.client import jobs
+from flurm.client.sinfo import command as sinfo
+from flurm.client.squeue.arrays import join_tasks
+from protocol.constants import NO_VAL, MessageType, ShowFlag
+from protocol.messages import JobInfo, NodeInfo, NodeInfoResponse, PartitionInfo, PartitionInfoResponse
+from tests.client.test_sbatch import Submissions
+
+
+class WithCards(Submissions):
+    """Tells which cards are in use as controllers do: to who asks for details."""
+
+    def ask(self, msg_type, record=None, **_):
+        if msg_type == MessageType.REQUEST_PARTITION_INFO:
+            return PartitionInfoResponse(partition_array=[PartitionInfo(name="debug", nodes="n1")])
+        used = "gpu:a100:1(IDX:0)" if record.show_flags & ShowFlag.DETAIL else None
+        return NodeInfoResponse(node_array=[NodeInfo(name="n1", gres_used=used)])
+
+
+def test_sinfo_shows_the_cards_that_are_in_use(capsys):
+    sinfo.run(["--local", "-h", "-O", "GresUsed"], WithCards)
+    assert capsys.readouterr().out.split() == ["gpu:a100:1(IDX:0)"]
+
+
+def test_tasks_on_one_line_show_all_their_reasons():
+    rest = JobInfo(job_id=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="0x6", state_desc="Resources")
+    alone = [
+        JobInfo(job_id=7 + task, array_job_id=7, array_task_id=task, state_desc=why)
+        for task, why in enumerate(["JobHeldUser", "Resources", "JobHeldUser"], 3)
+    ]
+    (line,) = join_tasks([*alone, rest])
+    assert (line.array_task_str, jobs.reason(line)) == ("1-5", "Resources,JobHeldUser")
