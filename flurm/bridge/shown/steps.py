@@ -121,13 +121,17 @@ def _of_job(cluster: Cluster, job: Job, step_id: int) -> StepInfo:
     )
 
 
+def _ran_until_s(job: Job, now_s: int) -> int:
+    return job.pause.since_s if job.state is JobState.SUSPENDED else now_s
+
+
 def _batch_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInfo:
     assert job.allocation is not None
     info = _of_job(cluster, job, BATCH_STEP)
     info.num_tasks = 1
     info.state = int(job.state)
     info.start_time = job.start_s
-    info.run_time = max(0, now_s - job.start_s)
+    info.run_time = job.pause.ran_s + max(0, _ran_until_s(job, now_s) - (job.pause.since_s or job.start_s))
     info.nodes = job.batch_host
     info.name = "batch"
     info.node_inx = node_bits(cluster, 1 << job.allocation.shares[0].node)
@@ -162,7 +166,7 @@ def _running_step(cluster: Cluster, job: Job, step: Step, version: int, now_s: i
     info.state = int(job.state)
     info.srun_pid, info.srun_host = spec.srun.pid, spec.srun.host
     info.start_time = step.start_s
-    info.run_time = max(0, now_s - step.start_s)
+    info.run_time = max(0, _ran_until_s(job, now_s) - step.start_s - step.stood_s)
     info.nodes = fold(names)
     info.name = spec.name
     info.network = spec.network
