@@ -12,6 +12,7 @@ from flurm.core.around.trigger_events import note
 from flurm.core.commands import Configure
 from flurm.core.effects import Effect, PingNodes, ScheduleSoon
 from flurm.core.jobs import lifecycle
+from flurm.core.nodes import redeclared
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import is_dynamic, members, renumbered
 from flurm.core.nodes.power import rounds as power
@@ -72,10 +73,14 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
         registry = with_site(cluster.own_registry, command.settings.cluster_name.lower())
         cluster = cluster.with_(own_registry=with_tres(registry, command.accounting.tracked))
     if fresh or cluster.machine_version >= 2:
-        cluster = cluster.with_(next_job_id=max(cluster.next_job_id, command.settings.first_job_id))
+        following = cluster.next_job_id if cluster.next_job_id <= command.settings.max_job_id else 0
+        cluster = cluster.with_(next_job_id=max(following, command.settings.first_job_id))
     indexes = {name: index for index, name in enumerate(cluster.node_order)}
     for node in command.nodes:
         cluster = _put_configured(cluster, node, indexes[node.name], changed)
+    for node in command.nodes:
+        cluster, lost = redeclared.with_given_state(cluster, node, command.now_s)
+        effects += lost
     cluster = _with_partitions(cluster, command.partitions, stay=not changed or command.settings.keeps_partitions)
     if command.scheduling.priorities.weights is not None:  # a job may come and start before the next reckoning
         cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
@@ -160,7 +165,7 @@ def _put_configured(cluster: Cluster, node: Node, index: int, changed: bool) -> 
     known = cluster.nodes.get(node.name)
     if known is None:
         return cluster.with_(nodes=cluster.nodes.set(node.name, node.with_(index=index)))
-    known = known.with_(index=index)
+    known, threads = known.with_(index=index), known.cpus_per_core
     if is_dynamic(known):  # the configuration names it now
         flags = known.flags & ~NodeFlag.DYNAMIC_NORM
         known, changed = known.with_(flags=flags, declared=None, partitions=()), True
@@ -168,7 +173,8 @@ def _put_configured(cluster: Cluster, node: Node, index: int, changed: bool) -> 
         # Where a CLOUD node is, its daemon or ResumeProgram may have said.
         stays = node.flags & NodeFlag.CLOUD and (known.has_told_address or node.address == node.name)
         known = known.with_(**{name: getattr(node, name) for name in _CONFIGURED + (() if stays else _PLACE)})
-    return cluster.with_(nodes=cluster.nodes.set(node.name, known))
+    cluster = cluster.with_(nodes=cluster.nodes.set(node.name, known))
+    return redeclared.with_cores_renumbered(cluster, node.name, threads) if cluster.machine_version >= 2 else cluster
 
 
 def _with_partitions(cluster: Cluster, configured: tuple[Partition, ...], *, stay: bool) -> Cluster:

@@ -80,7 +80,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.control`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
-- job ids go on at a FirstJobId that was raised (`flurm.core.configuration`);
+- a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
+- job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
 - a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.control`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);

@@ -1,0 +1,85 @@
+"""What is changed in the files while jobs run counts after a reconfiguration."""
+
+import pytest
+
+from flurm.bridge import configure
+from flurm.core import commands as c
+from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.resources import NOTHING
+from flurm.core.records.steps import StepSpec
+from tests.core.world import ALICE
+from tests.scheduling.site import Site, config_of
+
+SINGLE = "NodeName=x CPUs=4 RealMemory=1000"
+DOUBLE = "NodeName=x CPUs=4 Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000"
+OWN = "PartitionName=p Nodes=x"
+
+
+def reconfigure(site, *lines, at_start=False):
+    site.do(configure.command(config_of(*lines), now_s=site.now_s, keep_changes=at_start))
+    site.wait()
+
+
+@pytest.mark.parametrize("at_start", [False, True])
+@pytest.mark.parametrize("state", ["DOWN", "DRAIN", "FAIL"])
+def test_a_node_that_the_file_takes_out_of_service_gets_no_job(state, at_start):
+    site = Site()
+    reconfigure(site, f"DownNodes=n1 State={state} Reason=fan", at_start=at_start)
+    assert site.job(site.run()).node_names == ("n2",)
+    reconfigure(site)
+    assert site.cluster.nodes["n1"].reason == "fan", "as with slurmctld it takes scontrol to bring it back"
+
+
+@pytest.mark.parametrize(("state", "runs_on"), [("DOWN", False), ("DRAIN", True), ("FUTURE", True)])
+def test_only_a_node_that_is_set_down_loses_its_jobs(state, runs_on):
+    site = Site(SINGLE, OWN)
+    job = site.run(partition="p")
+    reconfigure(site, f"{SINGLE} State={state}", OWN)
+    assert (site.states(job) == "RUNNING") is runs_on
+    assert site.states(site.run(partition="p")) == "PENDING"
+
+
+def test_a_node_that_was_resumed_keeps_its_jobs_though_its_line_is_still_there():
+    site = Site()
+    reconfigure(site, "DownNodes=n1")
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="resume"))
+    job = site.run(4)
+    reconfigure(site, "DownNodes=n1", "KillWait=5")
+    assert site.states(job) == "RUNNING"
+
+
+def test_a_node_is_of_the_future_as_long_as_its_line_or_an_administrator_says_so():
+    site = Site()
+    site.do(c.UpdateNode(now_s=site.now_s, user_id=0, names="n1", state="future"))
+    for word, state in (("", NodeState.UNKNOWN), ("State=FUTURE", NodeState.FUTURE), ("", NodeState.UNKNOWN)):
+        reconfigure(site, f"{SINGLE} {word}")
+        assert (site.cluster.nodes["x"].state, site.cluster.nodes["x"].flags) == (state, NodeFlag.NONE)
+    assert site.cluster.nodes["n1"].state is NodeState.FUTURE
+
+
+@pytest.mark.parametrize("sharing", ["NO", "FORCE:1", "FORCE:2"])
+@pytest.mark.parametrize(("before", "after"), [(SINGLE, DOUBLE), (DOUBLE, SINGLE)], ids=["more", "fewer"])
+def test_jobs_keep_their_cpus_when_cores_get_other_threads(before, after, sharing):
+    site = Site(before, partition := f"{OWN} OverSubscribe={sharing}")
+    site.run(2, partition="p")
+    site.run(2, minutes=20, partition="p")
+    reconfigure(site, after, partition)
+    node = site.cluster.nodes["x"]
+    assert (node.used_cores, node.used.cpus) == (node.job_cores, 4)
+    site.wait(1800)
+    assert (site.cluster.nodes["x"].used_cores, site.cluster.nodes["x"].used) == (0, NOTHING)
+
+
+def test_so_do_their_steps():
+    site = Site(DOUBLE, OWN)
+    job = site.run(4, partition="p")
+    site.do(c.CreateStep(now_s=site.now_s, user_id=ALICE, job_id=job, spec=StepSpec(num_tasks=2, cpus=2)))
+    reconfigure(site, SINGLE, OWN)
+    assert [share.cores for step in site.cluster.steps[job].running for share in step.shares] == [0b11]
+
+
+def test_no_job_gets_an_id_beyond_a_highest_one_that_was_lowered():
+    site = Site()
+    site.cluster = site.cluster.with_(next_job_id=5000)
+    reconfigure(site, "FirstJobId=7", "MaxJobId=100", "MaxJobCount=50")
+    assert site.run() == 7
