@@ -64,7 +64,7 @@ def furnish(
         scheduler_plugins={},
     )
     if peers is not None:
-        env.forwarder = Forwarder(member, peers, published, config.message_timeout, clock)
+        env.forwarder = Forwarder(member, peers, published, lambda: env.config.message_timeout, clock)
         env.blob_exchange = BlobExchange(member, peers, store.blobs, published, clock)
     system.observers.append(env.overloads)
     return env

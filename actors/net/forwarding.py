@@ -101,14 +101,17 @@ class RequestIds:
 
 
 class Forwarder:
-    """Finds the controller in charge and asks it; for many threads. `clock` has what it uses of the module `time`."""
+    """Finds the controller in charge and asks it; for many threads. `timeout_s` gives how long clients wait now,
+    `clock` has what it uses of the module `time`."""
 
-    def __init__(self, member: str, peers: Peers, published: Published, timeout_s: float, clock: Any = time) -> None:
+    def __init__(
+        self, member: str, peers: Peers, published: Published, timeout_s: Callable[[], float], clock: Any = time
+    ) -> None:
         self._member = member
         self._peers = peers
         self._published = published
         self._clock = clock
-        self._patience_s = max(timeout_s - MARGIN_S, MARGIN_S)
+        self._timeout_s = timeout_s
         self._silent_until_s: dict[str, float] = {}
         self._relays: str | None = None
         self.forwarded = 0
@@ -121,11 +124,11 @@ class Forwarder:
         TooLong.
         """
         self.forwarded += 1
-        began_s = self._clock.monotonic()
+        began_s, patience_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
         direct = _encoder.encode(request)
         relayed = _encoder.encode(msgspec.structs.replace(request, may_pass_on=True)) if through_others else b""
         tries, begun = 0, False
-        while not self._published.is_alone and (left_s := began_s + self._patience_s - self._clock.monotonic()) > 0:
+        while not self._published.is_alone and (left_s := began_s + patience_s - self._clock.monotonic()) > 0:
             if self._published.in_charge:
                 return None
             leader = self._published.leader

@@ -89,7 +89,8 @@ def asked(**published):
     def call(*_):
         raise FrameError("too long")
 
-    return Forwarder("c1", SimpleNamespace(call=call), known, 10.0).ask(Forwarded("c1/1", b"", 0, 0, ("", 0)), False)
+    forwarder = Forwarder("c1", SimpleNamespace(call=call), known, lambda: 10.0)
+    return forwarder.ask(Forwarded("c1/1", b"", 0, 0, ("", 0)), False)
 
 
 def test_a_request_too_long_to_be_passed_on_is_told_apart_from_a_cluster_without_a_leader():

@@ -45,7 +45,7 @@ def forwarder(sent):
         published.leader = None
         raise PeerGone("c2 is gone", sent=sent)
 
-    return Forwarder("c1", SimpleNamespace(call=call), published, 10.0, Time())
+    return Forwarder("c1", SimpleNamespace(call=call), published, lambda: 10.0, Time())
 
 
 @pytest.mark.parametrize("sent", [True, False])
@@ -229,3 +229,14 @@ def test_a_state_manager_that_is_told_of_lost_scripts_begins_anew_so_that_the_lo
     system.cast(manager, TakeSnapshot(3))
     system.settle()
     assert system.find("flurm_state_manager") is None
+
+
+def test_a_follower_waits_for_a_leader_as_long_as_the_message_timeout_of_now():
+    published, clock, timeouts_s = Published(), Time(), [10.0]
+    published.in_charge, published.members = False, Configuration(voters=("c1", "c2"))
+    follower = Forwarder("c1", SimpleNamespace(), published, lambda: timeouts_s[-1], clock)
+    timeouts_s.append(60.0)
+    began_s = clock.monotonic()
+    with pytest.raises(NobodyInCharge):
+        follower.ask(Forwarded("c1/1", b"", 0, 0, ("", 0)), False)
+    assert 50 < clock.monotonic() - began_s <= 60
