@@ -48,7 +48,7 @@ PASS_ON_AGAIN_S = 0.05
 COLLECT_EVERY_S = 3600
 PRIMARY_LEADS = TriggerKind.PRI_CTLD_RES_OP | TriggerKind.PRI_CTLD_RES_CTRL
 BACKUP_LEADS = TriggerKind.PRI_CTLD_FAIL | TriggerKind.BU_CTLD_AS_CTRL
-_CONFIGURED = attrgetter("fingerprint", "accounting", "scheduling")
+_CONFIGURED = attrgetter("fingerprint", "accounting", "scheduling", "settings.slurm_user_id")
 
 log = structlog.get_logger(__name__)
 
@@ -244,8 +244,11 @@ class JobManager(GenServer[ControllerEnvironment]):
                 source=reading.config.source,
             )
             return
-        config = self.system.env.config if reading is None else reading.config
-        command = configure.command(config, now_s=int(self.now_s()), keep_changes=True)
+        config, now_s = self.system.env.config, int(self.now_s())
+        if reading is None:
+            command = configure.command(config, now_s=now_s, keep_changes=True)
+        else:
+            command = configure.command_while_running(reading, config, now_s=now_s, keep_changes=True)
         if _CONFIGURED(command) != _CONFIGURED(cluster):
             self._execute(command)
 

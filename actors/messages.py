@@ -103,7 +103,7 @@ class TookCharge(msgspec.Struct, frozen=True):
 
 
 class Reconfigured(msgspec.Struct, frozen=True):
-    """The application to the node manager: there is a new configuration, have the node daemons hear of it."""
+    """The application to the node manager and the scheduler engine: this controller goes by a new configuration."""
 
 
 class Refused(msgspec.Struct, frozen=True):

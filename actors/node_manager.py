@@ -38,7 +38,7 @@ from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
-from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
+from flurm.otp import GenServer, NoReply, Ok, Reply, Sender, TimerRef
 
 REGISTER_BEATS = 20
 """So many heartbeats from one question to all nodes which jobs they have to the next: what was lost is found then."""
@@ -92,6 +92,8 @@ class State(msgspec.Struct):
     beats: int = 1
     checked: str = ""
     """The last node whose health was checked, where the checks go round."""
+    timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
+    """Those whose interval is configured, by their message."""
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -101,10 +103,10 @@ class NodeManager(GenServer[ControllerEnvironment]):
     dispatched = True
 
     def init(self, args: dict[str, Any]) -> Ok:
-        agents = self.system.env.agents(self.system.env)
-        self.send_after(self._heartbeat_s(), "heartbeat")
-        self.send_after(HEALTH_TICK_S, "health")
-        return Ok(State(agents), continue_="recover")
+        state = State(self.system.env.agents(self.system.env))
+        self._arm("heartbeat", self._heartbeat_s(), state)
+        self._arm("health", HEALTH_TICK_S, state)
+        return Ok(state, continue_="recover")
 
     def handle_continue(self, what: Any, state: State) -> NoReply:
         if self.system.env.published.in_charge:
@@ -139,6 +141,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._recover(state)
             case m.Reconfigured():
                 self._tell_of_new_configuration(state)
+                self._hasten("heartbeat", self._heartbeat_s(), state)
+                self._hasten("health", health_checks(self.system.env.config).tick_s or HEALTH_TICK_S, state)
             case m.NodeRequest(command, reply_to):
                 if isinstance(command, c.RegisterNode):
                     with self._failures.of("registrations of nodes"):
@@ -164,15 +168,23 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 state.retrying.discard(task)
                 self._send(task, state, attempt)
             case "heartbeat":
-                self.send_after(self._heartbeat_s(), "heartbeat")
+                self._arm("heartbeat", self._heartbeat_s(), state)
                 self._forget_deleted_nodes(state)
                 self._beat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
                 with self._failures.of("health checks of nodes"):
                     tick_s = self._check_health(state)
-                self.send_after(tick_s, "health")
+                self._arm("health", tick_s, state)
         return NoReply(state)
+
+    def _arm(self, timer: str, after_s: float, state: State) -> None:
+        state.timers[timer] = self.send_after(after_s, timer)
+
+    def _hasten(self, timer: str, within_s: float, state: State) -> None:
+        """A new interval does not wait for the end of a longer one."""
+        if (left_s := self.cancel_timer(state.timers[timer])) is not None:
+            self._arm(timer, min(left_s, within_s), state)
 
     def _tell_of_new_configuration(self, state: State) -> None:
         for name, node in self._cluster().nodes.items():

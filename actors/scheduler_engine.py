@@ -1,7 +1,7 @@
 """Scheduler engine: decides when to plan, on which snapshot, with which plugin.
 
 Calls    RunCycle -> CycleReport; "status" -> dict
-Casts    Changed, from whoever changed something that may let a job start; TookCharge
+Casts    Changed, from whoever changed something that may let a job start; TookCharge; Reconfigured
 Effects  proposes ApplyPlan, Reckon and Rank to the state manager; where no cycle succeeds for long, has consensus hand
          leadership over
 Errors   for a plugin that fails or is late the next one plans (`Selection`); what a new engine would die of again costs
@@ -91,6 +91,7 @@ class State(msgspec.Struct):
     plugin: str
     interval_s: float
     selection: Selection
+    timer: TimerRef | None = None
     planned: Cluster | None = None
     planned_s: int = 0
     wake_s: int = 0
@@ -124,7 +125,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         if isinstance(before, Statistics):  # a counter never falls
             state.statistics = msgspec.structs.replace(before, trouble=None)
         self.system.env.published.cycles = state.statistics
-        self.send_after(state.interval_s, "timer")
+        state.timer = self.send_after(state.interval_s, "timer")
         self.cast(self.pid, m.Changed())
         return Ok(state)
 
@@ -137,6 +138,11 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         raise NotImplementedError(repr(request))
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
+        if isinstance(message, m.Reconfigured):
+            self._follow_configuration(state)
+            if state.timer is not None and (left_s := self.cancel_timer(state.timer)) is not None:
+                state.timer = self.send_after(min(left_s, state.interval_s), "timer")
+            return NoReply(state)
         if isinstance(message, m.Changed | m.TookCharge):
             if isinstance(message, m.TookCharge):
                 state.planned = None  # what this controller has planned before is not what the others have done since
@@ -156,7 +162,7 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
                     self._cycle(state)
             case "timer":
                 self._follow_configuration(state)
-                self.send_after(state.interval_s, "timer")
+                state.timer = self.send_after(state.interval_s, "timer")
                 self._reckon(state)
                 if not state.proposing and self.monotonic_s() >= state.resume_unasked_s:
                     self._cycle(state)

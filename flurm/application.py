@@ -39,6 +39,7 @@ from flurm.config import Config, authority_of, load
 from flurm.config.accounting import keeper_of
 from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
 from flurm.core import machine
+from flurm.core.commands import Configure
 from flurm.core.effects import Rejected, Reply
 from flurm.embedded_node import EmbeddedNode
 from flurm.environment import furnish
@@ -162,7 +163,7 @@ class Application:
     def _let_clients_in(self) -> None:
         assert self.system is not None
         if self.peering is None:
-            self._configure(self.config, keep_changes=True)
+            self._configure(configure.command(self.config, now_s=int(time.time()), keep_changes=True))
             self.listener.open()
         else:
             self.peering.watch()
@@ -211,9 +212,8 @@ class Application:
         assert self.system is not None
         machine.check(self.system.env.published.cluster.machine_version)
 
-    def _configure(self, config: Config, *, keep_changes: bool) -> Reply:
+    def _configure(self, command: Configure) -> Reply:
         assert self.system is not None
-        command = configure.command(config, now_s=int(time.time()), keep_changes=keep_changes)
         reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
             raise StartFailed(f"the configuration could not be stored: {reply.detail or reply.reason.value}")
@@ -222,7 +222,8 @@ class Application:
         return reply
 
     def _configure_live(self, reading: configure.Reading) -> Reply:
-        return self._configure(reading.config, keep_changes=False)
+        now_s = int(time.time())
+        return self._configure(configure.command_while_running(reading, self.config, now_s=now_s, keep_changes=False))
 
     def await_service(self) -> str:
         """Wait a moment until clients are served; returns what that waits for, nothing where they are."""

@@ -15,7 +15,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerSystem
-from actors.names import NODE_MANAGER
+from actors.names import NODE_MANAGER, SCHEDULER
 from actors.net import agent
 from actors.net.configurations import Configurations, is_stale
 from flurm import client_conf
@@ -66,8 +66,13 @@ class Reconfiguring:
 
     def _tell_nodes(self) -> None:
         """From a thread of its own: who asked was a connection handler, and those do not talk to the node manager."""
-        self._system.cast(NODE_MANAGER, m.Reconfigured())
+        self._tell_processes()
         agent.tell_sackds(self._system.env)
+
+    def _tell_processes(self) -> None:
+        """Those whose timers go by the configuration; the node manager that is in charge tells the nodes."""
+        for name in (NODE_MANAGER, SCHEDULER):
+            self._system.cast(name, m.Reconfigured())
 
     def follow(self) -> None:
         """The cluster was configured by another controller: read our own files, and go by them if they say the same."""
@@ -90,6 +95,7 @@ class Reconfiguring:
                 log.warning("own files are newer than the configuration of the cluster: reconfigure", source=source)
                 return
             self._adopt(reading)
+            self._tell_processes()
 
     def _read(self) -> Reading:
         config = self._load()

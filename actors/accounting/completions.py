@@ -104,6 +104,9 @@ class Completions:
 
     def _is_done_with(self, facts: Facts) -> bool:
         config = self._config()
+        if config.job_comp_type not in _WAYS:
+            log.warning("a job's completion is not told", job=facts["jobid"], reason="JobCompType was changed")
+            return True
         try:
             _WAYS[config.job_comp_type](config.job_comp_loc, facts)
         except Exception as error:

@@ -68,6 +68,8 @@ class Courier(Embedded):
         self._to_send = Outbox(self.books.directory / "unsent", self.own_cluster)
         self.outboxes = (self.books.outbox, self._to_send)
         self._connection: Connection | None = None
+        self._addresses: list[tuple[str, int]] = []
+        """Where the configuration had the daemon at the last look."""
         self._copy_at_s = 0.0
         self._copied = threading.Event()
         self._inherited: dict[int, int] = {}
@@ -107,6 +109,9 @@ class Courier(Embedded):
 
     def _deliver(self) -> bool:
         cluster = self._env.published.cluster
+        if (addresses := daemon_addresses(self.config)) != self._addresses:
+            self._addresses = addresses
+            self._hang_up()
         if not self.leads or cluster.accounting.keeper != "daemon":
             self._hang_up()
         elif self._connection is None:

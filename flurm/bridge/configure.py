@@ -12,7 +12,7 @@ import msgspec
 from flurm import __version__
 from flurm.bridge import users
 from flurm.bridge.nodes.programs import awaits_prologs
-from flurm.config import ConfigFiles, changed_s, config_files, shared_digest
+from flurm.config import ConfigFiles, changed_s, config_files, in_force, shared_digest
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
 from flurm.config.power import power_saving_of
@@ -29,7 +29,7 @@ from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from protocol.hostlist import fold
 
-__all__ = ["Reading", "command", "is_same", "node_of", "read_from"]
+__all__ = ["Reading", "command", "command_while_running", "is_same", "node_of", "read_from"]
 
 
 class Reading(msgspec.Struct, frozen=True):
@@ -76,6 +76,13 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
         accounting=accounting_of(config),
         scheduling=scheduling_of(config),
     )
+
+
+def command_while_running(reading: Reading, running: Config, *, now_s: int, keep_changes: bool) -> Configure:
+    """The same for a controller that goes by `running`: what takes a restart stays, since its processes do. The
+    fingerprint is that of the files, and so is the cluster's name, another one of which the core refuses."""
+    config = msgspec.structs.replace(in_force(running, reading.config), cluster_name=reading.config.cluster_name)
+    return command(config, now_s=now_s, keep_changes=keep_changes).with_(fingerprint=reading.fingerprint)
 
 
 def _fingerprint(settings: Settings, config: Config) -> str:

@@ -32,6 +32,7 @@ class Change(msgspec.Struct, frozen=True):
 def validate_for_reconfigure(old: Config, new: Config) -> list[Change]:
     """Return what new changes against old, in the order of the keys; nothing where both say the same."""
     changes: list[Change] = []
+    old = _with_heartbeat_of(new, old)
     for key in Config.__struct_fields__:
         before, after = getattr(old, key), getattr(new, key)
         if key in _SILENT or before == after:
@@ -45,6 +46,7 @@ def validate_for_reconfigure(old: Config, new: Config) -> list[Change]:
 
 def in_force(old: Config, new: Config) -> Config:
     """Return what holds in a running controller once new has been read: what takes a restart stays as it was."""
+    old = _with_heartbeat_of(new, old)
     kept = {key: getattr(old, key) for key in RESTART_SETTINGS if getattr(old, key) != getattr(new, key)}
     if not kept:
         return new
@@ -75,6 +77,12 @@ def changed_s(config: Config) -> int:
             pass
         paths += [*lexer.included, str(Path(config.slurm_conf).with_name(TOPOLOGY_CONF))]
     return max((int(Path(each).stat().st_mtime) for each in paths if Path(each).exists()), default=0)
+
+
+def _with_heartbeat_of(new: Config, old: Config) -> Config:
+    """That of the node daemon follows from the cluster's, and unlike the rest of its table takes no restart."""
+    slurmd = msgspec.structs.replace(old.slurmd, heartbeat_interval=new.slurmd.heartbeat_interval)
+    return msgspec.structs.replace(old, slurmd=slurmd)
 
 
 def _members(key: str, before: tuple, after: tuple) -> list[Change]:

@@ -84,6 +84,7 @@ SAID = (
     ("call", "flurm_partition_manager", m.Request(c.DeletePartition(now_s=0, user_id=ROOT, name="none"))),
     ("call", "flurm_scheduler_engine", "status"),
     ("call", "flurm_scheduler_engine", m.RunCycle()),
+    ("cast", "flurm_scheduler_engine", m.Reconfigured()),
     ("info", "flurm_scheduler_engine", ResponseDown("plan", "killed")),
     ("cast", "flurm_protocol_decoder", Crashed(MessageType.REQUEST_PING, Version.V22_05, "a bug")),
     ("call", "flurm_protocol_decoder", "status"),

@@ -51,6 +51,7 @@ TTL = Kind("seconds", v.integer(1, 86400))
 REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
+_BINDS = "where a daemon listens is settled at its start"
 _IN_ORDER = "jobs always give way in strict order"
 _AS_ALLOC = "FLURM's own nodes take it for Alloc"
 
@@ -73,9 +74,9 @@ PARAMETERS = (
               "it is the wait after a requeue alone; a step's credential lasts five minutes"),
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
-    Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6"),
-    Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any"),
-    Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any"),
+    Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6", note=_BINDS),
+    Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any", note=_BINDS),
+    Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any", note=_BINDS),
     *_all("CommunicationParameters", "NoAddrCache block_null_hash CheckGhalQuiesce DisableIPv4 "
           "getnameinfo_cache_timeout keepaliveinterval keepaliveprobes keepalivetime", State.ACCEPTED, _NETWORK),
     Parameter("DependencyParameters", "kill_invalid_depend", FLAG, "kill_invalid_depend"),
