@@ -391,6 +391,8 @@ class ExpireJobs(Command, frozen=True):
 
     ids: tuple[int, ...]
     state: JobState = JobState.TIMEOUT
+    is_by_the_clock: bool = False
+    """For no other reason than their own times: one that has been given more since is spared."""
 
 
 class SubmitterGone(Command, frozen=True):

@@ -9,8 +9,8 @@ from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.buffers import answers as buffer_answers
 from flurm.core.jobs import step_times, warning
-from flurm.core.jobs.defaults import misses_its_deadline
 from flurm.core.jobs.lifecycle import is_woken
+from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.nodes import reboots
 from flurm.core.nodes.power import rounds as power
 from flurm.core.nodes.registration import RESUME_IN_TIME
@@ -18,7 +18,6 @@ from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.record import UNLIMITED
 
 MOST_PURGED = 10_000
 """By one command; whatever else is asked waits behind it."""
@@ -47,9 +46,9 @@ class Due(NamedTuple):
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
         if self.timed_out:
-            yield c.ExpireJobs(now_s=now_s, ids=self.timed_out)
+            yield c.ExpireJobs(now_s=now_s, ids=self.timed_out, is_by_the_clock=True)
         if self.past_deadline:
-            yield c.ExpireJobs(now_s=now_s, ids=self.past_deadline, state=JobState.DEADLINE)
+            yield c.ExpireJobs(now_s=now_s, ids=self.past_deadline, state=JobState.DEADLINE, is_by_the_clock=True)
         if self.purgeable:
             yield c.PurgeJobs(now_s=now_s, ids=self.purgeable)
         if self.steps:
@@ -80,21 +79,16 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
         job = cluster.jobs[job_id]
         if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
             continue
-        partition = cluster.partitions.get(job.partition)
-        over = settings.over_time_limit_min
-        if partition is not None and partition.over_time_limit_min is not None:
-            over = partition.over_time_limit_min
-        is_up = job.time_limit_min not in (None, UNLIMITED) and over != UNLIMITED and now_s >= job.end_s + 60 * over
-        if is_up or (job.preempted_s and now_s >= job.end_s):
+        if is_out_of_time(cluster, job, now_s):
             timed_out.append(job_id)
-        elif job.spec.deadline_s and now_s >= job.spec.deadline_s:
+        elif is_past_deadline(cluster, job, now_s):
             past_deadline.append(job_id)
         elif (job.spec.mail_type & REMINDERS and reminders_due(job, now_s)) or warning.is_due(cluster, job, now_s):
             reminders.append(job_id)
     wake = False
     for job_id in cluster.timed:
         job = cluster.jobs[job_id]
-        if job.spec.deadline_s and not job.is_elsewhere and misses_its_deadline(cluster, job.spec, now_s):
+        if job.spec.deadline_s and is_past_deadline(cluster, job, now_s):
             past_deadline.append(job_id)
         else:
             wake = wake or is_woken(cluster, job, now_s)

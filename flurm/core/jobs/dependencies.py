@@ -255,7 +255,7 @@ def _state(cluster: Cluster, dependency: Dependency, verdicts: set[str]) -> str:
 def _by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:
     """The tasks of the array whose end is waited for."""
     members = cluster.arrays.get(dependency.job_id, NO_MEMBERS)
-    found = {UNFULFILLED: members.tasks ^ members.succeeded ^ members.failed, FULFILLED: 0, FAILED: 0}
+    found = {UNFULFILLED: members.unfinished, FULFILLED: 0, FAILED: 0}
     found[_after_its_end(dependency, succeeded=True)] |= members.succeeded
     cancelled = sum(map(tasks_of, cancelled_of(cluster, dependency.job_id)))
     found[_after_its_end(dependency, succeeded=False)] |= members.failed | cancelled

@@ -26,6 +26,7 @@ from flurm.core.commands import (
 from flurm.core.effects import Effect, JobEnded, News, PingNodes, ScheduleSoon, TerminateJob
 from flurm.core.jobs import accounts, allocators, step_ends
 from flurm.core.jobs.dependents import ends_unsatisfied, look_again
+from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.policy import precedence, usage
@@ -361,9 +362,12 @@ def _without_success(cluster: Cluster, job: Job) -> Job:
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:
     """End jobs whose time is up."""
     effects: list[Effect] = []
+    is_due = is_past_deadline if command.state is JobState.DEADLINE else is_out_of_time
     for job_id in command.ids:
         job = cluster.jobs.get(job_id)
         if job is None or job.state.is_finished:
+            continue
+        if command.is_by_the_clock and not is_due(cluster, job, command.now_s):
             continue
         event = "deadline" if command.state is JobState.DEADLINE else "time out"
         if job.state is JobState.PENDING:
@@ -415,4 +419,8 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
     named = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
     over = [job for job in named if job.state.is_finished and not job.completing and not job.recurs]
     over = [job for job in over if job.id not in cluster.buffers] if cluster.buffers else over
+    if cluster.machine_version >= 2:
+        of_arrays = {job.array.job_id for job in over if job.array}
+        requeued = {each for each in of_arrays if cluster.arrays[each].unfinished}
+        over = [job for job in over if job.array is None or job.array.job_id not in requeued]
     return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))

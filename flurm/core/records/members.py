@@ -33,6 +33,11 @@ class Members(Record, frozen=True):
     def __len__(self) -> int:
         return len(self.ids)
 
+    @property
+    def unfinished(self) -> int:
+        """The mask of the tasks that wait, or of which something is left on a node."""
+        return self.tasks ^ self.succeeded ^ self.failed
+
     def after(self, gone: Sequence[Job], come: Sequence[Job], more_active: int) -> Members:
         """With other records; one that has changed is among both."""
         ids, was, now = self.ids.mutate(), {job.id for job in gone}, {job.id for job in come}
