@@ -82,6 +82,8 @@ class UpdateJob(Command, frozen=True):
     array_limit: int | None = None
     resets_age: bool = False
     """What it has gained by waiting is forgotten (ResetAccrueTime)."""
+    strict: bool = False
+    """Refuse dependencies on how jobs have ended that are not known."""
 
 
 class KillJob(Command, frozen=True):

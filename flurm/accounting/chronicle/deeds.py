@@ -26,7 +26,7 @@ ACTIONS: dict[type, str] = {
     c.SetCrontab: "set crontab", c.EndLogin: "log out", c.KeepPowered: "keep powered",
 }  # fmt: skip
 _TARGETS = ("target", "targets", "job_id", "step_id", "names", "name", "nodes", "partition", "id")
-_NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", *_TARGETS}
+_NO_DETAILS = {"type", "now_s", "request_id", "origin", "user_id", "text", "entries", "blobs", "strict", *_TARGETS}
 MOST_DETAILS = 1000
 
 

@@ -17,7 +17,6 @@ from flurm.bridge.orders import Notify
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs import futile
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.control import may_touch
@@ -27,7 +26,7 @@ from flurm.core.outcome import is_operator
 from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.jobs import Dependency, Job, JobSpec
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import NO_STEPS, means
 from protocol import messages as wire
@@ -63,10 +62,10 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
     changes = _changes(record, target, context)
     if isinstance(changes, Rejected) or isinstance(dependencies, Rejected):
         return changes if isinstance(changes, Rejected) else Rejected(Refusal.DEPENDENCY)
-    if dependencies and (refusal := _check_dependencies(dependencies, target, context)):
-        return refusal
     if not records_named(context.cluster, target):  # one that came meanwhile would be changed unseen by any check
         return Rejected(Refusal.INVALID_JOB_ID)
+    if context.config.job_submit_plugins and not jobs_to_change(record, context):  # so would one that became his
+        return Rejected(Refusal.USER_ID_MISSING)
     return for_jobs(
         UpdateJob(
             now_s=context.now_s,
@@ -78,18 +77,9 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
             hold_kind=_HOLD_KINDS.get(record.alloc_sid),
             array_limit=new_values.throttle(record),
             resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
+            strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
         )
     )
-
-
-def _check_dependencies(asked_for: tuple[Dependency, ...], target: Target, context: Context) -> Rejected | None:
-    """Who may not change the jobs learns nothing here: he is refused for that."""
-    cluster = context.cluster
-    jobs = [job for job in records_named(cluster, target) if may_touch(cluster, job, context.uid)]
-    if not jobs:
-        return None
-    is_strict = releases.refuses_what_never_fits(context.version)
-    return futile.circular(cluster, jobs, asked_for) or (futile.unknown(cluster, asked_for) if is_strict else None)
 
 
 def _to_change(record: wire.JobDescription, context: Context) -> Target | None:

@@ -26,8 +26,7 @@ def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     return (
         check_rules(cluster, command)
         or _check_wishes(cluster, command)
-        or _check_count(cluster, command)
-        or (futile.unknown(cluster, command.dependencies) if command.strict and command.dependencies else None)
+        or check_among_others(cluster, command)
         or _check_can_run(cluster, command)
         or next(filter(None, [check(cluster, each) for each in command.followers]), None)
     )
@@ -45,6 +44,12 @@ def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         return Rejected(Refusal.BATCH_CONSTRAINT)
     out_of_reach = command.strict and misses_its_deadline(cluster, spec, max(command.now_s, spec.begin_s))
     return Rejected(Refusal.INVALID_TIME_LIMIT) if out_of_reach else None
+
+
+def check_among_others(cluster: Cluster, command: SubmitJob) -> Rejected | None:
+    """What changes as other jobs come and go, and is asked again when the submission is applied."""
+    is_asked = command.strict and command.dependencies
+    return _check_count(cluster, command) or (futile.unknown(cluster, command.dependencies) if is_asked else None)
 
 
 def _check_count(cluster: Cluster, command: SubmitJob) -> Rejected | None:

@@ -6,7 +6,7 @@ from flurm.core.around import mail
 from flurm.core.buffers import stages
 from flurm.core.commands import KillJob, KillJobs, RequeueJob, TopJobs, UpdateJob
 from flurm.core.effects import Effect, JobEnded, Rejected, Result, Results, ScheduleSoon, SignalJob
-from flurm.core.jobs import accounts, arrays, dependencies, entitlement, lifecycle, shrinking
+from flurm.core.jobs import accounts, arrays, dependencies, entitlement, futile, lifecycle, shrinking
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.following import followed
 from flurm.core.jobs.on_target import on_target, with_missing
@@ -51,6 +51,8 @@ def may_touch(cluster: Cluster, job: Job, user_id: int) -> bool:
 
 def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     """Change a job's fields, hold it, release it."""
+    if (refusal := _check_dependencies(cluster, command)) is not None:
+        return Outcome(cluster, refusal)
     outcome = on_target(cluster, command.target, lambda c, job: _update_one(c, job, command))
     outcome = with_missing(cluster, command.target, outcome)
     changed = outcome.cluster is not cluster
@@ -59,6 +61,16 @@ def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     return outcome._replace(
         cluster=outcome.cluster.with_(jobs_changed_s=command.now_s), effects=(*outcome.effects, ScheduleSoon())
     )
+
+
+def _check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """Who may not change the jobs learns nothing here: he is refused for that."""
+    if not (asked := command.dependencies) or cluster.machine_version < 2:
+        return None
+    jobs = [job for job in arrays.records_named(cluster, command.target) if may_touch(cluster, job, command.user_id)]
+    if not jobs:
+        return None
+    return futile.circular(cluster, jobs, asked) or (futile.unknown(cluster, asked) if command.strict else None)
 
 
 def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:

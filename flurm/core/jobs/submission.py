@@ -4,7 +4,7 @@ from flurm.core.around import mail
 from flurm.core.commands import CloseQueue, OpenQueue, SubmitJob
 from flurm.core.effects import ScheduleSoon, Submitted
 from flurm.core.jobs import arrays, dependencies, entitlement
-from flurm.core.jobs.acceptance import check_rules
+from flurm.core.jobs.acceptance import check_among_others, check_rules
 from flurm.core.outcome import Outcome, is_administrator, is_operator, rejected
 from flurm.core.policy.priority import next_in_line, weighed
 from flurm.core.records.cluster import Cluster
@@ -31,6 +31,8 @@ def submit(cluster: Cluster, command: SubmitJob) -> Outcome:
 
 def _submit_one(cluster: Cluster, command: SubmitJob) -> Outcome:
     refusal = check_rules(cluster, command)
+    if refusal is None and cluster.machine_version >= 2:
+        refusal = check_among_others(cluster, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
     spec = entitlement.completed(cluster, command.spec)
