@@ -7,13 +7,18 @@ from flurm.bridge.jobs import control, submission
 from flurm.core import commands as c
 from flurm.core.effects import Done, Rejected, Submitted
 from flurm.core.jobs import acceptance, deadlines
-from flurm.core.jobs.targets import parse_array
+from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records import bulk
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import PartitionState, Reason, Refusal
+from flurm.core.records.registry import User
 from protocol.messages import JobDescription
 from tests.bridge.sent import description
-from tests.core.world import ALICE, BOB, code, meant
+from tests.core.world import ALICE, BOB, code, conditions_of, meant, plan, queue_order
 from tests.scheduling.site import Site, spec_of
+
+
+def planned(site):
+    return plan(site.cluster, queue_order(site.cluster, site.now_s), site.now_s).command(site.cluster, site.now_s)
 
 
 def update(site, job, **fields):
@@ -103,3 +108,69 @@ def test_who_gets_the_right_to_a_job_meanwhile_does_not_pass_the_plugins_by():
     site = Site("JobSubmitPlugins=logging")
     unseen_by_plugins = JobDescription(job_id=site.submit(), comment="x")
     assert control.update(unseen_by_plugins, site.context(BOB)) == Rejected(Refusal.USER_ID_MISSING)
+
+
+@pytest.mark.parametrize(
+    "fields", [{"state": PartitionState.DOWN}, {"changes": {"nodes": "n2"}}, {"changes": {"root_only": True}}]
+)
+def test_no_job_starts_by_a_plan_for_a_partition_as_it_was(fields):
+    site = Site()
+    job = site.submit()
+    late = planned(site)
+    assert site.do(c.UpdatePartition(0, "debug", now_s=site.now_s, **fields)) == Done()
+    site.do(late)
+    assert site.states(job) == "PENDING"
+
+
+@pytest.mark.parametrize(
+    ("fields", "state"),
+    [({"limits": {"max_jobs": 0}}, "PENDING"), ({"deleted": True}, "PENDING"), (None, "RUNNING")],
+)
+def test_no_job_starts_by_a_plan_for_accounts_as_they_were_but_new_users_delay_none(fields, state):
+    site = Site("AccountingStorageEnforce=limits")
+    job = site.submit()
+    late, registry = planned(site), site.cluster.registry
+    row = registry.association("here", "physics", "alice").with_(**fields) if fields else User("carol", 1003)
+    site.do(c.ChangeRegistry(registry.version, (row,), now_s=site.now_s))
+    site.do(late)
+    assert site.states(job) == state
+
+
+def test_tasks_with_their_own_records_heed_a_throttle_that_is_set_meanwhile():
+    site = Site()
+    array = site.submit(array=parse_array("0-2"))
+    change(site, f"{array}_[0-1]", nice=1)
+    late = planned(site)
+    site.do(update(site, array, array_inx="1"))
+    site.do(late)
+    site.wait()
+    assert len(site.cluster.active) == 1
+
+
+def put_off(site, job, reason):
+    if reason is Reason.BEGIN_TIME:
+        return change(site, job, begin_s=site.now_s + 60)
+    return site.do(c.UpdateJob(0, Target(job), dependencies=conditions_of(f"afterany:{job - 1}"), now_s=site.now_s))
+
+
+@pytest.mark.parametrize("reason", [Reason.BEGIN_TIME, Reason.DEPENDENCY])
+def test_a_job_that_is_put_off_meanwhile_is_not_told_that_it_waits_for_resources(reason):
+    site = Site()
+    site.run(4)
+    job = site.submit()
+    late = planned(site)
+    put_off(site, job, reason)
+    site.do(late)
+    assert late.outlooks
+    assert site.job(job).reason is reason
+
+
+@pytest.mark.parametrize("reason", [Reason.BEGIN_TIME, Reason.DEPENDENCY])
+def test_nobody_gives_way_to_a_job_that_is_put_off_meanwhile(reason):
+    site = Site("PreemptType=preempt/partition_prio", "PreemptMode=CANCEL", "PartitionName=hi Nodes=ALL PriorityTier=2")
+    victim, heir = site.run(4), site.submit(partition="hi")
+    late = planned(site)
+    put_off(site, heir, reason)
+    site.do(late)
+    assert late.preemptions
+    assert site.states(victim) == "RUNNING"

@@ -92,6 +92,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     """Take rows in, unless the registry is no longer the one for which they were decided."""
     if command.based_on != cluster.registry.version:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
+    if cluster.machine_version >= 2 and any(map(cluster.registry.has, command.rows)):  # new rows alone delay no plan
+        cluster = cluster.with_(terms_version=cluster.terms_version + 1)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
     cluster = with_deficits(cluster.with_(**{which: registry}), command.rows)

@@ -93,6 +93,7 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         job = job.with_(dependencies=dependencies.on(cluster, command.dependencies))
     if command.array_limit is not None and job.array is not None:
         job = job.with_(array=job.array.with_(max_running=command.array_limit))
+        job = job.with_(revision=job.revision + 1) if cluster.machine_version >= 2 else job
     if command.resets_age:
         job = job.with_(ageless_s=command.now_s)
     if command.priority is not None:

@@ -47,7 +47,7 @@ def _preempt(cluster: Cluster, order: Preemption, now_s: int) -> Outcome:
     job, heir = cluster.jobs.get(order.job_id), cluster.jobs.get(order.to)
     if job is None or job.state not in (JobState.RUNNING, JobState.SUSPENDED) or job.restarts != order.restarts:
         return Outcome(cluster)
-    if job.preempted_s or heir is None or not heir.is_pending or not heir.priority:
+    if job.preempted_s or heir is None or not _is_still_waiting(cluster, heir, now_s):
         return Outcome(cluster)
     if order.mode == precedence.SUSPEND:
         return suspension.suspend(cluster, job, now_s)
@@ -87,7 +87,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     waiting = [
         told(job, outlook, command.now_s)
         for outlook in command.outlooks
-        if (job := cluster.jobs.get(outlook.job_id)) is not None and job.is_pending and job.priority
+        if (job := cluster.jobs.get(outlook.job_id)) is not None and _is_still_waiting(cluster, job, command.now_s)
     ]
     cluster = put_changed(cluster, waiting)
     if cluster.settings.buffers is not None:
@@ -95,6 +95,12 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     if changed or waiting:
         cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=tuple(effects))
+
+
+def _is_still_waiting(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Whether it has been neither held nor put off since the plan was made."""
+    is_put_off = (job.dependencies or job.spec.begin_s > now_s) and cluster.machine_version >= 2
+    return job.is_pending and job.priority != 0 and not is_put_off
 
 
 def told(job: Job, outlook: Outlook, now_s: int) -> Job:

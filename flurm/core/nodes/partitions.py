@@ -115,4 +115,6 @@ def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
             if other.is_default and other.name != partition.name:
                 table = table.set(other.name, other.with_(is_default=False))
     table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition)))
+    if known.name and cluster.machine_version >= 2:
+        cluster = cluster.with_(terms_version=cluster.terms_version + 1)
     return Outcome(cluster.with_(partitions=table, partitions_changed_s=now_s), effects=(ScheduleSoon(),))
