@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from flurm.core.places import features
-from flurm.core.places.names import BadNodeList
+from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, Wanted, demand_of, eligible_for, misfit_of, wanted_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
@@ -33,6 +33,8 @@ class Forecast(NamedTuple):
 
 def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast | Refusal:
     """The earliest start of a request over its partitions, or why it has none."""
+    if isinstance(request, JobSpec) and names_unknown_nodes(cluster, request.excluded_nodes):
+        return Refusal.INVALID_NODE_NAME
     job = request if isinstance(request, Job) else Job(0, request, partition=_default(cluster))
     layout = Layout(cluster)
     calendar, reservation = Calendar(cluster, now_s), next(iter(names_in(job.spec)), None)

@@ -174,3 +174,12 @@ def test_nobody_gives_way_to_a_job_that_is_put_off_meanwhile(reason):
     site.do(late)
     assert late.preemptions
     assert site.states(victim) == "RUNNING"
+
+
+def test_a_job_runs_though_the_node_that_it_excludes_is_deleted():
+    site = Site()
+    assert site.submit(excluded_nodes="n3") is Refusal.INVALID_NODE_NAME
+    job = site.submit(excluded_nodes="n2")
+    assert site.do(c.DeleteNodes(0, "n2", now_s=site.now_s)) == Done()
+    site.wait()
+    assert site.states(job) == "RUNNING"

@@ -12,6 +12,7 @@ from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
 from flurm.core.places.features import names_in
 from flurm.core.places.known import known_misfit
+from flurm.core.places.names import names_unknown_nodes
 from flurm.core.policy.terms import terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -160,6 +161,8 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     spec = entitlement.completed(cluster, command.spec)
     if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
         return refusal
+    if names_unknown_nodes(cluster, spec.excluded_nodes):
+        return Rejected(Refusal.INVALID_NODE_NAME)
     held = command.hold or spec.requested_priority == 0
     wanted = placement.wanted_of(spec)
     enforced = cluster.settings.enforce_part_limits

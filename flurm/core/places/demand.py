@@ -224,7 +224,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         threads_per_core=wanted.threads_per_core or 0,
         features=wanted.features or None,
         required=_lowest(required, wanted.max_nodes or UNLIMITED),
-        excluded=names.node_mask(cluster, wanted.excluded_nodes) if wanted.excluded_nodes else 0,
+        excluded=names.mask_of_those_left(cluster, wanted.excluded_nodes) if wanted.excluded_nodes else 0,
         most_on_a_core=most_on_a_core,
         shared_in=partition.name if most_on_a_core > 1 else None,
         quota=None if whole_nodes or cluster.machine_version < 2 else quota_of(partition),

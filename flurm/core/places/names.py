@@ -66,6 +66,18 @@ def node_mask(cluster: Cluster, text: str | None) -> int:
     return cluster.mask_of(expand(text))
 
 
+def names_unknown_nodes(cluster: Cluster, text: str | None) -> bool:
+    """Whether a list that is given is none, or has a name of no node."""
+    return bool(text and known_nodes(cluster, text) is None)
+
+
+def mask_of_those_left(cluster: Cluster, text: str) -> int:
+    """`node_mask` without the nodes that have been deleted. Raises BadNodeList."""
+    if text.upper() == "ALL":
+        return node_mask(cluster, text)
+    return cluster.mask_of([name for name in expand(text) if name in cluster.nodes])
+
+
 def _expand_entry(entry: str) -> list[str]:
     choices: list[list[str]] = []
     for literal, ranges, plain in _PART.findall(entry):
