@@ -86,6 +86,10 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.control`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
+- room for a submission, and dependencies that lead nowhere, are looked at when they are applied
+  (`flurm.core.jobs.submission`, `flurm.core.jobs.control`);
+- a plan heeds partitions, accounts, throttles and jobs that were changed since it was made (`flurm.core.jobs.plans`);
+- an array is not forgotten when a task of it has just been requeued (`flurm.core.jobs.lifecycle`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
