@@ -131,7 +131,7 @@ def _check_jobs(cluster: Cluster, new: Reservation, was: Reservation) -> None:
 
 def _fault_of_edit(names: tuple[str, ...], words: tuple[str, ...]) -> str | None:
     """A name to take out that is not there is a slip, after which the one who was meant would stay."""
-    if len({word.startswith(SIGNS) for word in words}) > 1:
+    if names and len({word.startswith(SIGNS) for word in words}) > 1:
         return "expected + or - before each name, or before none"
     takes_out, mark = ("+", "-") if names and names[0].startswith("-") else ("-", "")
     absent = (word[1:] for word in words if names and word[0] == takes_out and mark + word[1:] not in names)
