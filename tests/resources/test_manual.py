@@ -14,6 +14,8 @@ CONF = (
     "JobContainerType=job_container/tmpfs", "job_container.conf: Dirs=/dev/shm,/var/tmp", "Prolog=/mnt/root/prolog",
     "PrologFlags=Contain",
 )  # fmt: skip
+BOUNDED = "timeout -s KILL 20"
+"""When two parts fail at once, srun 22.05 now and then waits for ever for a thread of its own PMIx plugin."""
 
 
 @pytest.fixture(scope="module")
@@ -54,11 +56,12 @@ def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
 @pytest.mark.parametrize(
     "command",
     [
-        "srun --mpi=pmix true : true",
-        "salloc -N2 srun --mpi=pmix -N1 true : -N1 true",
+        f"{BOUNDED} srun --mpi=pmix true : true",
+        f"salloc -N2 {BOUNDED} srun --mpi=pmix -N1 true : -N1 true",
         "flurm salloc -n 1 : -n 1 true",
     ],
 )
 def test_what_is_not_there_for_parts_is_refused(office, command):
     done = office.tries(command, "alice")
+    office.does("scancel -u alice")
     assert done.exit and "not supported" in done.stderr, done
