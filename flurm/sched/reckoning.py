@@ -30,7 +30,7 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1) -> list[Reckon | Rank 
     if last.ranked_to is not None:
         batch = _behind(last.ranked_to, cluster.pending, cluster.active if "calculate_running" in rules.flags else ())
         return [Rank(tuple(batch), len(batch) < AT_A_TIME, now_s=now_s)]
-    basis = f"{cluster.registry.version} {cluster.shape_version} {cluster.partitions_changed_s} {dampening}"
+    basis = f"{cluster.shape_version} {cluster.registry.version} {cluster.partitions_changed_s} {dampening}"
     is_time = abs(now_s - (last.reckoned_s or cluster.configured_s)) >= rules.period_s
     has_bills = cluster.accounting.keeper != "nobody" and (cluster.usage or cluster.qos_usage or cluster.active)
     if cluster.machine_version < 2 or not (
@@ -57,12 +57,19 @@ def _left(cluster: Cluster, now_s: int) -> float:
     """The part of all usage that is remembered."""
     rules, since_s = cluster.scheduling.priorities, cluster.ranking.reckoned_s or now_s
     if (
-        cluster.configured_s > since_s
+        _is_configured_since(cluster, since_s)
         if rules.reset == "now"
         else period_of(rules.reset, now_s) > period_of(rules.reset, since_s)
     ):
         return 0.0
     return float(0.5 ** (max(0, now_s - since_s) / rules.half_life_s)) if rules.half_life_s else 1.0
+
+
+def _is_configured_since(cluster: Cluster, reckoned_s: int) -> bool:
+    """Within one second, the shape that the last reckoning was based on tells which came first."""
+    if cluster.configured_s != reckoned_s:
+        return cluster.configured_s > reckoned_s
+    return not cluster.ranking.basis.startswith(f"{cluster.shape_version} ")
 
 
 def _ranking(cluster: Cluster, now_s: int, dampening: int) -> Ranking:

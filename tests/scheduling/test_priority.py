@@ -110,6 +110,19 @@ def test_what_is_left_of_usage_after_a_day(lines, left):
     assert site.cluster.qos_usage[lasting][BILLING] == 2400
 
 
+@pytest.mark.parametrize("after_s", [0, 1])
+def test_usage_is_reset_once_however_soon_after_a_reckoning_that_is_asked_for(after_s):
+    lines = *AGEING, "PriorityDecayHalfLife=0"
+    site = full(*lines)
+    site.wait(120)
+    assert site.cluster.ranking.reckoned_s == site.now_s and site.cluster.usage[5][BILLING] == 480
+    site.wait(after_s)
+    site.do(configure.command(config_of(*lines, "PriorityUsageResetPeriod=NOW"), now_s=site.now_s, keep_changes=False))
+    site.wait(0)
+    site.wait(120)
+    assert site.cluster.usage[5][BILLING] == pytest.approx(480, abs=4)
+
+
 def test_a_new_leader_goes_on_in_the_middle_of_a_reckoning(monkeypatch):
     monkeypatch.setattr(reckoning, "AT_A_TIME", 2)
     site = full(*AGEING)
