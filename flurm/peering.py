@@ -113,6 +113,8 @@ class Peering:
                     self._listener.pass_on(client)
                 else:
                     client.refuse()
+            case forwarding.STILL_THERE:
+                answer(forwarding.still_there(self._system.env.published))
             case blob_exchange.CALL:
                 assert self._system.env.blob_exchange is not None
                 self._system.env.blob_exchange.give(payload, answer)

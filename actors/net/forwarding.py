@@ -10,12 +10,16 @@ known to reach no majority; then the client is told that this controller stands 
 that does not reach the leader, or does not know it, asks the others in turn to pass the request on for it: lines may be
 cut between two while both reach a third.
 
+A request may take the leader long, as a site's `job_submit` script can. So whoever has not answered after a moment is
+asked whether it is still there and knows of a leader: the request is waited for as long as it says so.
+
 An answer also says up to where the leader's log was applied. It is passed on once this controller has applied as much,
 so that a client finds here what it has just been told.
 """
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import random
@@ -27,17 +31,21 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.net.peers import FrameError, PeerError, Peers, PeerTimeout
+from actors.net.peers import FrameError, PeerError, Peers
 from actors.published import Published
 
 CALL = "slurm"
 """The kind of these calls on the peers' wire."""
+STILL_THERE = "still there"
+"""The kind of the calls that ask so."""
 POLL_S = 0.005
 CATCH_UP_S = 2.0
-TRY_S = 1.5
-"""So long a controller may take for a request before another way is tried."""
+TRY_S = 1.0
+"""So long a controller may take for a request before it is asked whether it is still there."""
+STILL_THERE_S = 0.5
+"""So long it may take to say so before another way is tried."""
 SILENT_S = 3.0
-"""So long it is not asked again then, unless there is nobody else."""
+"""So long it is not asked again then."""
 ASK_OTHERS_AFTER_S = 0.4
 """Elections take less."""
 MARGIN_S = 1.0
@@ -125,17 +133,18 @@ class Forwarder:
         """
         self.forwarded += 1
         began_s, patience_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
+        deadline_s = began_s + patience_s
         direct = _encoder.encode(request)
         relayed = _encoder.encode(msgspec.structs.replace(request, may_pass_on=True)) if through_others else b""
         tries, begun = 0, False
-        while not self._published.is_alone and (left_s := began_s + patience_s - self._clock.monotonic()) > 0:
+        while not self._published.is_alone and self._clock.monotonic() < deadline_s:
             if self._published.in_charge:
                 return None
             leader = self._published.leader
             if leader is not None and leader not in self._silent():
-                answer = self._try(leader, direct, min(left_s, TRY_S))
+                answer = self._try(leader, direct, deadline_s)
             elif relayed and (whom := self._relay(leader, self._clock.monotonic() - began_s)):
-                answer = self._try(whom, relayed, min(left_s, TRY_S))
+                answer = self._try(whom, relayed, deadline_s)
                 self._relays = whom if answer.taken else None
             else:
                 self._clock.sleep(POLL_S)
@@ -162,19 +171,31 @@ class Forwarder:
             return None
         return random.choice(sorted(others))  # noqa: S311 spreads what is tried again
 
-    def _try(self, whom: str, payload: bytes, timeout_s: float) -> Answer:
+    def _try(self, whom: str, payload: bytes, deadline_s: float) -> Answer:
         """A member's answer; one that is not taken where it is gone, or does not lead. Raises TooLong."""
+
+        def moment_s() -> float:
+            return min(deadline_s - self._clock.monotonic(), TRY_S)
+
+        def longer_s() -> float:
+            return moment_s() if self._is_still_there(whom) else 0
+
         try:
-            return _answers.decode(self._peers.call(whom, CALL, payload, timeout_s))
-        except PeerTimeout as error:
-            self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
-            return Answer(False, begun=error.sent)
+            return _answers.decode(self._peers.call(whom, CALL, payload, moment_s(), longer_s))
         except PeerError as error:
             log.debug("controller did not answer", controller=whom, reason=str(error))
             return Answer(False, begun=error.sent)
         except FrameError as error:
             log.warning("request too long to be forwarded", reason=str(error))
             raise TooLong from error
+
+    def _is_still_there(self, whom: str) -> bool:
+        """Whether a member says that it knows of a leader; one that does not is left alone for a while."""
+        with contextlib.suppress(PeerError):
+            if self._peers.call(whom, STILL_THERE, b"", STILL_THERE_S):
+                return True
+        self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
+        return False
 
     def _catch_up(self, index: int) -> None:
         """Wait until this controller has applied what the answer rests on, or go on without after a while."""
@@ -211,6 +232,11 @@ class ForwardedConnection:
                 return
             self._answered = True
         self._answer(_encoder.encode(answer))
+
+
+def still_there(published: Published) -> bytes:
+    """What another controller is told that asks so: who leads, as far as this one knows."""
+    return (published.leader or "").encode()
 
 
 def decode(payload: bytes) -> Forwarded:

@@ -25,7 +25,7 @@ from actors.net.asking_managers import RESTART_POLL_S, Asking, ask, await_proces
 from actors.net.buffer_script import BufferScript, has_a_say
 from actors.net.door import Door
 from actors.net.exchange import Exchange, Framer, Refusal, Reply
-from actors.net.forwarding import TRY_S, Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
+from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.handler_pool import HandlerPool
 from actors.net.job_submit import Chain
 from actors.surroundings import Surroundings
@@ -60,8 +60,6 @@ CALL_TIMEOUT_S = 30.0
 APPLIED_POLL_S = 0.001
 LOOKED_AT_S = 2.0
 """So long whoever wants an allocation waits for the scheduler's first look before he is told that he has to wait."""
-FORWARDED_LOOKED_AT_S = TRY_S / 2
-"""The same where another controller has passed his request on, and gives it up after `TRY_S`."""
 CONFIRMS = JOB_MANAGER
 KEPT_FREE = 8
 """So many handlers never wait for managers: they answer reads, and tell the others that the controller is busy."""
@@ -309,7 +307,7 @@ class Service:
 
     def _allocation(self, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
         """What srun and salloc hear of a job that they have just submitted."""
-        self._await_decision(exchange, system)
+        self._await_decision(exchange.job_id, system)
         context = self._context(exchange)
         if (withdrawn := allocations.withdrawal(exchange.job_id, context)) is not None:
             with self.pool.waiting(system):
@@ -326,11 +324,11 @@ class Service:
             told = Ordered(context.uid, name, details, now_s=context.now_s, origin=context.peer[0])
             system.cast(CONFIRMS, m.Request(told))
 
-    def _await_decision(self, exchange: Exchange, system: SystemPort) -> None:
+    def _await_decision(self, job_id: int, system: SystemPort) -> None:
         """Wait until the scheduler has looked at a new job, for a moment."""
-        deadline_s = self._clock.monotonic() + (FORWARDED_LOOKED_AT_S if exchange.is_forwarded else LOOKED_AT_S)
+        deadline_s = self._clock.monotonic() + LOOKED_AT_S
         with self.pool.waiting(system):
-            while not allocations.is_decided(self.published.cluster.jobs.get(exchange.job_id)):
+            while not allocations.is_decided(self.published.cluster.jobs.get(job_id)):
                 if self._clock.monotonic() > deadline_s:
                     break
                 pause(self._clock, APPLIED_POLL_S)

@@ -5,13 +5,14 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from actors.net import proposals
-from actors.net.forwarding import Forwarded, Forwarder, NobodyInCharge, TooLong
+from actors.net.forwarding import STILL_THERE, Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.members import Members
 from actors.net.odd_key import outvoting
-from actors.net.peers import FrameError
+from actors.net.peers import FrameError, PeerTimeout
 from actors.published import Published
 from flurm.application import Application
 from flurm.cli.doctor import cluster as doctor
@@ -21,12 +22,13 @@ from flurm.config import load
 from flurm.console.names import namespace
 from flurm.console.refused import Refused as ConsoleRefused
 from flurm.net import rpc
+from flurm.raft.records import Configuration
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest
 from tests.application.controllers import until
-from tests.application.three import KEY, Three
+from tests.application.three import KEY, NAMES, Three
 from tests.faults.daemons import Client, Refused, description
 from tests.thorough import thorough_only
 
@@ -96,6 +98,50 @@ def asked(**published):
 def test_a_request_too_long_to_be_passed_on_is_told_apart_from_a_cluster_without_a_leader():
     with pytest.raises(TooLong):
         asked(leader="c2")
+
+
+def asked_of(leader):
+    """Who has answered a request at c1; `leader` is c2, c3 answers at once."""
+    known = Published()
+    known.in_charge, known.leader, known.members = False, "c2", Configuration(voters=("c1", "c2", "c3"))
+
+    def call(whom, kind, payload, timeout_s, longer=None):
+        if whom == "c2" and kind == STILL_THERE:
+            return leader()
+        if whom == "c2" and not all(longer() > 0 for _ in range(3)):
+            raise PeerTimeout("no answer", sent=True)
+        return msgspec.msgpack.encode(Answer(True, (whom.encode(), b"")))
+
+    forwarder = Forwarder("c1", SimpleNamespace(call=call), known, lambda: 10.0)
+    return forwarder.ask(Forwarded("c1/1", b"", 0, 0, ("", 0)), True).parts[0]
+
+
+def test_a_slow_leader_is_waited_for_and_a_silent_or_deposed_one_is_not():
+    def silent():
+        raise PeerTimeout("no answer", sent=True)
+
+    assert [asked_of(leader) for leader in (lambda: b"c2", silent, lambda: b"")] == [b"c2", b"c3", b"c3"]
+
+
+SLOW_HOOK = """
+import time
+
+def job_submit(job, partitions, uid):
+    with open({path!r}, "a") as file:
+        file.write("asked ")
+    time.sleep(2.5)
+"""
+
+
+@thorough_only
+def test_a_submission_that_takes_the_leader_long_gets_through_another_controller_once(tmp_path):
+    for name in NAMES:
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "job_submit.py").write_text(SLOW_HOOK.format(path=str(tmp_path / "asked")))
+    with Three(tmp_path, job_submit_plugins=["python"], raft_election_timeout=[1000, 2000]) as cluster:
+        job_id = cluster.client("c2").submit("true", priority=0)
+        assert list(cluster.controllers["c1"].system.env.published.cluster.jobs) == [job_id]
+        assert (tmp_path / "asked").read_text() == "asked "
 
 
 def test_nobody_waits_for_a_leader_where_no_majority_is_within_reach():

@@ -108,6 +108,21 @@ def test_no_answer_in_time_says_that_the_request_has_gone(world):
     assert a.peers.call("b", "x", b"", 10) == b"next"
 
 
+def test_an_answer_is_waited_for_as_long_as_the_caller_grants_more_time(world):
+    a, b = world.pair()
+    held = []
+    b.serve = lambda sender, kind, payload, answer: held.append(answer)
+
+    def longer_s():
+        until(lambda: held, "it came")
+        held[0](b"late")
+        return 10
+
+    assert a.peers.call("b", "x", b"", 0.01, longer_s) == b"late"
+    with pytest.raises(PeerTimeout, match=r"in 0\.06 s"):
+        a.peers.call("b", "x", b"", 0.01, iter([0.02, 0.03, 0]).__next__)
+
+
 def test_a_member_that_dies_midway_may_have_seen_the_request(world):
     a, b = world.pair()
     held = []

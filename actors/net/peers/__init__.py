@@ -7,7 +7,7 @@
 ``complaints``  what is told once a minute                 ``peers``       all of it together
 """
 
-from actors.net.peers.calls import Answer, PeerError, PeerGone, PeerRefused, PeerTimeout
+from actors.net.peers.calls import Answer, Longer, PeerError, PeerGone, PeerRefused, PeerTimeout
 from actors.net.peers.frames import FrameError, Lane
 from actors.net.peers.peers import LaneStatus, Peers, PeerStatus
 
@@ -16,6 +16,7 @@ __all__ = [
     "FrameError",
     "Lane",
     "LaneStatus",
+    "Longer",
     "PeerError",
     "PeerGone",
     "PeerRefused",

@@ -10,6 +10,9 @@ from actors.net.peers.connection import Connection
 from actors.net.peers.frames import Answered, Call, FrameError, Refused, encode
 from actors.net.peers.outbox import Outbox, Parcel
 
+Longer = Callable[[], float]
+"""Asked whenever the time for an answer is up: how many seconds more to wait for it; none at 0 or less."""
+
 
 class PeerError(Exception):
     """A call had no answer. `sent` is False where the other side certainly has not seen the request."""
@@ -58,7 +61,7 @@ class Calls:
     def __len__(self) -> int:
         return len(self._pending)
 
-    def call(self, kind: str, payload: bytes, timeout_s: float) -> bytes:
+    def call(self, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
         """Ask and wait for the answer. Raises PeerError, FrameError where the payload is too large."""
         number, pending = next(self._numbers), _Pending()
         parcel = Parcel(encode(Call(number, kind, payload)), lambda: self._leaves(pending))
@@ -70,7 +73,10 @@ class Calls:
             self._end(number, error=PeerGone(f"too many requests to {self._to} wait", sent=False))
         else:
             self._flush()
-        if not pending.ended.wait(timeout_s):
+        wait_s = timeout_s
+        while not pending.ended.wait(wait_s) and longer is not None and (wait_s := longer()) > 0:
+            timeout_s += wait_s
+        if not pending.ended.is_set():
             self._end(number, error=PeerTimeout(f"no answer from {self._to} in {timeout_s:g} s", sent=pending.sent))
         if pending.error is not None:
             raise pending.error

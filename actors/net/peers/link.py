@@ -15,7 +15,7 @@ import time
 import msgspec
 
 import actors.net.peers.wire as wire
-from actors.net.peers.calls import Calls, PeerGone
+from actors.net.peers.calls import Calls, Longer, PeerGone
 from actors.net.peers.complaints import Complaints
 from actors.net.peers.connection import Connection, Counters
 from actors.net.peers.frames import (
@@ -96,11 +96,11 @@ class Link:
         self.outbox.put(Parcel(data))
         self.flush()
 
-    def call(self, kind: str, payload: bytes, timeout_s: float) -> bytes:
+    def call(self, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
         """Ask and wait for the answer. Raises PeerError, FrameError."""
         if self._is_waiting and time.monotonic() - self._failed_s < SOON_S:
             raise PeerGone(f"{self.name}: {self.last_error}", sent=False)
-        return self.calls.call(kind, payload, timeout_s)
+        return self.calls.call(kind, payload, timeout_s, longer)
 
     def flush(self) -> None:
         """Have what waits sent: at once where there is a connection, else soon."""

@@ -11,7 +11,7 @@ import msgspec
 import structlog
 
 import actors.net.peers.wire as wire
-from actors.net.peers.calls import Answer, PeerGone
+from actors.net.peers.calls import Answer, Longer, PeerGone
 from actors.net.peers.complaints import Complaints
 from actors.net.peers.connection import Connection, Counters
 from actors.net.peers.door import Door
@@ -131,8 +131,8 @@ class Peers:
             return
         peer.links[lane].send(data)
 
-    def call(self, to: str, kind: str, payload: bytes, timeout_s: float) -> bytes:
-        """Ask member `to` and wait for its answer.
+    def call(self, to: str, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
+        """Ask member `to` and wait for its answer, `timeout_s` and then as long as `longer` says.
 
         Raises PeerGone where it is away or goes away, PeerTimeout, PeerRefused where it answers that it failed;
         FrameError where the payload is longer than a frame may be.
@@ -140,7 +140,7 @@ class Peers:
         peer = self._peers.get(to)
         if peer is None:
             raise PeerGone(f"{to} is not a member", sent=False)
-        return peer.links[Lane.CALL].call(kind, payload, timeout_s)
+        return peer.links[Lane.CALL].call(kind, payload, timeout_s, longer)
 
     @property
     def certificate_until_s(self) -> int:

@@ -248,6 +248,9 @@ class Controller:
             exchange_here: Any = self.system.env.blob_exchange
             self.system.beside(lambda: exchange_here.give_now(payload, answer))
             return True
+        if kind == forwarding.STILL_THERE:
+            exchange.reply(forwarding.still_there(self.system.env.published))
+            return True
         if kind != forwarding.CALL or not self.has_started:
             return False
         listener: Any = self.system.env.listener

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from actors.net.peers import PeerGone, PeerTimeout
+from actors.net.peers import Longer, PeerGone, PeerTimeout
 from flurm.otp.runtime.sim import Scheduler, SimEvent
 from flurm.raft import messages
 from flurm.raft.messages import Message
@@ -83,7 +83,7 @@ class Exchange:
         self.reached = False
         """Whether the other side may have seen the request."""
 
-    def ask(self, begin: Callable[[Exchange], bool], timeout_s: float) -> bool:
+    def ask(self, begin: Callable[[Exchange], bool], timeout_s: float, longer: Longer | None = None) -> bool:
         """Have ``begin`` called at the other end, and wait; it returns false where nobody is there.
 
         False where there is no answer: ``reached`` then tells whether there was anybody.
@@ -92,7 +92,9 @@ class Exchange:
         self.reached = network.stream(self._sender, self._receiver, lambda: self._begin(begin))  # it may be late
         if not self.reached:
             self._break()
-        return self._ended.wait(timeout_s) and self.answer is not None
+        while not self._ended.wait(timeout_s) and longer is not None and (timeout_s := longer()) > 0:
+            pass
+        return self.answer is not None
 
     @property
     def ended(self) -> bool:
@@ -139,10 +141,10 @@ class SimPeers:
         data = messages.encode(message)
         self._network.send(self._member, to, lambda: self._find(to).deliver(self._member, data))
 
-    def call(self, to: str, kind: str, payload: bytes, timeout_s: float) -> bytes:
+    def call(self, to: str, kind: str, payload: bytes, timeout_s: float, longer: Longer | None = None) -> bytes:
         """Ask another controller. Raises PeerError."""
         exchange = Exchange(self._network, self._member, to)
-        if exchange.ask(lambda own: self._find(to).serve(self._member, kind, payload, own), timeout_s):
+        if exchange.ask(lambda own: self._find(to).serve(self._member, kind, payload, own), timeout_s, longer):
             return exchange.answer
         error = PeerGone if exchange.ended else PeerTimeout
         raise error(f"no answer from {to}", sent=exchange.reached)
