@@ -1,5 +1,16 @@
 # One image for controllers, nodes, accounting and logins: FLURM, with Debian's Slurm commands beside it.
 # From the root of the repository:  docker build -f deploy/container/Dockerfile -t flurm .
+
+# The compiler stays in this stage: the wheel has the native core and SPANK's interface.
+FROM debian:trixie-slim AS wheel
+RUN apt-get update \
+    && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
+        ca-certificates gcc libc6-dev python3-dev python3-venv \
+    && python3 -m venv /opt/build
+COPY . /usr/src/flurm/
+RUN /opt/build/bin/pip wheel --no-cache-dir --no-deps --wheel-dir /made /usr/src/flurm \
+    && cp /usr/src/flurm/deploy/container/flurm-* /made/
+
 FROM debian:trixie-slim
 
 # munge is here for munged on login hosts; the key that its package makes would be in every copy of the image.
@@ -22,10 +33,11 @@ RUN useradd --uid 1000 --user-group --create-home --shell /bin/bash user \
     && install -d -o slurm -g slurm /var/lib/flurm /var/lib/flurm-dbd \
         /keys/cluster /keys/controllers /keys/database /keys/authority
 
-COPY . /usr/src/flurm/
-RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm \
+COPY --from=wheel /made/ /usr/src/flurm/
+RUN /opt/flurm/bin/pip install --no-cache-dir --no-deps /usr/src/flurm/*.whl \
     && ln -s /opt/flurm/bin/flurm /opt/flurm/bin/flurmd /opt/flurm/bin/flurmdbd /usr/local/bin/ \
-    && install -m 755 /usr/src/flurm/deploy/container/flurm-* /usr/local/bin/ \
+    && rm /usr/src/flurm/*.whl \
+    && install -m 755 /usr/src/flurm/flurm-* /usr/local/bin/ \
     && rm -r /usr/src/flurm
 
 ENV FLURM_CONF=/etc/slurm/flurm.toml

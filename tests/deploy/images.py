@@ -96,6 +96,9 @@ def build(dockerfile: Path) -> dict[str, Image]:
             if instruction == "FROM":
                 below, _, name = rest.partition(" AS ")
                 stages[name := name or "last"] = stages[below]
+            elif rest.startswith("--from="):
+                other, source, target = rest.removeprefix("--from=").split()
+                stages[name] = _with_files(stages[name], rest, _made_last(stages[other], source), target)
             else:
                 stages[name] = _after(stages[name], instruction, rest, dockerfile)
         _forget_old_layers()
@@ -113,9 +116,7 @@ def _after(image: Image, instruction: str, rest: str, dockerfile: Path) -> Image
             return _with_layer(image, rest.encode(), lambda layer: image.run("sh", "-c", rest, keep=layer))
         case "COPY":
             source, target = rest.split()
-            files = _context(dockerfile, source)
-            content = b"".join(name.encode() + path.read_bytes() for name, path in files.items())
-            return _with_layer(image, rest.encode() + content, lambda layer: _copy(files, layer / target.strip("/")))
+            return _with_files(image, rest, _context(dockerfile, source), target)
         case "ENV":
             return replace(image, environment=image.environment | dict(each.split("=") for each in rest.split()))
         case "USER":
@@ -134,6 +135,16 @@ def _context(dockerfile: Path, source: str) -> dict[str, Path]:
     let_in = [each for rule in rules if rule.startswith("!") for each in PROJECT.glob(rule[1:])]
     files = sorted(each for top in let_in for each in (top, *top.rglob("*")) if each.is_file())
     return {str(each.relative_to(PROJECT)): each for each in files if "__pycache__" not in each.parts}
+
+
+def _made_last(stage: Image, folder: str) -> dict[str, Path]:
+    """The files of a folder that a stage's last step has made."""
+    return {each.name: each for each in sorted(Path(stage.layers[-1], folder.strip("/")).iterdir())}
+
+
+def _with_files(image: Image, step: str, files: dict[str, Path], target: str) -> Image:
+    content = b"".join(name.encode() + path.read_bytes() for name, path in files.items())
+    return _with_layer(image, step.encode() + content, lambda layer: _copy(files, layer / target.strip("/")))
 
 
 def _copy(files: dict[str, Path], target: Path) -> None:

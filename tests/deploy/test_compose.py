@@ -141,6 +141,14 @@ def test_users_reach_neither_keys_nor_the_database_and_no_key_is_in_the_image(cl
     assert images.flurm().run("find", "/etc/munge", "/keys", "-type", "f") == ""
 
 
+def test_the_image_has_what_a_compiler_builds_and_no_compiler():
+    image, state = images.flurm(), "from flurm.protocol import native; print(native.state())"
+    assert image.run("/opt/flurm/bin/python", "-c", state) == "in use\n"
+    built = image.run("sh", "-c", "cd /opt/flurm/lib/*/site-packages/flurm/node; ls _starter spank/*.so").split()
+    assert len(built) == 2
+    assert image.run("sh", "-c", "command -v cc gcc || true") == ""
+
+
 def test_all_of_flurm_is_replaced_one_service_at_a_time_and_no_request_or_job_fails(cluster):
     services = ("dbd-1", "dbd-2", *CONTROLLERS, "node-1", "node-2")
     before = {name: cluster.read(f"/mnt/docker/containers/{name}/holder") for name in services}
