@@ -19,7 +19,6 @@ so that a client finds here what it has just been told.
 
 from __future__ import annotations
 
-import contextlib
 import itertools
 import os
 import random
@@ -31,7 +30,7 @@ from typing import Any
 import msgspec
 import structlog
 
-from actors.net.peers import FrameError, PeerError, Peers
+from actors.net.peers import FrameError, PeerError, Peers, PeerTimeout
 from actors.published import Published
 
 CALL = "slurm"
@@ -182,6 +181,9 @@ class Forwarder:
 
         try:
             return _answers.decode(self._peers.call(whom, CALL, payload, moment_s(), longer_s))
+        except PeerTimeout as error:
+            self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
+            return Answer(False, begun=error.sent)
         except PeerError as error:
             log.debug("controller did not answer", controller=whom, reason=str(error))
             return Answer(False, begun=error.sent)
@@ -190,12 +192,11 @@ class Forwarder:
             raise TooLong from error
 
     def _is_still_there(self, whom: str) -> bool:
-        """Whether a member says that it knows of a leader; one that does not is left alone for a while."""
-        with contextlib.suppress(PeerError):
-            if self._peers.call(whom, STILL_THERE, b"", STILL_THERE_S):
-                return True
-        self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
-        return False
+        """Whether a member says that it knows of a leader."""
+        try:
+            return bool(self._peers.call(whom, STILL_THERE, b"", STILL_THERE_S))
+        except PeerError:
+            return False
 
     def _catch_up(self, index: int) -> None:
         """Wait until this controller has applied what the answer rests on, or go on without after a while."""
