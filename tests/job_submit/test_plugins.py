@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import time
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -14,8 +15,10 @@ from flurm.config import Config, ConfigError
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
+from flurm.otp import Overloaded
 from protocol.errno import Errno
 from protocol.messages import JobDescription
+from tests.application.controllers import until
 from tests.core.world import asked
 
 LUA_MODIFY = "\nfunction slurm_job_modify(job_desc, job_rec, part_list, uid) return slurm.SUCCESS end\n"
@@ -24,8 +27,8 @@ LUA_MODIFY = "\nfunction slurm_job_modify(job_desc, job_rec, part_list, uid) ret
 class Site:
     """A directory with a slurm.conf, its plugins, and a chain of them."""
 
-    def __init__(self, folder: Path, *plugins: str, limit_s: float = 5.0) -> None:
-        self.folder, self.chain = folder, Chain(limit_s)
+    def __init__(self, folder: Path, *plugins: str, limit_s: float = 5.0, **line: float) -> None:
+        self.folder, self.chain = folder, Chain(limit_s, **line)
         self.config = Config(slurm_conf=str(folder / "slurm.conf"), job_submit_plugins=plugins, cluster_name="testc")
         partitions = {name: Partition(name=name, is_default=name == "debug") for name in ("debug", "long")}
         self.cluster = Cluster(partitions=Cluster().partitions.update(partitions))
@@ -222,13 +225,34 @@ def test_a_script_that_everybody_may_write_is_not_run(tmp_path):
 
 
 def test_a_hook_that_waits_outside_python_is_left_behind_and_the_next_request_is_looked_at(tmp_path):
-    site = Site(tmp_path, "python", limit_s=0.1)
+    site = Site(tmp_path, "python", limit_s=0.1, in_line_s=1)
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     site.write("job_submit.py", f"def job_submit(job, partitions, uid):\n    if job.name == 'a': open({str(pipe)!r})\n")
     assert "took too long" in site.look(name="a").message
     assert site.look(name="b").code == 0
     os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+
+
+@pytest.mark.parametrize("line", [{"in_line_s": 0.05}, {"places": 1}])
+def test_who_waits_behind_a_slow_hook_is_told_to_come_again_and_the_hook_is_not_blamed(tmp_path, line):
+    site = Site(tmp_path, "python", **line)
+    pipe, seen = tmp_path / "pipe", tmp_path / "seen"
+    os.mkfifo(pipe)
+    site.write(
+        "job_submit.py",
+        f"def job_submit(job, partitions, uid):\n    with open({str(seen)!r}, 'a') as file: file.write(job.name)\n"
+        f"    if job.name == 'a': open({str(pipe)!r}).close()\n",
+    )
+    with ThreadPoolExecutor(1) as thread:
+        slow = thread.submit(site.look, name="a")
+        until(seen.exists)
+        with pytest.raises(Overloaded):
+            site.look(name="b")
+        pipe.write_text("")
+        assert slow.result().code == 0
+    assert site.look(name="c").code == 0
+    assert seen.read_text() == "ac" and not site.chain._left_behind
 
 
 @pytest.mark.parametrize(

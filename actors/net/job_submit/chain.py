@@ -6,6 +6,9 @@ out, as Slurm does it under a lock. What takes longer than `LIMIT_S` is refused;
 hook has an exception raised in it. A thread that does not even end by that (it waits for something outside) is left
 behind, and the next request has a fresh one with fresh scripts; after `MOST_LEFT_BEHIND` of these all is refused until
 one of them ends.
+
+The line is bounded, so that a slow script leaves handlers for other requests: who finds no place in it, or has waited
+`IN_LINE_S` for his turn, is told to come again, and nothing comes of his request.
 """
 
 from __future__ import annotations
@@ -21,6 +24,7 @@ from typing import Any
 
 import structlog
 
+from actors.net.door import Door
 from actors.net.job_submit.lua_script import LuaScript
 from actors.net.job_submit.plugins import AllPartitions, Case, Logging, Plugin, RequireTimeLimit
 from actors.net.job_submit.python_hook import PythonHook
@@ -32,6 +36,7 @@ from flurm.bridge.readable import make_readable
 from flurm.config import Config, ConfigError
 from flurm.core.records.jobs import Job
 from flurm.os_errors import in_words
+from flurm.otp import Overloaded
 from flurm.threads import APPLICATION, helper, name_of
 from protocol.errno import Errno
 from protocol.messages import JobDescription
@@ -40,8 +45,12 @@ from protocol.versions import Version
 __all__ = ["LIMIT_S", "Chain", "check"]
 
 LIMIT_S = 5.0
-GRACE_S = 0.5
+GRACE_S = 1.0
+IN_LINE_S = 3.0
+"""With `LIMIT_S` and `GRACE_S` less than the ten seconds that clients wait."""
+MOST_IN_LINE = 24
 MOST_LEFT_BEHIND = 4
+_NAME = "job submit plugins"
 _FAILED = "the site's job_submit failed; tell an administrator"
 _TOO_LONG = "the site's job_submit script took too long; tell an administrator"
 
@@ -80,17 +89,18 @@ def _plugin(name: str, config: Config) -> Plugin:
 
 
 class Chain:
-    """Has the configured plugins look at requests; `limit_s` bounds each."""
+    """Has the configured plugins look at requests; `limit_s` bounds each, `in_line_s` the wait for its turn."""
 
-    def __init__(self, limit_s: float = LIMIT_S) -> None:
-        self._limit_s = limit_s
+    def __init__(self, limit_s: float = LIMIT_S, in_line_s: float = IN_LINE_S, places: int = MOST_IN_LINE) -> None:
+        self._limit_s, self._in_line_s = limit_s, in_line_s
+        self._line = Door(places)
         self._lock = threading.Lock()
         self._worker: _Worker | None = None
         self._left_behind: list[_Worker] = []
 
     def look(self, record: JobDescription, job: Job | None, context: Context, part: int | None = None) -> Verdict:
         """Have all plugins look at a submission, which may be a `part` of a heterogeneous job, or at a change of `job`;
-        they may change the record."""
+        they may change the record. Raises Overloaded."""
         if refusal := before_plugins(record, context, is_change=job is not None):
             return Verdict(Errno[refusal.code.value], refusal.text)
         try:
@@ -101,8 +111,12 @@ class Chain:
         if worker is None:
             return Verdict(ERROR, _TOO_LONG, failure="scripts do not end")
         case = Case(JobView(record, context, part), context, job)
-        turn = worker.begin(case)
-        if not turn.done.wait(self._limit_s * 2 + GRACE_S):
+        with self._line.admitted(_NAME):
+            turn = worker.begin(case)
+            if not turn.done.wait(self._in_line_s) and turn.take():
+                raise Overloaded(_NAME, len(self._line))
+            is_done = turn.done.wait(turn.taken_s + self._limit_s + GRACE_S - time.monotonic())
+        if not is_done:
             log.error("job_submit: left behind a script that does not end", uid=context.uid)
             self._leave_behind(worker)
             return Verdict(ERROR, _TOO_LONG, failure="a script does not end")
@@ -138,6 +152,15 @@ class Chain:
 class _Turn:
     def __init__(self, case: Case) -> None:
         self.case, self.code, self.done = case, ERROR, threading.Event()
+        self.taken_s = 0.0
+        self._guard = threading.Lock()
+
+    def take(self) -> bool:
+        """Take it out of the line, to carry it out or to give it up; false for who comes second."""
+        with self._guard:
+            is_first = not self.taken_s
+            self.taken_s = self.taken_s or time.monotonic()
+            return is_first
 
 
 class _Worker:
@@ -168,6 +191,8 @@ class _Worker:
 
     def _run(self) -> None:
         while (turn := self._turns.get()) is not None:
+            if not turn.take():
+                continue
             watch = threading.Timer(self._limit_s, _interrupt, (self._thread,)) if self._has_python() else None
             if watch is not None:
                 watch.name = name_of("ends a job submit plugin that takes too long")
