@@ -46,7 +46,7 @@ from flurm.otp import (
 )
 from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
-from flurm.threads import step_aside
+from flurm.threads import step_aside, when_waiting
 from protocol.errors import DecodeError
 from protocol.persist import Form, form_of
 
@@ -148,6 +148,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
 
     def _go_on(self, step: Callable[[Any], Ask], given: Any, state: State) -> None:
         """Work up to the next question, or to the end."""
+        when_waiting(lambda: state.desk.service.pool.waiting(self.system))
         try:
             state.ask = ask = step(given)
         except StopIteration:
@@ -155,6 +156,8 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
         else:
             state.until_s = self.monotonic_s() + CALL_TIMEOUT_S
             self.send_request(ask.manager, ask.request, ask)
+        finally:
+            when_waiting(None)
 
     def _work(self, arrival: Arrival, desk: Desk) -> Asking[None]:
         with self.system.env.failures.of("requests"):

@@ -19,7 +19,7 @@ from actors.names import NODE_MANAGER, SCHEDULER
 from actors.net import agent
 from actors.net.configurations import Configurations, is_stale
 from flurm import client_conf
-from flurm.bridge import configure
+from flurm.bridge import configure, users
 from flurm.bridge.configure import Reading
 from flurm.config import Config, in_force, validate_for_reconfigure
 from flurm.console.log_levels import LEVELS
@@ -98,6 +98,7 @@ class Reconfiguring:
             self._tell_processes()
 
     def _read(self) -> Reading:
+        users.forget()
         config = self._load()
         self._check(config)
         return configure.read_from(config)

@@ -10,10 +10,11 @@ and a debugger say the same. Of several trees in one program each shows the help
 
 from __future__ import annotations
 
+import contextlib
 import re
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
@@ -28,11 +29,15 @@ __all__ = [
     "pool",
     "step_aside",
     "take_name",
+    "waiting",
+    "when_waiting",
 ]
 
 APPLICATION = "application"
 Helpers = dict[str, Counter[str]]
 """Owner -> purpose -> how many threads."""
+Waiting = Callable[[], contextlib.AbstractContextManager[None]]
+"""Gives what is entered while a thread waits."""
 _NUMBER = re.compile(r"_\d+$")  # a pool counts its threads
 _adopted: dict[str, str] = {}
 
@@ -41,6 +46,7 @@ class ProcessThread(threading.Thread):
     """A thread that runs a process: what it begins is that process's own."""
 
     process: Any = None
+    waiting: Waiting | None = None
 
     def step_aside(self) -> None:
         """Have others that would wait for this thread go on without it."""
@@ -51,6 +57,22 @@ def step_aside() -> None:
     thread = threading.current_thread()
     if isinstance(thread, ProcessThread):
         thread.step_aside()
+
+
+@contextlib.contextmanager
+def waiting() -> Iterator[None]:
+    """What is done inside waits for something outside, a name service for one; see `when_waiting`."""
+    step_aside()
+    thread = threading.current_thread()
+    with thread.waiting() if isinstance(thread, ProcessThread) and thread.waiting else contextlib.nullcontext():
+        yield
+
+
+def when_waiting(enter: Waiting | None) -> None:
+    """Have the running process know of `waiting` in what it calls, until it says None."""
+    thread = threading.current_thread()
+    if isinstance(thread, ProcessThread):
+        thread.waiting = enter
 
 
 def helper(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:

@@ -1,4 +1,7 @@
-"""Who users and hosts are, as this machine knows them; answers are kept for a while, because they may be slow."""
+"""Who users and hosts are, as this machine knows them; answers are kept for a while, because they may be slow.
+
+That somebody is unknown is kept for a moment only: he may be about to be added, or the directory was away.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +15,12 @@ from collections.abc import Callable
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
-from flurm.threads import step_aside
+from flurm.threads import waiting
 from protocol.messages.common import UserIdentity
 
 __all__ = [
     "entry_of",
+    "forget",
     "group_name",
     "groups_of",
     "has_group",
@@ -28,6 +32,9 @@ __all__ = [
 ]
 
 KEEP_S = 600.0
+UNKNOWN_S = 5.0
+SLOW_FACTOR = 30
+"""That there is nobody is kept so many times as long as it took to find out, where that is longer."""
 _MOST = 10_000
 _LONGEST_NAME = 256
 """LOGIN_NAME_MAX of limits.h: what is longer is nobody's name, and is not remembered either."""
@@ -105,6 +112,11 @@ def host_of(address: str) -> str:
     return _remembered(("host", address), lambda: _host_name(address))
 
 
+def forget() -> None:
+    """Have everything looked up anew."""
+    _kept.clear()
+
+
 def _entry(uid: int) -> pwd.struct_passwd | None:
     return _remembered(("user", uid), lambda: _or_none(pwd.getpwuid, uid))
 
@@ -147,10 +159,12 @@ def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     known = _kept.get(key)
     if known is not None and known[0] > now_s:
         return known[1]
-    step_aside()
-    value = look_up()
+    with waiting():
+        value = look_up()
+    took_s = time.monotonic() - now_s
+    keep_s = KEEP_S if value else min(max(UNKNOWN_S, SLOW_FACTOR * took_s), KEEP_S)
     with _lock:
         if len(_kept) >= _MOST:
             _kept.clear()
-        _kept[key] = (now_s + KEEP_S, value)
+        _kept[key] = (now_s + took_s + keep_s, value)
     return value

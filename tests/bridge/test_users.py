@@ -1,6 +1,9 @@
 """Names of users are looked up for whoever asks, and remembered."""
 
 import pwd
+from types import SimpleNamespace
+
+import pytest
 
 from flurm.bridge import users
 
@@ -10,6 +13,28 @@ def test_what_is_too_long_for_a_name_is_nobodys_and_takes_no_memory():
     known = len(users._kept)
     assert users.uid_of("x" * 1_000_000) is users.ids_of("x" * 1_000_000) is None
     assert len(users._kept) == known
+
+
+@pytest.mark.parametrize(("took_s", "kept_s"), [(0, 5), (2, 60), (100, 600)])
+def test_who_was_unknown_is_soon_looked_for_again_unless_that_takes_long(monkeypatch, took_s, kept_s):
+    clock, directory = SimpleNamespace(now_s=0), {}
+
+    def slowly(name):
+        clock.now_s += took_s
+        return directory[name]
+
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(users, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(pwd, "getpwnam", slowly)
+    assert users.uid_of("newcomer") is None
+    directory["newcomer"] = pwd.struct_passwd(("newcomer", "x", 5001, 100, "", "/", "/bin/sh"))
+    clock.now_s += kept_s - 1
+    assert users.uid_of("newcomer") is None
+    clock.now_s += 1
+    assert users.uid_of("newcomer") == 5001
+    directory.clear()
+    clock.now_s += 599
+    assert users.uid_of("newcomer") == 5001
 
 
 def test_a_login_name_of_digits_goes_before_the_uid_of_that_number(monkeypatch):

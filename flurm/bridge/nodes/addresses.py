@@ -13,7 +13,7 @@ from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.replies import number
 from flurm.core.records.nodes import Node
-from flurm.threads import step_aside
+from flurm.threads import waiting
 from protocol import messages as wire
 from protocol.constants import MessageType, PrivateData
 from protocol.credential import net_credential
@@ -49,9 +49,9 @@ def _has_a_job_on(node: Node, context: Context) -> bool:
 
 def address_of(node: Node) -> Address:
     """No address for a name that nobody knows: the other nodes are reached all the same."""
-    step_aside()
     try:
-        found = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
+        with waiting():
+            found = socket.getaddrinfo(node.address or node.hostname or node.name, node.port, type=socket.SOCK_STREAM)
     except (OSError, UnicodeError):
         return Address()
     return Address(str(min(found, key=lambda each: each[0] != socket.AF_INET)[4][0]), node.port)
