@@ -181,8 +181,7 @@ class ConnectionHandler(GenServer[ControllerEnvironment]):
             reply = yield from self._answer(exchange, desk)
             self.ensure_alive()
             if reply is not None:
-                with desk.service.pool.waiting():
-                    self._send(connection, reply)
+                self._send(connection, reply)
             self._count(exchange, time.monotonic() - began_s, desk)
         except DecodeError as error:
             desk.service.count_refusal("undecodable")

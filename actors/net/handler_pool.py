@@ -31,14 +31,14 @@ class HandlerPool:
         self._growing = threading.Lock()
 
     @contextlib.contextmanager
-    def waiting(self, system: SystemPort | None = None) -> Iterator[None]:
+    def waiting(self, system: SystemPort) -> Iterator[None]:
         """What is done inside waits for a manager, a disk or a slow client, and leaves the processor to others.
 
-        Given a system, a spare handler is started where none would be left for a new connection.
+        A spare handler is started where none would be left for a new connection.
         """
         self.blocked += 1
         try:
-            if system is not None and self._is_short() and self.grow(system):
+            if self._is_short() and self.grow(system):
                 self._start_spare(system)
             yield
         finally:

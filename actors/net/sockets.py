@@ -8,7 +8,7 @@ from collections.abc import Iterable, Sequence
 from itertools import product
 
 from flurm.net.ports import families_of
-from flurm.threads import step_aside
+from flurm.threads import waiting
 
 __all__ = ["accepted", "bound", "has_hung_up", "received", "send_all"]
 
@@ -67,12 +67,12 @@ def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float
         sent = 0
     if sent == total:
         return
-    step_aside()
     connection.settimeout(timeout_s)
-    for part in parts:
-        if sent < len(part):
-            connection.sendall(memoryview(part)[sent:])
-        sent = max(0, sent - len(part))
+    with waiting():
+        for part in parts:
+            if sent < len(part):
+                connection.sendall(memoryview(part)[sent:])
+            sent = max(0, sent - len(part))
 
 
 def has_hung_up(connection: socket.socket) -> bool:

@@ -1,17 +1,22 @@
-"""A site's script or directory that is slow holds up those who need it, and nobody else."""
+"""A site's script, its directory or a client that is slow holds up those who need it, and nobody else."""
 
+import contextlib
 import os
 import pwd
+import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from actors.net.job_submit.chain import MOST_IN_LINE
 from flurm.bridge import users
+from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
+from protocol.messages import JobInfoRequest
 from tests.application.controllers import running, until
 from tests.faults.daemons import Client, Refused
 from tests.thorough import thorough_only
@@ -57,6 +62,23 @@ def test_others_are_answered_while_the_directory_is_asked_for_one_user(applicati
         finally:
             answers.set()
     assert len({job.result() for job in jobs}) == 12
+
+
+def test_others_are_answered_while_a_dozen_clients_do_not_read_their_lists(application):
+    client = client_of(application)
+    for _ in range(40):
+        client.submit("true", priority=0, comment="x" * 1000)
+    for listening in application.listener._sockets.values():
+        listening.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4096)
+    with contextlib.ExitStack() as readers:
+        for _ in range(12):
+            reader = readers.enter_context(socket.socket())
+            reader.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            reader.connect(client.address)
+            asked = MessageType.REQUEST_JOB_INFO, JobInfoRequest(), client.version, client.signer, time.time()
+            reader.sendall(rpc.make_request(*asked))
+        until(lambda: application.system.env.service.pool.blocked == 12, timeout_s=8)
+        client.ping(timeout_s=2)
 
 
 def test_a_reconfiguration_has_groups_looked_up_anew(application, monkeypatch):
