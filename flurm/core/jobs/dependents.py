@@ -10,7 +10,7 @@ from immutables import Map
 
 from flurm.core.around import mail
 from flurm.core.effects import Effect, JobEnded, ScheduleSoon
-from flurm.core.jobs import arrays
+from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.dependencies import Look
 from flurm.core.jobs.submission import waiting_reason
 from flurm.core.records.awaiting import Awaited
@@ -40,7 +40,8 @@ def look_again(
     look = Look(cluster, now_s, changed)
     jobs: list[Job] = []
     for job_id in job_ids:
-        cluster, records = _apart(cluster, cluster.jobs[job_id], look, now_s)
+        job = cluster.jobs[job_id]
+        cluster, records = _apart(cluster, job, look, now_s) if job.priority else (cluster, [job])
         jobs += records
     effects: list[Effect] = []
     may_start = False
@@ -58,9 +59,21 @@ def look_again(
     return cluster, [*effects, ScheduleSoon()] if may_start else effects
 
 
+def before_forgetting(cluster: Cluster, over: Iterable[Job], now_s: int) -> Cluster:
+    """Have held jobs note how these have ended: when they are released it may be too late to look."""
+    ids = (each for job in over for each in (job.id, job.array.job_id if job.array else job.id))
+    going = {each for each in ids if each in cluster.awaited} if cluster.awaited else set()
+    look = Look(cluster, now_s, going)
+    for job_id in sorted({each for key in going for each in cluster.awaited[key] if not cluster.jobs[each].priority}):
+        cluster, records = _apart(cluster, cluster.jobs[job_id], look, now_s)
+        for job in records:
+            cluster = put(cluster, job.with_(dependencies=dependencies.test(cluster, job, now_s, look)[0]))
+    return cluster
+
+
 def _apart(cluster: Cluster, job: Job, look: Look, now_s: int) -> tuple[Cluster, list[Job]]:
     """The records of a job: tasks of an array that no longer wait for the same as most others get their own."""
-    if job.array is None or job.array.task_id is not None or not job.priority:
+    if job.array is None or job.array.task_id is not None:
         return cluster, [job]
     groups = look.alike(job)
     if len(groups) == 1:

@@ -25,7 +25,7 @@ from flurm.core.commands import (
 )
 from flurm.core.effects import Effect, JobEnded, News, PingNodes, ScheduleSoon, TerminateJob
 from flurm.core.jobs import accounts, allocators, step_ends
-from flurm.core.jobs.dependents import ends_unsatisfied, look_again
+from flurm.core.jobs.dependents import before_forgetting, ends_unsatisfied, look_again
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
 from flurm.core.outcome import Outcome, rejected
@@ -423,4 +423,5 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
         of_arrays = {job.array.job_id for job in over if job.array}
         requeued = {each for each in of_arrays if cluster.arrays[each].unfinished}
         over = [job for job in over if job.array is None or job.array.job_id not in requeued]
+        cluster = before_forgetting(cluster, over, command.now_s)
     return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))

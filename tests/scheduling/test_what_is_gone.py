@@ -1,0 +1,43 @@
+"""What is removed, or removed and made again under its name, while something still refers to it."""
+
+import pytest
+
+from flurm.bridge import configure
+from flurm.core import commands as c
+from flurm.core.effects import Done
+from flurm.core.jobs.targets import ArrayRequest, Target
+from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.record import UNLIMITED
+from tests.core.world import World, code
+from tests.scheduling.site import Site, config_of, spec_of
+
+
+def forget(world, *ids):
+    world.do(c.PurgeJobs(now_s=world.now_s, ids=ids))
+
+
+@pytest.mark.parametrize(
+    ("kind", "status", "starts"),
+    [("afterok", 0, True), ("afterok", 256, False), ("afternotok", 0, False), ("afternotok", 256, True)],
+)
+def test_a_held_job_knows_how_one_has_ended_that_is_forgotten_before_its_release(kind, status, starts):
+    world = World()
+    first = world.start()
+    held = world.submit(dependency=f"{kind}:{first}", hold=True)
+    world.end(first, status)
+    forget(world, first)
+    assert world.job(held).reason is Reason.HELD_USER and world.schedule() == []
+    world.update(held, priority=UNLIMITED)
+    assert world.schedule() == [held] * starts
+
+
+def test_each_held_task_knows_how_its_forgotten_counterpart_has_ended():
+    world = World()
+    first = world.submit(array="1-2")
+    tasks = {world.job(each).array.task_id: each for each in world.schedule()}
+    held = world.submit(array="1-2", dependency=f"aftercorr:{first}", hold=True)
+    world.end(tasks[1], 256)
+    world.end(tasks[2])
+    forget(world, *tasks.values())
+    world.update(held, priority=UNLIMITED)
+    assert [world.job(each).array.task_id for each in world.schedule()] == [2]
