@@ -6,6 +6,7 @@ from flurm.bridge import configure
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import ArrayRequest, Target
+from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.record import UNLIMITED
 from tests.core.world import World, code
@@ -41,3 +42,15 @@ def test_each_held_task_knows_how_its_forgotten_counterpart_has_ended():
     forget(world, *tasks.values())
     world.update(held, priority=UNLIMITED)
     assert [world.job(each).array.task_id for each in world.schedule()] == [2]
+
+
+def test_an_id_that_a_job_still_waits_for_is_not_given_again():
+    world = World(settings=Settings(max_job_id=3))
+    failed = world.start()
+    waiting = world.submit(dependency=f"afterok:{failed}")
+    world.end(failed, 256)
+    forget(world, failed)
+    for _ in range(2):
+        world.end(other := world.start())
+        forget(world, other)
+    assert world.job(waiting).reason is Reason.DEPENDENCY_NEVER_SATISFIED

@@ -282,13 +282,15 @@ def _member(index: "Map[K, int]", key: K, value: int | None) -> "Map[K, int]":
 
 def give_id(cluster: Cluster) -> tuple[Cluster, int]:
     """Take the next free job id; after the highest one counting begins again. Where a new configuration has left fewer
-    ids than there are jobs, it goes on above them."""
+    ids than there are jobs, it goes on above them. One that a job waits for is not free: that would take the new job's
+    end for the old one's."""
     first, last = cluster.settings.first_job_id, cluster.settings.max_job_id
     own, jobs, arrays = cluster.federation.own << ID_BITS if cluster.federation else 0, cluster.jobs, cluster.arrays
     number = following = cluster.next_job_id
-    if own + number in jobs or own + number in arrays:
+    awaited = cluster.awaited if cluster.machine_version >= 2 else ()
+    if own + number in jobs or own + number in arrays or own + number in awaited:
         in_order = chain(range(following, max(following, last) + 1), range(first, last + 1), count(last + 1))
-        number = next(each for each in in_order if own + each not in jobs and own + each not in arrays)
+        number = next(each for each in in_order if not any(own + each in taken for taken in (jobs, arrays, awaited)))
     return cluster.with_(next_job_id=number + 1 if number < last else first), own + number
 
 
