@@ -122,11 +122,14 @@ def _fail_displaced(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect
     for job_id in (*cluster.active, *_maybe_displaced(cluster)):
         job = cluster.jobs[job_id]
         if job.state is JobState.PENDING:
-            left = _without_lost_partitions(cluster, job)
+            left = lifecycle.without_lost_partitions(cluster, job)
             cluster = cluster if left is job else put(cluster, left)
             outcome = _failed_while_waiting(cluster, left, now_s)
-        elif job.state.is_finished or job.partition in cluster.partitions:
+        elif job.state.is_finished:
             continue
+        elif job.partition in cluster.partitions:
+            left = lifecycle.without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
+            outcome = Outcome(cluster if left is job else put(cluster, left))
         else:
             outcome = lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
         cluster = outcome.cluster
@@ -142,15 +145,6 @@ def _maybe_displaced(cluster: Cluster) -> list[int]:
         for job in map(cluster.jobs.__getitem__, cluster.pending)
         if job.partition not in known or job.spec.required_nodes or not known.issuperset(job.spec.partitions)
     ]
-
-
-def _without_lost_partitions(cluster: Cluster, job: Job) -> Job:
-    """A waiting job that names several partitions goes on with those that are left."""
-    left = tuple(name for name in job.spec.partitions if name in cluster.partitions)
-    if not left or left == job.spec.partitions:
-        return job
-    partition = job.partition if job.partition in left else left[0]
-    return job.with_(spec=job.spec.with_(partitions=left), partition=partition)
 
 
 def _failed_while_waiting(cluster: Cluster, job: Job, now_s: int) -> Outcome:

@@ -54,3 +54,41 @@ def test_an_id_that_a_job_still_waits_for_is_not_given_again():
         world.end(other := world.start())
         forget(world, other)
     assert world.job(waiting).reason is Reason.DEPENDENCY_NEVER_SATISFIED
+
+
+def reconfigure(site, *lines):
+    assert site.do(configure.command(config_of(*lines), now_s=site.now_s, keep_changes=False)) == Done()
+    site.wait()
+
+
+def delete_partition(site, name):
+    return site.do(c.DeletePartition(0, name, now_s=site.now_s))
+
+
+def requeue(site, job_id):
+    return site.do(c.RequeueJob(0, Target(job_id), now_s=site.now_s))
+
+
+def test_a_job_is_requeued_into_those_of_its_partitions_that_are_left():
+    site = Site("PartitionName=old Nodes=n1 PriorityTier=2")
+    job = site.run(partitions=("old", "debug"))
+    site.wait(600)
+    delete_partition(site, "old")
+    requeue(site, job)
+    assert (site.job(job).partition, site.job(job).spec.partitions) == ("debug", ("debug",))
+
+
+def test_a_running_job_can_be_changed_when_another_of_its_partitions_is_gone():
+    site = Site("PartitionName=old Nodes=n1")
+    job = site.run(partitions=("old", "debug"), required_nodes="n2")
+    reconfigure(site)
+    assert site.do(c.UpdateJob(0, Target(job), spec_changes={"qos": "normal"}, now_s=site.now_s)) == Done()
+
+
+def test_a_heterogeneous_job_is_not_requeued_when_the_partition_of_a_part_is_gone():
+    site = Site("PartitionName=old Nodes=n1")
+    site.do(c.SubmitJob(spec_of(), followers=(c.SubmitJob(spec_of(partition="old"), now_s=0),), now_s=site.now_s))
+    site.wait(600)
+    delete_partition(site, "old")
+    requeue(site, 1)
+    assert not site.cluster.pending

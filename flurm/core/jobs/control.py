@@ -399,7 +399,10 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)
-    has_a_partition = any(name in cluster.partitions for name in (job.partition, *job.spec.partitions))
+    has_a_partition = all(
+        any(name in cluster.partitions for name in (part.partition, *part.spec.partitions))
+        for part in cluster.parts_of(job)
+    )
     if not has_a_partition and cluster.machine_version >= 2:
         return rejected(cluster, Refusal.DISABLED)
     if command.special_exit and cluster.machine_version >= 2:

@@ -284,7 +284,17 @@ def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: b
     return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
 
 
+def without_lost_partitions(cluster: Cluster, job: Job) -> Job:
+    """A job that names several partitions goes on with those that are left."""
+    left = tuple(name for name in job.spec.partitions if name in cluster.partitions)
+    if not left or left == job.spec.partitions:
+        return job
+    partition = job.partition if job.partition in left else left[0]
+    return job.with_(spec=job.spec.with_(partitions=left), partition=partition)
+
+
 def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, hold: bool, delay: bool) -> Job:
+    job = without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
     again = accounts.queued_anew(job, now_s).with_(
