@@ -92,3 +92,16 @@ def test_a_heterogeneous_job_is_not_requeued_when_the_partition_of_a_part_is_gon
     delete_partition(site, "old")
     requeue(site, 1)
     assert not site.cluster.pending
+
+
+def test_a_partition_that_a_reservation_is_in_is_not_deleted():
+    site = Site("PartitionName=old Nodes=n1")
+    site.reserve(nodes="ALL", flags="PART_NODES", plain={"partition": "old"})
+    assert code(delete_partition(site, "old")) is Refusal.PARTITION_IN_USE
+
+
+def test_a_reservation_does_not_take_all_nodes_when_its_partition_leaves_the_configuration():
+    site = Site("PartitionName=old Nodes=n1")
+    site.reserve(nodes="ALL", flags="PART_NODES", plain={"partition": "old"})
+    reconfigure(site)
+    assert site.cluster.reservations["r"].nodes == ("n1",)

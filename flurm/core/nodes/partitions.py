@@ -80,7 +80,7 @@ def edited_nodes(cluster: Cluster, mask: int, change: str, *, signs_last: bool =
 
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
-    """Remove a partition that no job uses."""
+    """Remove a partition that no job uses, and no reservation is in."""
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if command.name not in cluster.partitions:
@@ -88,6 +88,8 @@ def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
     for index in (cluster.pending, cluster.active):
         if any(command.name in cluster.jobs[i].spec.partitions for i in index):
             return rejected(cluster, Refusal.PARTITION_IN_USE)
+    if any(each.partition == command.name for each in cluster.reservations.values()):
+        return rejected(cluster, Refusal.PARTITION_IN_USE)
     left = cluster.partitions.delete(command.name)
     return Outcome(cluster.with_(partitions=left, partitions_changed_s=command.now_s))
 

@@ -45,6 +45,8 @@ def _has_begun(known: Reservation, now_s: int) -> bool:
 def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Reservation:
     partition = cluster.partitions.get(known.partition or "")
     if known.has("ALL_NODES", "PART_NODES") and not known.cores:
+        if known.partition and partition is None:
+            return known
         return known.with_(nodes=tuple(cluster.names_in(partition.node_mask)) if partition else cluster.node_order)
     if known.has("SPEC_NODES", "STATIC", "MAINT") or known.cores:
         return known
