@@ -9,6 +9,9 @@ from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.record import UNLIMITED
+from flurm.accounting.chronicle import reports_of
+from flurm.core.watching import watched
+from protocol.constants import DbdMessageType as Dbd
 from tests.core.world import World, code
 from tests.scheduling.site import Site, config_of, spec_of
 
@@ -105,3 +108,22 @@ def test_a_reservation_does_not_take_all_nodes_when_its_partition_leaves_the_con
     site.reserve(nodes="ALL", flags="PART_NODES", plain={"partition": "old"})
     reconfigure(site)
     assert site.cluster.reservations["r"].nodes == ("n1",)
+
+
+def test_a_job_that_outlives_its_reservation_does_not_end_with_the_next_of_that_name():
+    site = Site()
+    site.reserve(minutes=5, nodes="n1", flags="FLEX")
+    job = site.run(1, 600, reservation="r")
+    site.wait(400)
+    site.reserve(minutes=5, nodes="n2")
+    site.wait(400)
+    assert site.states(job) == "RUNNING"
+
+
+def test_the_history_keeps_the_reservation_that_a_job_has_outlived():
+    site = Site()
+    site.reserve(minutes=5, nodes="n1", flags="FLEX")
+    site.run(1, 600, reservation="r")
+    change = watched(site.cluster, c.TendReservations({"r": 0}, now_s=site.now_s + 400))
+    assert not change.outcome.cluster.reservations
+    assert Dbd.DBD_JOB_START not in [kind for kind, _ in reports_of(change, str.encode)]

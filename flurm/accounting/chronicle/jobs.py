@@ -82,6 +82,8 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if was is not None:
         if was.state.is_finished and job.state.is_finished:
             return
+        if runs(was) and was.spec.reservation and not job.spec.reservation and was.state is job.state:
+            return  # it has outlived its reservation, which stays in its record
         is_as_before = _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies)
         if is_as_before and not (was.awaits_nodes and was.start_s != job.start_s):
             return

@@ -90,6 +90,8 @@ def end(cluster: Cluster, known: Reservation, now_s: int) -> Outcome:
             over = job if window else job.with_(spec=job.spec.with_(reservation=None))
             cluster, _, more = lifecycle.finish(cluster, over, "time out", now_s, reason=Reason.TIME_LIMIT)
             effects += more
+        elif not window:  # it runs on, and has nothing to do with a later one of this name
+            cluster = put(cluster, _left_behind(job, known))
     if known.has_begun:
         cluster = _run(cluster, cluster.scheduling.reservation_epilog, known, now_s)
     table = cluster.reservations.delete(known.name)
