@@ -12,7 +12,9 @@ from flurm.core.records.record import UNLIMITED
 from flurm.accounting.chronicle import reports_of
 from flurm.core.watching import watched
 from protocol.constants import DbdMessageType as Dbd
-from tests.core.world import World, code
+from flurm.core.policy.usage import rolled_up
+from flurm.core.records.registry import CPU, User
+from tests.core.world import ALICE, World, code
 from tests.scheduling.site import Site, config_of, spec_of
 
 
@@ -127,3 +129,33 @@ def test_the_history_keeps_the_reservation_that_a_job_has_outlived():
     change = watched(site.cluster, c.TendReservations({"r": 0}, now_s=site.now_s + 400))
     assert not change.outcome.cluster.reservations
     assert Dbd.DBD_JOB_START not in [kind for kind, _ in reports_of(change, str.encode)]
+
+
+def with_a_bill(site):
+    site.qos("high")
+    site.run(qos="high")
+    site.wait(600)
+    return site.cluster.registry.association("here", "physics", "alice"), site.cluster.registry.qos["high"]
+
+
+def test_who_is_added_again_begins_without_usage_and_his_account_keeps_it():
+    site = Site("PriorityDecayHalfLife=0", "PriorityUsageResetPeriod=NONE")
+    hers, qos = with_a_bill(site)
+    site.rows(hers.with_(deleted=True), qos.with_(deleted=True))
+    site.rows(hers, qos)
+    bills = {own: bill[CPU] for own, bill in rolled_up(site.cluster).items()}
+    assert bills == {1: 600, 3: 600} and qos.id not in site.cluster.qos_usage
+
+
+def test_the_usage_of_an_account_that_is_removed_stays_above_it():
+    site = Site("PriorityDecayHalfLife=0", "PriorityUsageResetPeriod=NONE")
+    hers, _ = with_a_bill(site)
+    site.rows(hers.with_(deleted=True), site.cluster.registry.association("here", "physics").with_(deleted=True))
+    assert {own: bill[CPU] for own, bill in rolled_up(site.cluster).items()} == {1: 600}
+
+
+def test_a_user_who_is_renamed_keeps_his_usage():
+    site = Site()
+    hers, _ = with_a_bill(site)
+    site.rows(hers.with_(deleted=True), User("alicia", ALICE), hers.with_(user="alicia"))
+    assert hers.id in site.cluster.usage

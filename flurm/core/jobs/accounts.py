@@ -4,6 +4,7 @@ from flurm.core.commands import ChangeRegistry, Reported
 from flurm.core.effects import ScheduleSoon
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.licenses import with_deficits
+from flurm.core.policy import usage
 from flurm.core.policy.terms import Terms, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -96,7 +97,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
         cluster = cluster.with_(terms_version=cluster.terms_version + 1)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
-    cluster = with_deficits(cluster.with_(**{which: registry}), command.rows)
+    cluster = usage.without_removed(cluster.with_(**{which: registry}), cluster.registry, command.rows)
+    cluster = with_deficits(cluster, command.rows)
     return Outcome(cluster, effects=(ScheduleSoon(),) if cluster.pending else ())
 
 

@@ -4,7 +4,8 @@ A job is charged when it stops running, and at each reckoning for the time since
 faded by then: controllers only multiply and add, in the same order, and so come to the same numbers.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from typing import TypeVar
 
 from immutables import Map
 
@@ -16,9 +17,10 @@ from flurm.core.policy.terms import NO_DECAY, terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
-from flurm.core.records.registry import BILLING
+from flurm.core.records.registry import BILLING, Association, Qos, Registry, Row
 
 Bill = dict[int, float]
+_Billed = TypeVar("_Billed", Association, Qos)
 
 
 def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
@@ -80,6 +82,30 @@ def set_usage(cluster: Cluster, command: SetUsage) -> Outcome:
         ranking=after.ranking.with_(reckoned_s=command.now_s, basis=""),
     )
     return Outcome(after, effects=(ScheduleSoon(),))
+
+
+def without_removed(cluster: Cluster, before: Registry, rows: Sequence[Row]) -> Cluster:
+    """The bills once these rows have changed the registry. What is removed begins at nothing if it is added again;
+    what an association has cost stays with the nearest account above it."""
+    here, bills, of_qos = cluster.settings.cluster_name.lower(), cluster.usage, cluster.qos_usage
+    places = [row for row in rows if isinstance(row, Association) and row.cluster == here]
+    kinds = [row for row in rows if isinstance(row, Qos)]
+    for gone in _removed(before.associations, places):
+        if (bill := bills.get(gone.id)) is not None:
+            above = (cluster.registry.association(here, each.account) for each in before.lineage(gone))
+            bills = bills.delete(gone.id)
+            if heir := next(filter(None, above), None):
+                its = bills.get(heir.id, {})
+                bills = bills.set(heir.id, its | {key: its.get(key, 0.0) + n for key, n in bill.items()})
+    for qos in _removed(before.qos, kinds):
+        of_qos = of_qos.delete(qos.id) if qos.id in of_qos else of_qos
+    return cluster.with_(usage=bills, qos_usage=of_qos)
+
+
+def _removed(before: Map[str, _Billed], rows: list[_Billed]) -> list[_Billed]:
+    """Those of `before` in whose places the rows have come, unless their ids live on under other names."""
+    living = {row.id for row in rows if not row.deleted}
+    return [was for row in rows if (was := before.get(row.key)) and not was.deleted and was.id not in living]
 
 
 def rolled_up(cluster: Cluster) -> dict[int, Bill]:
