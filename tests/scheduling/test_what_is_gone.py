@@ -159,3 +159,11 @@ def test_a_user_who_is_renamed_keeps_his_usage():
     hers, _ = with_a_bill(site)
     site.rows(hers.with_(deleted=True), User("alicia", ALICE), hers.with_(user="alicia"))
     assert hers.id in site.cluster.usage
+
+
+def test_a_waiting_job_starts_though_its_user_is_renamed():
+    site = Site("AccountingStorageEnforce=associations")
+    job, registry = site.submit(), site.cluster.registry
+    her, hers = registry.users["alice"], registry.association("here", "physics", "alice")
+    site.rows(User("alice", deleted=True), hers.with_(deleted=True), her.with_(name="ali"), hers.with_(user="ali"))
+    assert site.states(job) == "RUNNING"

@@ -126,7 +126,8 @@ def _waived(terms: Terms, names: tuple[str, ...]) -> Terms:
 def _association(cluster: Cluster, payer: Payer) -> Association | None:
     """That of the user in the job's account or his default one: for the partition, else for all."""
     registry, here = cluster.registry, cluster.settings.cluster_name.lower()
-    user = registry.users.get((payer.user_name or "").lower()) or registry.user_with(payer.user_id)
+    named = registry.users.get((payer.user_name or "").lower())
+    user = registry.user_with(payer.user_id) if named is None or named.deleted else named
     if user is None:
         return None
     whose = here, (payer.account or user.default_accounts.get(here, "")).lower(), user.name
