@@ -14,7 +14,7 @@ from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import NODE, Site
+from flurm.core.records.registry import NODE
 from flurm.sched.shapes import Shape
 from flurm.sched.verdict import Verdict
 
@@ -42,7 +42,7 @@ def standing_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> Standi
 def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms) -> Verdict | None:
     if not cluster.accounting.is_named:
         return None
-    accounting, is_known = cluster.accounting, cluster.registry.has(Site(cluster.settings.cluster_name.lower()))
+    accounting, is_known = cluster.accounting, cluster.settings.cluster_name.lower() in cluster.registry.sites
     if accounting.has_limits and accounting.keeper == "daemon" and not is_known:
         return Verdict(_LIMIT, "the accounting daemon has not told the limits yet")
     if is_known and not terms.lineage and "associations" in accounting.enforced:

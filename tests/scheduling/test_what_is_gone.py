@@ -167,3 +167,10 @@ def test_a_waiting_job_starts_though_its_user_is_renamed():
     her, hers = registry.users["alice"], registry.association("here", "physics", "alice")
     site.rows(User("alice", deleted=True), hers.with_(deleted=True), her.with_(name="ali"), hers.with_(user="ali"))
     assert site.states(job) == "RUNNING"
+
+
+def test_nobody_runs_free_of_limits_once_the_cluster_is_deleted_from_the_accounts():
+    site = Site("AccountingStorageEnforce=limits")
+    job, registry = site.submit(), site.cluster.registry
+    site.rows(*(row.with_(deleted=True) for row in (*registry.associations.values(), registry.sites["here"])))
+    assert site.submit() is Refusal.INVALID_ACCOUNT and site.reason(job) is Reason.INVALID_ACCOUNT

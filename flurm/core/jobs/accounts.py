@@ -10,7 +10,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import NORMAL, Association, Site, WcKey
+from flurm.core.records.registry import NORMAL, Association, WcKey
 
 DECIDING = frozenset({"account", "wckey", "partitions", "qos"})
 """Who changes one of these in a job has it checked anew."""
@@ -41,7 +41,7 @@ def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
 def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
     """Why AccountingStorageEnforce keeps a job out. Nothing does before a daemon has told who may run jobs."""
     enforced, registry = cluster.accounting.enforced, cluster.registry
-    if "associations" not in enforced or not registry.has(Site(cluster.settings.cluster_name.lower())):
+    if "associations" not in enforced or cluster.settings.cluster_name.lower() not in registry.sites:
         return None
     found = association_of(cluster, spec, spec.partitions[0])
     if found is None:
