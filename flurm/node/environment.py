@@ -125,7 +125,7 @@ def batch_variables(
         "SLURM_JOB_USER": spec.user_name,
         "SLURM_LOCALID": "0",
         "SLURM_NNODES": str(len(cpus)),
-        "SLURM_NODEID": str(spec.node_id),
+        "SLURM_NODEID": "0",
         "SLURM_NODELIST": spec.node_list,
         "SLURM_PROCID": "0",
         "SLURM_TASKS_PER_NODE": compress_counts(tasks),

@@ -63,7 +63,7 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
         "a": spec.array_task_id,
         "b": spec.array_task_id % 10,
         "j": spec.job_id,
-        "n": spec.node_id,
+        "n": 0 if spec.step_id == BATCH_STEP else spec.node_id,
         "t": task_id,
     }
     words = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}

@@ -39,7 +39,7 @@ def launch_spec(
 ) -> LaunchSpec:
     """What this node shall run.
 
-    `node_index` is this node's place in the allocation (a batch script runs on the first node). `core_cpus` gives the
+    `node_index` is this node's place in the allocation (the first, unless --batch wants another). `core_cpus` gives the
     logical CPUs of each core of this machine in Slurm's order, see `inventory.core_cpus`; without it, and where the
     allocation names cores that the machine does not have, nothing is bound.
     """

@@ -32,6 +32,11 @@ def test_a_script_sees_the_environment_that_slurmd_gives_it(case):
     assert environment.batch_environment(spec, case["node"], WORKING_CLUSTER) == case["environment"]
 
 
+def test_a_script_is_on_node_0_wherever_that_is_in_its_allocation():
+    spec = launch_spec(launch_of(RECORDED[0]), node_index=1)
+    assert environment.batch_environment(spec, "n2")["SLURM_NODEID"] == "0"
+
+
 def test_the_daemons_slurm_conf_is_the_scripts_whatever_the_user_had():
     spec = launch_spec(launch_of(RECORDED[0]), cluster_name="tb")
     assert environment.batch_environment(spec, "n1", slurm_conf="/site/slurm.conf")["SLURM_CONF"] == "/site/slurm.conf"

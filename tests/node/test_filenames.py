@@ -30,6 +30,10 @@ def test_a_pattern_becomes_the_name_that_slurmd_makes_of_it(pattern, name):
     assert expand(pattern, PLAIN, "host") == name
 
 
+def test_a_batch_script_is_on_node_0_wherever_that_is_in_its_allocation():
+    assert expand("%n", msgspec.structs.replace(PLAIN, node_id=1), "host") == "0"
+
+
 def test_an_array_task_has_its_own_number_its_arrays_and_its_index():
     assert expand("b_%j_%J_%x_%A_%a_%4a_%04A", TASK, "host") == "b_46_46_wrap_20_7_0007_0020"
 

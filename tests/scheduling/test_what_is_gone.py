@@ -2,18 +2,25 @@
 
 import pytest
 
+from flurm.accounting.chronicle import reports_of
 from flurm.bridge import configure
+from flurm.bridge.context import HostNames
+from flurm.bridge.nodes.credentials import credential_of
+from flurm.bridge.shown.resources import job_resources
+from flurm.bridge.shown.steps import allocation
 from flurm.core import commands as c
 from flurm.core.effects import Done
-from flurm.core.jobs.targets import ArrayRequest, Target
+from flurm.core.jobs.targets import Target
+from flurm.core.nodes.numbering import renumbered
+from flurm.core.policy.usage import rolled_up
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.record import UNLIMITED
-from flurm.accounting.chronicle import reports_of
+from flurm.core.records.registry import CPU, User
 from flurm.core.watching import watched
 from protocol.constants import DbdMessageType as Dbd
-from flurm.core.policy.usage import rolled_up
-from flurm.core.records.registry import CPU, User
+from protocol.hostlist import expand
+from protocol.versions import NEWEST
 from tests.core.world import ALICE, World, code
 from tests.scheduling.site import Site, config_of, spec_of
 
@@ -174,3 +181,36 @@ def test_nobody_runs_free_of_limits_once_the_cluster_is_deleted_from_the_account
     job, registry = site.submit(), site.cluster.registry
     site.rows(*(row.with_(deleted=True) for row in (*registry.associations.values(), registry.sites["here"])))
     assert site.submit() is Refusal.INVALID_ACCOUNT and site.reason(job) is Reason.INVALID_ACCOUNT
+
+
+def cpus_as_told(site, job_id):
+    """By node: in a credential, an allocation, and the details of a job."""
+    cluster, job = site.cluster, site.job(job_id)
+    body = credential_of(job, cluster, site.now_s, version=NEWEST, step_id=0, step_nodes="")
+    given, details = allocation(cluster, job, HostNames()), job_resources(cluster, job, 0)
+    pairs = (
+        (body.job_hostlist, body.cpu_array), (given.node_list, given.cpus_per_node), (details.nodes, details.cpus)
+    )  # fmt: skip
+    return [dict(zip(expand(names), cpus, strict=True)) for names, cpus in pairs]
+
+
+def test_a_job_has_the_same_cpus_on_each_node_when_the_order_of_nodes_changes():
+    site = Site()
+    job = site.run(3)
+    site.cluster = renumbered(site.cluster, ["n2", "n1"])
+    assert cpus_as_told(site, job) == [{"n1": 2, "n2": 1}] * 3
+
+
+def test_a_job_has_its_cpus_on_each_node_when_its_script_runs_on_the_last():
+    site = Site("NodeName=x1 CPUs=1 RealMemory=1000 Features=big", nodes=1)
+    job = site.run(3, features="[big*1]", batch_features="big")
+    assert site.job(job).batch_host == "x1" and cpus_as_told(site, job) == [{"n1": 2, "x1": 1}] * 3
+
+
+def test_an_ended_job_shows_of_a_node_what_it_had_there_when_another_is_deleted():
+    site = Site()
+    job = site.run(3)
+    site.wait(600)
+    site.do(c.DeleteNodes(0, "n1", now_s=site.now_s))
+    details = job_resources(site.cluster, site.job(job), 0)
+    assert (details.nodes, details.cpus) == ("n2", [1])

@@ -218,7 +218,7 @@ def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
         told.start_time = job.start_s if job.queued_s == job.run_queued_s else job.queued_s
         told.eligible_time = min(told.eligible_time, told.start_time)
         told.partition, told.db_flags = job.partition, _SCHEDULED_BY.get(job.scheduled_by or "", 0)
-        told.nodes, told.node_inx = fold(job.node_names), places(cluster, job.node_names)
+        told.nodes, told.node_inx = fold(cluster.names_by_share(job)), places(cluster, job.node_names)
         told.alloc_nodes = len(job.node_names)
         told.tres_alloc_str = written(held)
 

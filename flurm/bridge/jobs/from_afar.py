@@ -31,7 +31,7 @@ def with_the_way(told: wire.Allocation, job: Job, cluster: Cluster, config: Conf
     site = cluster.registry.sites.get(name)
     if record.control_host in _EVERY_ADDRESS and site is not None and site.host:
         record.control_host = site.host
-    addresses = [address_of(cluster.nodes[each]) for each in job.node_names]
+    addresses = [address_of(cluster.nodes[each]) for each in cluster.names_by_share(job)]
     return replace(told, has_working_cluster_rec=1, working_cluster_rec=record, has_node_addr=1, node_addr=addresses)
 
 

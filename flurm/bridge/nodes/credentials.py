@@ -80,7 +80,7 @@ def _body(
     body = credential_body(
         step_id=step_ids.to_wire(job.id, step_id, sluid_of(job, version)),
         identity=users.identity_of(spec.user_id, spec.group_id),
-        job_nodes=fold(job.node_names),
+        job_nodes=fold(cluster.names_by_share(job)),
         step_nodes=step_nodes,
         cores=cores,
         ctime_s=now_s,

@@ -48,7 +48,7 @@ def for_all(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) 
 
 
 def _worked_out(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) -> ForAll:
-    nodes = fold(job.node_names)
+    nodes = fold(cluster.names_by_share(job))
     of_step = "" if step_id == NO_VAL else nodes
     body = credential_of(job, cluster, now_s, version=version, step_id=step_id, step_nodes=of_step)
     return ForAll(nodes, gres.for_programs(job, cluster), body)

@@ -85,7 +85,7 @@ def batch_launch(
         num_cpu_groups=len(groups),
         cpus_per_node=groups,
         cpu_count_reps=repetitions,
-        nodes=fold(job.node_names),
+        nodes=fold(cluster.names_by_share(job)),
         script=_text(blobs.get(script.digest)),
         work_dir=as_given(script.work_dir),
         std_in=as_given(script.std_in),
@@ -196,7 +196,8 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
         spec, cpus = part.spec, expand_counts(*cpu_groups(part))
         told = {
             "JOB_ACCOUNT": spec.account, "JOB_CPUS_PER_NODE": compress_counts(cpus), "JOB_ID": part.id,
-            "JOB_NAME": part.script.name, "JOB_NODELIST": fold(part.node_names), "JOB_NUM_NODES": len(cpus),
+            "JOB_NAME": part.script.name, "JOB_NODELIST": fold(cluster.names_by_share(part)),
+            "JOB_NUM_NODES": len(cpus),
             "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
             "TASKS_PER_NODE": compress_counts(tasks_per_node(task_count(part), spec.cpus_per_task or 1, cpus)),

@@ -142,7 +142,7 @@ def of_place(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple
     return (
         job.batch_host,
         None,
-        fold(job.node_names),
+        fold(cluster.names_by_share(job)),
         node_bits(cluster, allocation.node_mask),
         resources,
         in_all,

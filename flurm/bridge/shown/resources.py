@@ -81,7 +81,7 @@ def cpu_groups(job: Job) -> tuple[list[int], list[int]]:
 
 def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResources:
     """What a job holds, node by node and core by core; the empty form where it holds nothing."""
-    if job.allocation is None:
+    if job.allocation is None or not job.allocation.shares:
         return JobResources()
     shares = job.allocation.shares
     nodes = [cluster.node_at(share.node) for share in shares]
@@ -97,7 +97,7 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
         nhosts=len(shares),
         ncpus=requested_cpus if whole else job.allocation.held.cpus,
         node_req=1,
-        nodes=fold(job.node_names),
+        nodes=fold(node.name for node in nodes),
         whole_node=int(whole),
         threads_per_core=job.spec.threads_per_core or NO_VAL16,
         cr_type=int(SelectFlag.CPU | SelectFlag.MEMORY if memory_counts else SelectFlag.CPU),

@@ -134,7 +134,7 @@ def _batch_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepInf
     info.run_time = job.pause.ran_s + max(0, _ran_until_s(job, now_s) - (job.pause.since_s or job.start_s))
     info.nodes = job.batch_host
     info.name = "batch"
-    info.node_inx = node_bits(cluster, 1 << job.allocation.shares[0].node)
+    info.node_inx = node_bits(cluster, cluster.mask_of([name for name in job.node_names[:1] if name in cluster.nodes]))
     info.start_protocol_ver = spoken_by(version, job.spec.protocol_version)
     info.container = job.spec.container
     info.submit_line = job.script.submit_line
@@ -147,7 +147,7 @@ def _extern_step(cluster: Cluster, job: Job, version: int, now_s: int) -> StepIn
     info.step_id = StepId(job_id=job.id, step_id=EXTERN_STEP, step_het_comp=NO_VAL)
     info.name = "extern"
     info.num_tasks = len(job.node_names)
-    info.nodes = fold(job.node_names)
+    info.nodes = fold(cluster.names_by_share(job))
     info.node_inx = node_bits(cluster, job.allocation.node_mask)
     return info
 
@@ -192,7 +192,7 @@ def _waiting_step(cluster: Cluster, job: Job, waiting: WaitingStep, version: int
     info.task_dist = TaskDistribution.UNKNOWN
     info.state = int(JobState.PENDING)
     info.srun_pid, info.srun_host = waiting.srun.pid, waiting.srun.host
-    info.nodes = fold(job.node_names)
+    info.nodes = fold(cluster.names_by_share(job))
     info.node_inx = node_bits(cluster, job.allocation.node_mask)
     info.start_protocol_ver = spoken_by(version, waiting.srun.protocol_version)
     return info
@@ -257,7 +257,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         job_id=job.id,
         step_id=StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL),
         node_cnt=len(job.node_names),
-        node_list=fold(job.node_names),
+        node_list=fold(cluster.names_by_share(job)),
         ntasks_per_board=spec.ntasks_per_board or 0,
         ntasks_per_core=spec.ntasks_per_core or INFINITE16,
         ntasks_per_socket=spec.ntasks_per_socket or INFINITE16,

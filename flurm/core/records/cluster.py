@@ -287,6 +287,13 @@ class Cluster(Record, frozen=True):
         """The names of a mask's nodes, in index order."""
         return [self.node_order[index] for index in bits_of(mask)]
 
+    def names_by_share(self, job: Job) -> "list[str] | tuple[str, ...]":
+        """A job's nodes in the order of its shares, for what is told node by node. Its own list has the batch host
+        first and the order of its start; that one has to do where some of them are gone."""
+        if job.allocation is None or not 1 < len(job.node_names) == len(job.allocation.shares):
+            return job.node_names
+        return [self.node_order[share.node] for share in job.allocation.shares]
+
     def mask_of(self, names: "list[str] | tuple[str, ...]") -> int:
         """The mask of these nodes. Raises KeyError for a name that is no node's."""
         mask = 0
