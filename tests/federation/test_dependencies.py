@@ -94,9 +94,10 @@ def test_a_watch_ends_with_the_job_that_waits():
     assert not league.b.cluster.watches
 
 
-def test_a_dependency_on_a_cluster_that_leaves_has_failed():
+@pytest.mark.parametrize("leaves", "ab")
+def test_a_dependency_has_failed_when_either_cluster_leaves(leaves):
     league = League()
     waits = league.a.submit(dependency=f"afterany:{league.b.submit(hold=True)}")
-    del league.states["b"]
+    del league.states[leaves]
     league.announce()
     assert league.a.job(waits).reason is Reason.DEPENDENCY_NEVER_SATISFIED

@@ -7,7 +7,7 @@ A singleton waits until every member has once found no namesake before it.
 from flurm.core.federation import post
 from flurm.core.federation.post import federation_of
 from flurm.core.jobs import dependencies, dependents
-from flurm.core.jobs.dependencies import FULFILLED, UNFULFILLED, Look
+from flurm.core.jobs.dependencies import FAILED, FULFILLED, UNFULFILLED, Look
 from flurm.core.outcome import Outcome
 from flurm.core.records.awaiting import SINGLETON
 from flurm.core.records.cluster import Cluster
@@ -32,6 +32,18 @@ def ask_again(cluster: Cluster, sibling: int) -> Cluster:
     for job in map(cluster.jobs.__getitem__, sorted(cluster.dependent)):
         if asked := _asked_of(cluster, job, sibling):
             cluster = _ask(cluster, job, sibling, asked)
+    return cluster
+
+
+def give_up(cluster: Cluster, sibling: int) -> Cluster:
+    """What is still waited for there has failed: outside a federation its jobs would pass for forgotten ones."""
+
+    def failed(each: Dependency) -> Dependency:
+        return each.with_(state=FAILED) if each.state == UNFULFILLED and origin_of(each.job_id) == sibling else each
+
+    for job in map(cluster.jobs.__getitem__, sorted(cluster.dependent)):
+        if (left := tuple(map(failed, job.dependencies))) != job.dependencies:
+            cluster = put(cluster, job.with_(dependencies=left))
     return cluster
 
 

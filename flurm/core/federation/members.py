@@ -63,6 +63,7 @@ def _part_from(cluster: Cluster, sibling: int, now_s: int) -> Outcome:
             cluster = copies.withdraw(cluster, job, now_s)
         elif origin_of(job.id) == sibling:
             cluster = put(cluster, _untied(job))
+    cluster = awaited.give_up(cluster, sibling)
     watches = Map({job_id: each for job_id, each in cluster.watches.items() if origin_of(job_id) != sibling})
     return Outcome(post.without_line(cluster.with_(watches=watches), sibling), effects=tuple(effects))
 
