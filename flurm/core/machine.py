@@ -93,6 +93,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a held job notes how one has ended that it depends on, before that is forgotten (`flurm.core.jobs.dependents`);
 - an id that a job waits for is not given again (`flurm.core.records.tables`);
 - a job that runs or is requeued no longer names partitions that are gone (`flurm.core.jobs.lifecycle`);
+- `scontrol top` lowers no job that is still COMPLETING, and keeps nice values in range (`flurm.core.jobs.control`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).

@@ -70,6 +70,10 @@ def shown_job(version: int = Version.V22_05, **asked: object) -> JobInfo:
     return job_info(cluster, job, version, 0, lambda uid: None)
 
 
+def test_a_nice_value_out_of_range_is_shown_as_the_nearest_that_there_is():
+    assert (shown_job(nice=-(1 << 32)).nice, shown_job(nice=1 << 32).nice) == (0, NO_VAL - 1)
+
+
 def test_memory_per_cpu_is_told_from_memory_per_node():
     assert shown_job(memory_per_cpu_mib=100).pn_min_memory == MEM_PER_CPU | 100
     assert shown_job(memory_per_cpu_mib=None, memory_per_node_mib=100).pn_min_memory == 100

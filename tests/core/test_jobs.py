@@ -348,6 +348,24 @@ def test_top_puts_a_job_before_its_owners_others():
     assert (world.job(first).spec.nice, world.job(second).spec.nice) == (1, -1)
 
 
+def test_top_leaves_a_requeued_job_its_priority_while_it_is_completing():
+    world = World()
+    job_id = world.start()
+    world.requeue(job_id)
+    before = world.job(job_id)
+    world.do(c.TopJobs(now_s=1000, user_id=ROOT, targets=(meant(job_id),)))
+    assert world.job(job_id) == before
+
+
+def test_top_makes_no_nice_value_that_clients_cannot_be_told():
+    world = World()
+    first, last = world.submit(), world.submit()
+    world.update(last, priority=1)
+    world.do(c.TopJobs(now_s=1000, user_id=ROOT, targets=(meant(last),)))
+    assert world.job(last).priority > world.job(first).priority
+    assert max(abs(world.job(each).spec.nice) for each in (first, last)) < 1 << 31
+
+
 def test_ended_jobs_are_forgotten_when_they_are_purged():
     world = World()
     job_id = world.start()

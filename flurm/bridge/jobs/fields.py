@@ -255,8 +255,10 @@ def _show(info: JobInfo, spec: JobSpec, fields: Iterable[Field]) -> None:
         value = getattr(spec, field.name)
         if value is None or (field.zero and not value):
             value = field.none
+        elif field.offset:  # the first release let `scontrol top` make any nice value
+            value = max(0, min(value + field.offset, NO_VAL - 1))
         elif isinstance(value, bool | int):
-            value = int(value) + field.offset
+            value = int(value)
         outer, _, inner = field.shown.partition(".")
         setattr(getattr(info, outer) if inner else info, inner or outer, value)
 

@@ -439,17 +439,18 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
     peers = [job for job in peers if job.priority and job.partition == wanted[0].partition]
     chosen = {job.id for job in wanted}
     others = [job for job in peers if job.id not in chosen]
-    highest = max((job.priority for job in peers), default=0)
+    highest = max((job.priority for job in (*peers, *(wanted if cluster.machine_version >= 2 else ()))), default=0)
     steps = range(len(wanted)) if cluster.machine_version >= 2 else (0,) * len(wanted)
     shifts = [highest - step - job.priority for step, job in zip(steps, wanted, strict=True)]
     for job, shift in zip(wanted, shifts, strict=True):
-        cluster = put(cluster, _shifted(job, shift))
+        cluster = put(cluster, _shifted(cluster, job, shift))
     raised = sum(shifts)
     for job in others:
-        cluster = put(cluster, _shifted(job, -(raised // max(1, len(others)))))
+        cluster = put(cluster, _shifted(cluster, job, -(raised // max(1, len(others)))))
     return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
 
 
-def _shifted(job: Job, by: int) -> Job:
+def _shifted(cluster: Cluster, job: Job, by: int) -> Job:
     """The job with its priority moved, its nice value telling why."""
-    return job.with_(priority=within_bounds(job.priority + by), spec=job.spec.with_(nice=job.spec.nice - by))
+    nice = max(-NICEST, min(job.spec.nice - by, NICEST)) if cluster.machine_version >= 2 else job.spec.nice - by
+    return job.with_(priority=within_bounds(job.priority + by), spec=job.spec.with_(nice=nice))
