@@ -23,6 +23,7 @@ from protocol.hostlist import expand
 from protocol.versions import NEWEST
 from tests.core.world import ALICE, World, code
 from tests.scheduling.site import Site, config_of, spec_of
+from tests.scheduling.test_crontabs import ON, WRITE, crontab
 
 
 def forget(world, *ids):
@@ -214,3 +215,12 @@ def test_an_ended_job_shows_of_a_node_what_it_had_there_when_another_is_deleted(
     site.do(c.DeleteNodes(0, "n1", now_s=site.now_s))
     details = job_resources(site.cluster, site.job(job), 0)
     assert (details.nodes, details.cpus) == ("n2", [1])
+
+
+def test_an_entry_of_a_crontab_goes_on_in_the_partition_that_is_left():
+    site = Site(ON, "PartitionName=old Nodes=n1 PriorityTier=2")
+    (job,) = site.ask(WRITE, crontab("#SCRON -p old,debug\n* * * * * true\n")).job_ids
+    site.wait(60)
+    reconfigure(site, ON)
+    site.wait(60)
+    assert (site.states(job), site.job(job).partition) == ("RUNNING", "debug")

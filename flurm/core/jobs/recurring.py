@@ -46,11 +46,12 @@ def jobs_of(cluster: Cluster, user_id: int) -> Iterator[tuple[Job, Recurrence]]:
 
 
 def recur(cluster: Cluster, command: Recur) -> Outcome:
-    """Have jobs that have ended wait for their next time; one whose partition is gone has none."""
+    """Have jobs that have ended wait for their next time; one whose partitions are gone has none."""
     for job_id, begin_s in command.begins.items():
         job = cluster.jobs.get(job_id)
         if job is None or not job.recurs or job_id not in cluster.ended:
             continue
+        job = lifecycle.without_lost_partitions(cluster, job)
         if job.partition in cluster.partitions and not job.spec.deadline_s and begin_s:
             again = job.with_(spec=job.spec.with_(begin_s=begin_s), node_names=())
             cluster = lifecycle.waiting_anew(cluster, again, command.now_s, hold=False, delay=False)
