@@ -192,3 +192,20 @@ def test_scancel_cancels_one_by_one_where_that_is_all_that_the_controller_knows(
     assert scancel.run(["-u", "5"], lambda: controller) == Errno.ESLURM_ACCESS_DENIED & 0xFF
     assert [each.sjob_id for each in controller.kept] == ["1", "2", "3"]
     assert capsys.readouterr().err == "scancel: error: Kill job error on job id 3: Access/permission denied\n"
+
+
+def parts_of(directives: str) -> list[JobDescription]:
+    script = SCRIPT._replace(text="#!/bin/sh\n" + "".join(f"#SBATCH {each}\n" for each in directives.split(";")))
+    return [describe(each, script, "sbatch", 0) for each in sbatch._options_by_part(script, [{}])]
+
+
+def test_a_later_part_has_the_memory_signal_and_excluded_nodes_of_the_first():
+    _, later = parts_of("--mem=4G -x n3 --signal=10@30 --time-min=5 -H -c4 -p big;hetjob;-n2")
+    assert (later.pn_min_memory, later.exc_nodes, later.warn_signal, later.time_min) == (4096, "n3", 10, 5)
+    assert (later.priority, later.min_cpus, later.partition) == (0, 2, None)
+
+
+def test_what_a_later_part_asks_for_in_another_way_counts_alone():
+    _, later, last = parts_of("--mem=4G --requeue;hetjob;--mem-per-cpu=50 --no-requeue;hetjob;-n1")
+    assert (later.pn_min_memory, later.requeue) == (50 | MEM_PER_CPU, 0)
+    assert last.pn_min_memory == JobDescription().pn_min_memory

@@ -17,7 +17,7 @@ from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
-from flurm.client.sbatch.options import OPTIONS, from_environment, memory_left_out, settled
+from flurm.client.sbatch.options import OPTIONS, from_environment, handed_on, memory_left_out, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
@@ -36,7 +36,6 @@ __all__ = ["OPTIONS", "foretell", "run"]
 
 _WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
 _FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
-_OF_ALL_PARTS = ("account", "begin", "chdir", "comment", "job_name", "nice", "qos", "reservation", "time", "wckey")
 _SIZES = ("SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_", "SLURM_GPUS", "SLURM_MEM_PER_GPU", "SLURM_DIST")
 
 
@@ -76,12 +75,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
 
 def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list[Options]:
-    """A part of a heterogeneous job has of the one before what is not about its size and place."""
+    """Those of each part of a heterogeneous job; any other job is one part."""
     found: list[Options] = []
     for text, own in zip_longest(parts_of(script.text), typed):
-        kept = {name: value for before in found[-1:] for name, value in before.items() if name in _OF_ALL_PARTS}
         told = dict(from_script(text or "", script.name)) | dict(from_environment(os.environ))
         Voice("sbatch").tell(memory_left_out(told, own or {}))
+        kept = handed_on(found[-1], told | (own or {})) if found else {}
         found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))
     return found
 

@@ -14,9 +14,17 @@ from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
 from flurm.client.options import Argument, Given, Option, flag, maybe, takes
 
-__all__ = ["OPTIONS", "from_environment", "memory_left_out", "settled"]
+__all__ = ["OPTIONS", "from_environment", "handed_on", "memory_left_out", "settled"]
 
 _OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
+_OF_REQUEUE = ("requeue", "no_requeue")
+_OF_THREADS = ("hint", "threads_per_core", "ntasks_per_core", "extra_node_info")
+_HANDED_ON = {
+    "account", "acctg_freq", "batch", "begin", "chdir", "cluster_constraint", "comment", "container", "deadline",
+    "delay_boot", "dependency", "error", "exclude", "hint", "hold", "input", "job_name", "kill_on_invalid_dep",
+    "mcs_label", "mem", "nice", "no_kill", "open_mode", "output", "prefer", "priority", "profile", "qos",
+    "reboot", "reservation", "signal", "time", "time_min", "wait_all_nodes", "wckey", *_OF_REQUEUE,
+}  # fmt: skip
 _OF_SBATCH = (
     takes("export", variable="SBATCH_EXPORT"),
     takes("export_file"),
@@ -57,7 +65,7 @@ def settled(
     if len({*_OF_MEMORY} & typed.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
     options = {**weaker, **typed}
-    for one, other in (*combinations(_OF_MEMORY, 2), ("requeue", "no_requeue"), ("exclusive", "oversubscribe")):
+    for one, other in (*combinations(_OF_MEMORY, 2), _OF_REQUEUE, ("exclusive", "oversubscribe")):
         if one in options and other in options:
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
@@ -65,6 +73,12 @@ def settled(
     if given := options.pop("tres_per_task", None):
         options.update(_each_task(given, program))
     return options
+
+
+def handed_on(before: Mapping[str, str | None], own: Mapping[str, str | None]) -> dict[str, str | None]:
+    """What a part of a heterogeneous job has of the one before, but for what its own options decide in another way."""
+    decided = [name for rivals in (_OF_MEMORY, _OF_REQUEUE, _OF_THREADS) if own.keys() & rivals for name in rivals]
+    return {name: value for name, value in before.items() if name in _HANDED_ON and name not in decided}
 
 
 def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | None]) -> str | None:
