@@ -1,6 +1,7 @@
 """What squeue and sinfo must not leave out."""
 
 from flurm.client import jobs
+from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue.arrays import join_tasks
 from protocol.constants import NO_VAL, MessageType, ShowFlag
@@ -31,3 +32,9 @@ def test_tasks_on_one_line_show_all_their_reasons():
     ]
     (line,) = join_tasks([*alone, rest])
     assert (line.array_task_str, jobs.reason(line)) == ("1-5", "Resources,JobHeldUser")
+
+
+def test_the_host_of_an_allocation_is_where_it_was_asked_for():
+    (host,) = (field.squeue for field in JOB_FIELDS if field.squeue and field.squeue.letter == "B")
+    batch, allocation = (JobInfo(batch_flag=flag, batch_host="n1", alloc_node="login") for flag in (1, 0))
+    assert [host.text(job, None) for job in (batch, allocation)] == ["n1", "login"]

@@ -49,7 +49,7 @@ FIELDS = (
     JobField(squeue=Column("NODELIST(REASON)", "R", jobs.reason_or_nodes, words="reasonlist", cut="nothing")),
     JobField("sched_nodes", squeue=Column("SCHEDNODES", "Y", cut="nothing"), show=also("SchedNodeList", or_none)),
     JobField("batch_features", option=takes("batch", variable="SBATCH_BATCH"), show=only("BatchFeatures")),
-    JobField("batch_host", squeue=Column("EXEC_HOST", "B", lambda name: name or "n/a", words="batchhost", order=True),
-        show=only("BatchHost")),
+    JobField("batch_host", show=only("BatchHost"), squeue=Column("EXEC_HOST", "B", words="batchhost", order=True,
+        text=lambda job, view: (job.batch_host if job.batch_flag else job.alloc_node) or "n/a")),
     JobField(show=line("", text=lambda job, view: _siblings(job))),
 )  # fmt: skip
