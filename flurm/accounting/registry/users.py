@@ -40,7 +40,7 @@ def get(cond: wire.DbUserCond, draft: Draft) -> wire.DbdUsers:
     only_defaults = AssocCondFlag.ONLY_DEFS in choosing.wishes(of)
     if cond.with_assocs or only_defaults:
         for place in choosing.seen(replace(of, with_deleted=of.with_deleted or cond.with_deleted), draft):
-            if user := found.get(place.user or ""):
+            if (user := found.get(place.user or "")) and (cond.with_assocs or not _has_default(user, place.cluster)):
                 user.assoc_list = [*(user.assoc_list or ()), place]
                 user.default_acct = user.default_acct or (place.acct if place.is_def else None)
     if cond.with_wckeys or only_defaults:
@@ -50,6 +50,11 @@ def get(cond: wire.DbUserCond, draft: Draft) -> wire.DbdUsers:
                 user.wckey_list = [*(user.wckey_list or ()), key]
                 user.default_wckey = user.default_wckey or (key.name if key.is_def else None)
     return wire.DbdUsers(list(found.values()))
+
+
+def _has_default(user: wire.DbUser, cluster: str | None) -> bool:
+    """sacctmgr prints a line for each association, and he may be in his default account once for each partition."""
+    return any(each.cluster == cluster for each in user.assoc_list or ())
 
 
 def _level(row: User, record: wire.DbUser, draft: Draft) -> int:
