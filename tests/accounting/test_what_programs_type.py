@@ -8,8 +8,11 @@ import pytest
 
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import command
+from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
+from protocol.constants import JobState
 
 
 @pytest.fixture
@@ -35,3 +38,10 @@ def test_a_user_who_is_in_his_default_account_twice_has_one_line(ledger, sacctmg
 
     assert places() == [None]
     assert places(with_assocs=1) == [None, "long"]
+
+
+def test_the_steps_of_a_suspended_job_are_suspended(ledger):
+    job = ledger.start(digest="script")
+    for resumes, state in ((False, JobState.SUSPENDED), (True, JobState.RUNNING)):
+        ledger.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=ledger.now_s))
+        assert [step.state for step in ledger.sacct()[0].steps] == [state]

@@ -147,6 +147,8 @@ class _Search:
         )
         if step.end == NEVER != job["end"] and job["end_state"] != JobStateFlag.RESIZING:
             step.end, step.state = job["end"], JobState.CANCELLED
+        elif step.end == job["end"] == NEVER and job["state"] == JobState.SUSPENDED:
+            step.state = JobState.SUSPENDED
         self._set_times(step, pauses)
         return step
 
