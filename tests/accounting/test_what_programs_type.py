@@ -40,6 +40,37 @@ def test_a_user_who_is_in_his_default_account_twice_has_one_line(ledger, sacctmg
     assert places(with_assocs=1) == [None, "long"]
 
 
+def test_quotes_that_no_shell_has_taken_off_are_no_part_of_a_value(sacctmgr):
+    sacctmgr("""add qos '"fast"'""")
+    sacctmgr("""add account 'name="arts"' 'description="Fine arts"' "organization='uni'" 'qos="fast,normal"'""")
+    assert sacctmgr("list account arts withassoc format=account,descr,org,qos") == ["arts|fine arts|uni|fast,normal"]
+    assert sacctmgr("""list tres 'type="cpu"' 'format="type,id"'""") == ["cpu|1"]
+
+
+def test_an_empty_partition_in_quotes_is_the_association_without_one(sacctmgr):
+    sacctmgr("""modify user ann 'partition=""' set maxjobs=4""")
+    assert sacctmgr("list assoc user=ann format=partition,maxjobs") == ["|4", "long|"]
+
+
+@pytest.mark.parametrize("slip", ["partition=", """'account=""'""", """'""'"""])
+def test_what_is_left_empty_still_chooses_nobody(sacctmgr, slip):
+    with pytest.raises(ValueError, match="names nothing"):
+        sacctmgr(f"delete user ann {slip}")
+
+
+def test_accounts_are_listed_by_who_is_in_them(sacctmgr):
+    found = sacctmgr("list account format=account,partition,user withassoc where user=ann")
+    assert found == ["lab||ann", "lab|long|ann"]
+
+
+def test_a_note_is_added_to_a_job_that_has_ended(ledger, sacctmgr):
+    noted, _ = ledger.run(), ledger.run()
+    sacctmgr(f"update job where jobid={noted} set AdminComment=JS1:Ab+/== DerivedExitCode=256")
+    assert [(job.admin_comment, job.derived_ec) for job in ledger.sacct()] == [("JS1:Ab+/==", 256), (None, 0)]
+    with pytest.raises(ValueError, match="name the jobs"):
+        sacctmgr("modify job where jobid= set comment=all")
+
+
 def test_the_steps_of_a_suspended_job_are_suspended(ledger):
     job = ledger.start(digest="script")
     for resumes, state in ((False, JobState.SUSPENDED), (True, JobState.RUNNING)):

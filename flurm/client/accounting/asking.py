@@ -24,7 +24,7 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.errors import EncodeError
 from protocol.versions import NEWEST
 
-__all__ = ["IN_MIB", "Accounts", "accounts", "gid_of", "moment", "parts", "uid_of"]
+__all__ = ["IN_MIB", "Accounts", "accounts", "gid_of", "moment", "parts", "uid_of", "unquoted"]
 
 _NO_PLUGIN = (
     "You are not running a supported accounting_storage plugin\nOnly 'accounting_storage/slurmdbd' is supported."
@@ -101,6 +101,11 @@ def _connected(program: str, controller: Controller, newest: int) -> Connection:
 def parts(text: str | None) -> list[Any]:
     """Those between commas."""
     return [each.strip() for each in (text or "").split(",") if each.strip()]
+
+
+def unquoted(text: str) -> str:
+    """Without the quotes around it, which programs send that have no shell to take them off."""
+    return text[1:-1] if text[1:] and text[0] == text[-1] and text[0] in "\"'" else text
 
 
 def moment(text: str | None) -> int:

@@ -11,7 +11,7 @@ from flurm.bridge import states
 from flurm.bridge.times import full_span
 from flurm.client import texts
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import Accounts, moment, parts, uid_of
+from flurm.client.accounting.asking import Accounts, moment, parts, uid_of, unquoted
 from flurm.client.accounting.table import Column
 from flurm.client.scontrol.reservations import flags_text
 from protocol import messages as wire
@@ -197,9 +197,9 @@ def _read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
         is_bare = "=" not in word and word.lower() not in _SWITCHES
         key, _, text = (next(iter(book.filters)), "", word) if is_bare else word.partition("=")
         if chosen := table.named(key, {"format": None, **book.filters}, "option"):
-            setattr(cond, chosen[0], chosen[1](text))
+            setattr(cond, chosen[0], chosen[1](unquoted(text)))
         else:
-            formats.append(text)
+            formats.append(unquoted(text))
     return cond, ",".join(formats)
 
 

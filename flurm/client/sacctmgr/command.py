@@ -14,7 +14,7 @@ from flurm.client.accounting.asking import Accounts, accounts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
-from flurm.client.sacctmgr import books, configuration, listing
+from flurm.client.sacctmgr import books, configuration, jobs, listing
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
 from flurm.client.sacctmgr.sentence import THINGS, Sentence
@@ -94,6 +94,8 @@ def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Ac
 
 
 def _change(verb: str, words: list[str], asked: Accounts) -> str:
+    if verb == "modify" and "".join(words[:1]).lower() in ("job", "jobs"):
+        return _lines("Modified job", jobs.modify(words[1:], asked))
     said = Sentence(verb, words, asked)
     if said.kind == "association" or said.thing.names not in said.which:
         raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")

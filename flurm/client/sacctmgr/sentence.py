@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any, NamedTuple, cast
 
-from flurm.client.accounting.asking import Accounts, parts
+from flurm.client.accounting.asking import Accounts, parts, unquoted
 from flurm.client.accounting.table import named
 from flurm.client.sacctmgr import values as v
 from flurm.client.shortened import words as shortened
@@ -42,7 +42,7 @@ THINGS = {
 
 
 _BY_VALUE = {
-    "account": "description organization parents",
+    "account": "description organization parents users",
     "association": "ids parents qos defaultqos",
     "qos": "ids description",
     "user": "adminlevel defaultaccount defaultwckey",
@@ -92,8 +92,8 @@ class Sentence:
         wishes = _WISHES + " tree" * (self.kind in ("account", "association"))
         return next((each.full for each in shortened(wishes) if each.is_meant(word)), None)
 
-    def _take(self, key: str, text: str, *, chooses: bool, sets: bool) -> None:
-        thing, known = self.thing, dict[str, Any]()
+    def _take(self, key: str, typed: str, *, chooses: bool, sets: bool) -> None:
+        thing, known, text = self.thing, dict[str, Any](), unquoted(typed)
         if chooses:
             known = {"names": thing.names} | {each: each for each in self._filters}
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
@@ -106,12 +106,16 @@ class Sentence:
             raise ValueError(f"{key}= names nothing")
         if isinstance(found, v.Value):
             found.put(self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked))
-        elif found in ("users", "partitions") and self.kind == "association" and text in ("", '""', "''"):
+        elif not text and self._may_be_none(found, is_quoted=bool(typed)):
             self.which.setdefault(found, []).append("")
         elif not parts(text):
             raise ValueError(f"{key}= names nothing")
         else:
             self.which.setdefault(found, []).extend(parts(text.lower()))
+
+    def _may_be_none(self, word: str, *, is_quoted: bool) -> bool:
+        """`partition=""` are associations without one. Where users are changed, no value at all may be a slip."""
+        return word in ("users", "partitions") if self.kind == "association" else word == "partitions" and is_quoted
 
     @property
     def is_about_places(self) -> bool:
