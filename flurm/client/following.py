@@ -138,6 +138,8 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
 
 def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
     """The record that has the output of this name. Raises CommandError."""
+    if (whole := found[0].het_job_id) and not (found := [job for job in found if job.job_id == whole]):
+        raise CommandError(f"job {name} is a part of job {whole}, which has the output: name that one")
     if "_" not in name and (len(found) > 1 or found[0].array_task_str):
         raise CommandError(f"job {name} is an array: name one of its tasks, as in {name}_1")
     if not found[0].batch_flag:

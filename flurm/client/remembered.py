@@ -39,5 +39,5 @@ def _as_shown(job: wire.DbJob, history: Accounts) -> wire.JobInfo:
         num_cpus=job.req_cpus, tres_req_str=history.tres_text(job.tres_req_str),
         tres_alloc_str=history.tres_text(job.tres_alloc_str), nodes=job.nodes if nodes else None, batch_flag=1,
         batch_host=nodes[0] if nodes else None, work_dir=job.work_dir, std_out=job.std_out or None,
-        std_err=job.std_err or None,
+        std_err=job.std_err or None, het_job_id=job.het_job_id, het_job_offset=job.het_job_offset,
     )  # fmt: skip

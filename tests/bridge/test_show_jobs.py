@@ -113,3 +113,12 @@ def test_a_job_of_hidden_partitions_alone_is_hidden_unless_all_are_wanted():
     assert is_hidden(cluster, only, 0)
     assert not is_hidden(cluster, only, 1)
     assert not is_hidden(cluster, both, 0)
+
+
+@pytest.mark.parametrize(("digest", "flags"), [("0" * 64, [1, 1]), (None, [0, 0])])
+def test_all_parts_of_a_job_are_batch_jobs_where_the_first_has_a_script(digest, flags):
+    cluster = twin.nodes_and_partitions("22.05", "idle", 0x2600)
+    first, second = (Job(number, twin.SPEC, partition="debug", parts=(7, 8)) for number in (7, 8))
+    first = first.with_(script=first.script.with_(digest=digest))
+    cluster = cluster.with_(jobs=cluster.jobs.update({7: first, 8: second}))
+    assert [job_info(cluster, job, 0x2600, 0, lambda uid: None).batch_flag for job in (first, second)] == flags

@@ -1,6 +1,9 @@
 """What squeue and sinfo must not leave out."""
 
-from flurm.client import jobs
+import pytest
+
+from flurm.client import following, jobs
+from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue.arrays import join_tasks
@@ -38,3 +41,10 @@ def test_the_host_of_an_allocation_is_where_it_was_asked_for():
     (host,) = (field.squeue for field in JOB_FIELDS if field.squeue and field.squeue.letter == "B")
     batch, allocation = (JobInfo(batch_flag=flag, batch_host="n1", alloc_node="login") for flag in (1, 0))
     assert [host.text(job, None) for job in (batch, allocation)] == ["n1", "login"]
+
+
+def test_the_output_of_a_heterogeneous_job_is_that_of_its_first_part():
+    first, second = (JobInfo(job_id=number, het_job_id=7, batch_flag=1) for number in (7, 8))
+    assert following.one_with_a_script("7", [second, first]) is first
+    with pytest.raises(CommandError, match="job 8 is a part of job 7"):
+        following.one_with_a_script("8", [second])

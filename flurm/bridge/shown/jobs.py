@@ -95,7 +95,8 @@ def job_info(
     own = *of_script(script, version), *of_place(cluster, job, version, show_flags)
     for name, value in zip(OF_SCRIPT + OF_PLACE, own, strict=True):
         setattr(info, name, value)
-    info.batch_flag = 1 + job.launch_failures if script.digest is not None else 0
+    first = cluster.parts_of(job)[0] if job.parts else job
+    info.batch_flag = 1 + job.launch_failures if first.script.digest is not None else 0
     _show_state(info, job, version)
     _show_times(info, job, partition)
     _show_array(info, job)
