@@ -16,7 +16,7 @@ from flurm.api.names import Named, number_of, several
 from flurm.api.options import Command, Value, described
 from flurm.api.records import JobInfo, NodeInfo, job_infos, node_info
 from flurm.bridge import states
-from flurm.client import following, jobs
+from flurm.client import busy, following, jobs
 from flurm.client.nodes import load_nodes
 from protocol import messages as wire
 from protocol.constants import ShowFlag
@@ -58,7 +58,7 @@ class Cluster:
         controller = connected(self.config)
         options |= {"cpus": cpus, "mem": mem, "gpus": gpus, "name": name}
         job = described(command, options, {**controller.variables, **(env or {})}, controller, after)
-        return submitted(job, controller)
+        return submitted(job, controller, busy.PATIENCE_S)
 
     def job(self, named: Named) -> Job:
         """The job of this number, or the task `"12_3"`. The cluster is not asked yet."""

@@ -234,10 +234,10 @@ class Lines:
             yield rest
 
 
-def submitted(job: wire.JobDescription, controller: Controller) -> Job:
-    """Submit it."""
+def submitted(job: wire.JobDescription, controller: Controller, patience_s: float = 0) -> Job:
+    """Submit it; a controller that is busy is waited for so long."""
     with asking(controller):
-        job_id, said = submitting.submit(job, controller)
+        job_id, said = submitting.submit(job, controller, log.warning, patience_s)
     for line in said:
         log.warning("job %d: %s", job_id, line)
     return Job(controller, job_id)

@@ -58,7 +58,7 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
     job = submitting.described(script, given, submit_line, controller)
     if job.array_inx and not may_be_array:
         raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
-    job_id, said = submitting.submit(job, controller)
+    job_id, said = submitting.submit(job, controller, say)
     for each in said:
         say(each)
     return job_id

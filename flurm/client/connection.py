@@ -122,14 +122,13 @@ class Controller:
                 if number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                     self._tell_of_the_key(each)
                 if number:
-                    raise Refused(number, getattr(answer.body, "err_msg", None))
+                    refusal = Refused(number, getattr(answer.body, "err_msg", None))
+                    raise _in_doubt(refusal, msg_type) if unanswered and refusal.is_busy else refusal
             if answer.body is not None:
                 return answer.body
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        doubt = _MAY_BE_THERE if unanswered and msg_type in _SUBMISSIONS else None
-        silence = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, doubt)
-        silence.may_be_done = bool(unanswered)
-        raise silence
+        silence = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+        raise _in_doubt(silence, msg_type) if unanswered else silence
 
     def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
         """Of one controller, before the next is asked."""
@@ -191,6 +190,14 @@ def configured(config: Config | None = None) -> Controller:
 def own_signer(config: Config) -> FrameSigner:
     """What makes the credentials of the user who runs this. Raises NotSetUp, ConfigError."""
     return own_credentials(config).signer
+
+
+def _in_doubt(refusal: Refused, msg_type: MessageType) -> Refused:
+    """The same where a controller has taken the request and given no answer."""
+    refusal.may_be_done = True
+    if msg_type in _SUBMISSIONS:
+        refusal.message = _MAY_BE_THERE
+    return refusal
 
 
 def _signed(number: int) -> int:

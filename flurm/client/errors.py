@@ -31,9 +31,14 @@ class Refused(Exception):
         return self.number == Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR
 
     @property
+    def is_busy(self) -> bool:
+        """Whether a controller has said to come again."""
+        return self.number in (errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF)
+
+    @property
     def passes(self) -> bool:
         """Whether the controllers are away or busy, so that the same may be asked again."""
-        return self.unreachable or self.number in (errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF, *STANDBY)
+        return self.unreachable or self.is_busy or self.number in STANDBY
 
 
 class CommandError(Exception):

@@ -5,10 +5,10 @@ from __future__ import annotations
 import os
 import shlex
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from flurm.client import clusters
+from flurm.client import busy, clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import with_hostfiles
@@ -53,7 +53,12 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     return describe(options, script, submit_line, time.time())
 
 
-def submit(job: JobDescription, controller: Controller) -> tuple[int, list[str]]:
-    """The job's id, and the lines that the site has for who submits it. Raises Refused, CommandError."""
-    answer = controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job)
+def submit(
+    job: JobDescription, controller: Controller, say: Callable[[str], object], patience_s: float = busy.PATIENCE_S
+) -> tuple[int, list[str]]:
+    """The job's id, and the lines that the site has for who submits it; `say` is told where a busy controller is
+    waited for. Raises Refused, CommandError."""
+    answer = busy.insisting(
+        lambda: controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job), say, patience_s
+    )
     return answer.job_id, (answer.job_submit_user_msg or "").splitlines()

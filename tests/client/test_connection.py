@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
+import signal
 import socket
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.client import connection
+from flurm.client import busy, connection, submitting
 from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import step
 from flurm.client.steps import allocation
 from flurm.client.steps.voice import Voice
@@ -21,7 +24,15 @@ from protocol.auth import MungeKey, Signer
 from protocol.auth.authority import NoneSigner
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import Allocation, JobDescription, ReturnCode, StepCreateRequest, StepCreateResponse
+from protocol.messages import (
+    Allocation,
+    JobDescription,
+    ReturnCode,
+    ReturnCodeText,
+    StepCreateRequest,
+    StepCreateResponse,
+    SubmitResponse,
+)
 from tests.node_daemon.controller import FakeController
 
 SIGNER = Signer(MungeKey(bytes(64)), os.getuid(), os.getgid())
@@ -153,3 +164,64 @@ def test_where_no_keeper_of_accounts_answers_all_are_named():
             each.bind(("127.0.0.1", 0))
         with pytest.raises(rpc.Unreachable, match=f":{one.getsockname()[1]}: .*:{two.getsockname()[1]}: "):
             persistent.connect([one.getsockname(), two.getsockname()], "test", SIGNER)
+
+
+def scripted(monkeypatch, *script):
+    """Two controllers from whom these come, one after the other; what is left of them, and the pauses between."""
+    left, pauses = list(script), []
+
+    def send(address, request, timeout_s):
+        if isinstance(came := left.pop(0), type):
+            raise came
+        return rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, came)
+
+    monkeypatch.setattr(connection, "send", send)
+    monkeypatch.setattr(busy, "time", SimpleNamespace(sleep=pauses.append))
+    return Controller([("c1", 1), ("c2", 1)], SIGNER), left, pauses
+
+
+def allocated(controller, patience_s=None, heard=None):
+    inbox = SimpleNamespace(port=1, catch=lambda *signals: None, next=lambda until_s: heard)
+    return allocation.obtain(JobDescription(), controller, inbox, Voice("srun"), patience_s, print)
+
+
+@pytest.mark.parametrize("number", [errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF])
+def test_who_submits_comes_again_when_he_is_told_to(monkeypatch, capfd, number):
+    again, taken = [ReturnCode(number)] * 2, SubmitResponse(job_id=7)
+    got = Allocation(job_id=7, node_list="n1")
+    controller, left, _ = scripted(monkeypatch, *again, taken, *again, taken, *again, got)
+    monkeypatch.setattr(allocation, "_is_ready", lambda *_: True)
+    assert sbatch._submit([JobDescription()], {}, controller, None) == 0
+    assert submitting.submit(JobDescription(), controller, print)[0] == 7
+    assert allocated(controller).job_id == 7
+    assert not left and "".join(capfd.readouterr()).count("sleeping and retrying") == 3
+
+
+def test_a_controller_that_stays_busy_is_given_up(monkeypatch):
+    controller, _, pauses = scripted(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 100)
+    with pytest.raises(Refused):
+        submitting.submit(JobDescription(), controller, print)
+    assert sum(pauses) == pytest.approx(busy.PATIENCE_S)
+
+
+@pytest.mark.parametrize(
+    ("script", "said"),
+    [
+        ((rpc.Unreachable, ReturnCode(errno.EAGAIN)), "look for it"),
+        ((ReturnCodeText(return_code=errno.EAGAIN, err_msg="takes 2 jobs per user"),), "2 jobs"),
+    ],
+)
+def test_nobody_comes_again_whose_job_may_be_there_or_is_beyond_a_limit(monkeypatch, script, said):
+    controller, _, pauses = scripted(monkeypatch, *script)
+    with pytest.raises(Refused) as refused:
+        submitting.submit(JobDescription(), controller, print)
+    assert said in refused.value.message and not pauses
+
+
+def test_srun_does_not_come_again_with_immediate_or_after_a_signal(monkeypatch):
+    controller, _, _ = scripted(monkeypatch, *[ReturnCode(errno.EAGAIN)] * 2)
+    with pytest.raises(Refused):
+        allocated(controller, patience_s=1)
+    with pytest.raises(CommandError) as ended:
+        allocated(controller, heard=signal.SIGINT)
+    assert ended.value.status == 130

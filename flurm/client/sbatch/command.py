@@ -11,6 +11,7 @@ from pathlib import Path
 
 from flurm.bridge.users import entry_of
 from flurm.client import clusters, federation, plugins
+from flurm.client.busy import insisting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
@@ -174,7 +175,9 @@ def _ask(
     program: str = "sbatch",
 ) -> object:
     try:
-        answer = controller.ask(msg_type, job)
+        answer = insisting(
+            lambda: controller.ask(msg_type, job), lambda text: print(f"{program}: error: {text}", file=sys.stderr)
+        )
     except Refused as error:
         for line in (error.message or "").splitlines():
             print(f"{program}: error: {line}", file=sys.stderr)

@@ -10,7 +10,7 @@ from functools import partial
 
 import msgspec
 
-from flurm.client import clusters
+from flurm.client import busy, clusters
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps import x11
@@ -47,7 +47,12 @@ def obtain(
     inbox.display = partial(x11.connect, job) if job.x11 else None
     asked = msgspec.structs.replace(job, environment=[], alloc_resp_port=inbox.port, immediate=int(patience_s == 1))
     asked.origin_cluster = controller.config.cluster_name.lower()
-    got = controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked)
+    got = busy.insisting(
+        partial(controller.fetch, wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked),
+        voice.complain,
+        0 if asked.immediate else min(patience_s or busy.PATIENCE_S, busy.PATIENCE_S),
+        partial(_pause, inbox),
+    )
     voice.tell(got.job_submit_user_msg)
     try:
         if not got.node_list:
@@ -159,6 +164,12 @@ def _is_ready(job_id: int, controller: Controller) -> bool:
         if not (error.passes or error.number == Errno.ESLURM_JOB_PENDING):  # as one that follows may still say
             raise
     return False
+
+
+def _pause(inbox: Inbox, pause_s: float) -> None:
+    """While there is no job yet; a signal ends the command."""
+    if (heard := inbox.next(time.monotonic() + pause_s)) in ENDING:
+        raise CommandError("", 128 + heard)
 
 
 def _wait(job_id: int, inbox: Inbox, voice: Voice, until_s: float) -> object:
