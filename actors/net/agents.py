@@ -1,27 +1,32 @@
 """The node manager's agents: any number of tasks under way, and a few threads for what there is to do about them.
 
-Waiting for a node takes no thread, so nodes that take no connection or give no answer keep nobody else waiting.
+Waiting for a node takes no thread, so nodes that take no connection or give no answer keep nobody else waiting. A user
+who has to be looked up takes one thread, which is none of the few, however many of his tasks wait for it.
 """
 
 from __future__ import annotations
 
 import contextlib
+import threading
 import time
 from collections.abc import Callable
 from typing import Literal
 
-from actors.net.agent import Course, Kind, Question, Sent, Task
+from actors.net.agent import Course, Kind, Question, Sent, Task, is_wanted
 from actors.surroundings import Surroundings
+from flurm.bridge import users
 from flurm.core.records.cluster import Cluster
 from flurm.net import rpc
 from flurm.net.post import Begun, Came, Post, ask_briefly
-from flurm.threads import pool
+from flurm.threads import helper, pool
 from protocol.exchange import make_request
 
 AGENTS, ROUTINE_AGENTS = 16, 2
 """Threads. The first ones also look for files of users and read scripts from the disk, which may take its time."""
 ROUTINE = frozenset({Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER})
 """What all nodes are asked at once; a job's beginning and end do not wait for it."""
+WITH_CREDENTIALS = frozenset({Kind.PROLOG, Kind.LAUNCH, Kind.LAUNCH_STEP, Kind.TERMINATE})
+"""These say who the job's user is."""
 
 
 class Agents:
@@ -32,10 +37,33 @@ class Agents:
         self._pool = pool("talks to nodes", AGENTS)
         self._routine = pool("asks how nodes are", ROUTINE_AGENTS)
         self._post = Post("waits for nodes")
+        self._of_users: dict[int, list[tuple[Task, int, Callable[[Sent], None]]]] = {}
+        """What waits until its user has been looked up."""
+        self._guard = threading.Lock()
 
     def start(self, task: Task, attempt: int, cluster: Cluster, tell: Callable[[Sent], None]) -> None:
         """Have a task carried out, and `tell` called with what came of it."""
-        self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+        job = cluster.jobs.get(task.job_id) if task.kind in WITH_CREDENTIALS else None
+        if job is None or users.is_at_hand(uid := job.spec.user_id):
+            self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+            return
+        with self._guard:
+            if uid not in self._of_users:
+                helper("looks up a job's user", lambda: self._look_up(uid)).start()
+            self._of_users.setdefault(uid, []).append((task, attempt, tell))
+
+    def _look_up(self, uid: int) -> None:
+        """Then his tasks begin, as far as they are still wanted: a job may have been cancelled meanwhile."""
+        with contextlib.suppress(Exception):  # each task meets it again, and says so
+            users.identity_of(uid, uid)
+        with self._guard:
+            waiting = self._of_users.pop(uid)
+        published = self._env.published
+        for task, attempt, tell in waiting:
+            if published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0):
+                self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+            else:
+                tell(Sent(task, attempt, reached=False, done=True))
 
     def close(self) -> None:
         """Begin nothing more."""

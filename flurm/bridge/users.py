@@ -1,21 +1,24 @@
 """Who users and hosts are, as this machine knows them; answers are kept for a while, because they may be slow.
 
-That somebody is unknown is kept for a moment only: he may be about to be added, or the directory was away.
+That somebody is unknown is kept for a moment only: he may be about to be added, or the directory was away. What is
+still wanted in the second half of its time is looked up anew beside whoever wants it, so he does not wait again.
 """
 
 from __future__ import annotations
 
 import grp
+import math
 import os
 import pwd
 import socket
 import threading
 import time
 from collections.abc import Callable
+from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
-from flurm.threads import waiting
+from flurm.threads import APPLICATION, helper, waiting
 from protocol.messages.common import UserIdentity
 
 __all__ = [
@@ -27,6 +30,7 @@ __all__ = [
     "host_of",
     "identity_of",
     "ids_of",
+    "is_at_hand",
     "uid_of",
     "user_name",
 ]
@@ -35,12 +39,24 @@ KEEP_S = 600.0
 UNKNOWN_S = 5.0
 SLOW_FACTOR = 30
 """That there is nobody is kept so many times as long as it took to find out, where that is longer."""
+RENEWALS = 16
+"""At a time."""
 _MOST = 10_000
 _LONGEST_NAME = 256
 """LOGIN_NAME_MAX of limits.h: what is longer is nobody's name, and is not remembered either."""
 
 T = TypeVar("T")
-_kept: dict[tuple[Any, ...], tuple[float, Any]] = {}
+
+
+@dataclass(slots=True)
+class _Kept:
+    value: Any
+    until_s: float
+    renew_s: float
+
+
+_kept: dict[tuple[Any, ...], _Kept] = {}
+_renewals = threading.Semaphore(RENEWALS)
 _lock = threading.Lock()
 
 
@@ -107,6 +123,14 @@ def identity_of(uid: int, gid: int) -> UserIdentity:
     )  # fmt: skip
 
 
+def is_at_hand(uid: int) -> bool:
+    """Whether `identity_of` that user waits for nothing just now."""
+    now_s, entry, gids = time.monotonic(), _kept.get(("user", uid)), _kept.get(("gids", uid))
+    if entry is None or entry.until_s <= now_s:
+        return False
+    return entry.value is None or (gids is not None and gids.until_s > now_s)
+
+
 def host_of(address: str) -> str:
     """The short name of the host with this address, or the address where it has none; this host always has one."""
     return _remembered(("host", address), lambda: _host_name(address))
@@ -114,7 +138,8 @@ def host_of(address: str) -> str:
 
 def forget() -> None:
     """Have everything looked up anew."""
-    _kept.clear()
+    with _lock:
+        _kept.clear()
 
 
 def _entry(uid: int) -> pwd.struct_passwd | None:
@@ -136,7 +161,8 @@ def _group_list(entry: pwd.struct_passwd | None) -> tuple[int, ...]:
 
 
 def _group_names(uid: int) -> frozenset[str]:
-    found = (_or_none(grp.getgrgid, gid) for gid in _gids(uid))
+    gids = _group_list(_entry(uid))  # not those that are kept, or they would count for twice as long
+    found = (_or_none(grp.getgrgid, gid) for gid in gids)
     return frozenset(each.gr_name for each in found if each)
 
 
@@ -157,8 +183,11 @@ def _or_none(look_up: Callable[[Any], T], key: Any) -> T | None:
 def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     now_s = time.monotonic()
     known = _kept.get(key)
-    if known is not None and known[0] > now_s:
-        return known[1]
+    if known is not None and known.until_s > now_s:
+        if known.renew_s <= now_s and _renewals.acquire(blocking=False):
+            known.renew_s = math.inf
+            helper("looks up anew who somebody is", lambda: _renew(key, known, look_up), owner=APPLICATION).start()
+        return known.value
     with waiting():
         value = look_up()
     took_s = time.monotonic() - now_s
@@ -166,5 +195,21 @@ def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     with _lock:
         if len(_kept) >= _MOST:
             _kept.clear()
-        _kept[key] = (now_s + took_s + keep_s, value)
+        _kept[key] = _kept_for(value, keep_s)
     return value
+
+
+def _renew(key: tuple[Any, ...], known: _Kept, look_up: Callable[[], object]) -> None:
+    """What is not found now runs out in its time: the directory may be away."""
+    try:
+        value = look_up()
+    finally:
+        _renewals.release()
+    with _lock:
+        if value and _kept.get(key) is known:  # not forgotten meanwhile
+            _kept[key] = _kept_for(value, KEEP_S)
+
+
+def _kept_for(value: object, keep_s: float) -> _Kept:
+    now_s = time.monotonic()
+    return _Kept(value, now_s + keep_s, now_s + keep_s / 2 if value else math.inf)

@@ -9,9 +9,11 @@ import asyncio
 import contextlib
 import os
 import socket
+import threading
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
+from flurm.net.hosts import addresses_of, connected, is_address
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
 from flurm.threads import helper, pool
 from protocol.errors import ProtocolError
@@ -22,14 +24,19 @@ Came = bytes | None | Unreachable | ProtocolError
 AT_ONCE = 256
 """Connections for what can wait, at a time: with two seconds of patience, that is 128 dead peers a second."""
 FOUND_S = 300.0
-"""How long the address of a host that took a connection is not looked up again: names that cannot be looked up keep the
-others waiting."""
+"""How long the addresses of a host count, unless it takes no connection there. In the second half of that time they
+are looked up anew, and nobody waits for it."""
+LOOKUPS = 64
+"""Hosts that are looked up at a time."""
+OWN_LOOKUPS = 4
+"""Threads that may wait for the name service by themselves; further ones leave their request to the post."""
 BRIEFLY_S = 0.05
 """How long an answer is waited for on the thread that asks: a change of threads would cost a healthy peer more."""
 SHORT = 32 << 10
 """Bytes that a connection takes at once."""
 _CHUNK = 1 << 16
 """Bytes read at a time: memory for much more is mapped anew for each answer."""
+_own_lookups = threading.Semaphore(OWN_LOOKUPS)
 
 
 class Begun(NamedTuple):
@@ -45,7 +52,9 @@ def ask_briefly(address: tuple[str, int], request: bytes) -> Came | Begun | Lite
         return "unsent"
     where = f"{address[0]}:{address[1]}"
     try:
-        connection = socket.create_connection(address, timeout=BRIEFLY_S)
+        if (found := _looked_up(address[0])) is None:
+            return "unsent"
+        connection = connected(found, address[1], BRIEFLY_S)
     except TimeoutError:
         return "unsent"
     except OSError as error:
@@ -67,17 +76,30 @@ def ask_briefly(address: tuple[str, int], request: bytes) -> Came | Begun | Lite
     return frame
 
 
+def _looked_up(host: str) -> list[str] | None:
+    """None where others wait for the name service already. Raises OSError."""
+    if is_address(host):
+        return [host]
+    if not _own_lookups.acquire(blocking=False):
+        return None
+    try:
+        return addresses_of(host)
+    finally:
+        _own_lookups.release()
+
+
 class Post:
     """`purpose` names the thread."""
 
     def __init__(self, purpose: str, at_once: int = AT_ONCE) -> None:
         self._loop = asyncio.new_event_loop()
-        self._loop.set_default_executor(pool("looks up hosts", 4))
+        self._loop.set_default_executor(pool("looks up hosts", LOOKUPS))
         self._room = asyncio.Semaphore(at_once)
         self._is_closed = False
         self._under_way: set[asyncio.Task[None]] = set()
-        self._found: dict[str, tuple[str, float]] = {}
-        """Host -> the address that took a connection, and until when that counts."""
+        self._found: dict[str, tuple[list[str], float]] = {}
+        """Host -> its addresses, and until when they count."""
+        self._looking: dict[str, asyncio.Future[list[str]]] = {}
         self._prune_s = 0.0
         helper(purpose, self._run).start()
 
@@ -132,8 +154,7 @@ class Post:
                 if begun is not None:
                     reader, writer = await asyncio.open_connection(sock=begun.connection)
                 else:
-                    async with asyncio.timeout(connect_s):
-                        reader, writer = await self._connect(host, port)
+                    reader, writer = await self._connect(host, port, connect_s)
                     writer.write(request)
                 try:
                     return await _frame(reader, begun.frames if begun is not None else FrameReader(1 << 30))
@@ -147,17 +168,41 @@ class Post:
             why = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
             return Unreachable(f"{host}:{port}: {why}")
 
-    async def _connect(self, host: str, port: int) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+    async def _connect(
+        self, host: str, port: int, connect_s: float
+    ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+        """The time of the name service is not the peer's."""
+        *others, last = await self._addresses_of(host)
+        try:
+            async with asyncio.timeout(connect_s):
+                for each in others:
+                    with contextlib.suppress(OSError):
+                        return await asyncio.open_connection(each, port)
+                return await asyncio.open_connection(last, port)
+        except OSError:
+            self._found.pop(host, None)
+            raise
+
+    async def _addresses_of(self, host: str) -> list[str]:
+        """One look serves all who want the host, and the next attempt where they have given up by its end."""
+        if is_address(host):
+            return [host]
+        known, until_s = self._found.get(host, ([], 0.0))
+        if (left_s := until_s - self._loop.time()) > FOUND_S / 2:
+            return known
+        if (looking := self._looking.get(host)) is None:
+            looking = self._looking[host] = self._loop.run_in_executor(None, addresses_of, host)
+            looking.add_done_callback(lambda done: self._note(host, done))
+        return known if left_s > 0 else await asyncio.shield(looking)
+
+    def _note(self, host: str, done: asyncio.Future[list[str]]) -> None:
+        del self._looking[host]
         now_s = self._loop.time()
-        known, until_s = self._found.pop(host, (host, 0.0))
-        if until_s < now_s:
-            known, until_s = host, now_s + FOUND_S
-        reader, writer = await asyncio.open_connection(known, port)
-        self._found[host] = writer.get_extra_info("peername")[0], until_s
+        if not done.cancelled() and done.exception() is None:
+            self._found[host] = done.result(), now_s + FOUND_S
         if now_s >= self._prune_s:  # nodes of a cloud come and go, each time with other names
             self._found = {name: found for name, found in self._found.items() if found[1] >= now_s}
             self._prune_s = now_s + FOUND_S
-        return reader, writer
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)

@@ -7,6 +7,7 @@ import socket
 import time
 from typing import NamedTuple
 
+from flurm.net.hosts import addresses_of, connected
 from protocol.auth import ANY, FrameSigner
 from protocol.codec import decode_body
 from protocol.errors import ProtocolError
@@ -51,8 +52,9 @@ def call(
 ) -> Answer:
     """Send a request, for a peer that runs as `restrict_uid` alone, and wait for its reply.
 
-    `timeout_s` counts for all of it, `connect_s` for the peer to take the connection (None: all of the time).
-    Raises Unreachable when there is none, NoAnswer when the peer closes instead, ProtocolError when it is broken.
+    `timeout_s` counts for all of it but the name service, `connect_s` for the peer to take the connection (None: all
+    of the time). Raises Unreachable when there is no reply, NoAnswer when the peer closes instead, ProtocolError when
+    it is broken.
     """
     request = make_request(msg_type, record, version, signer, time.time(), restrict_uid=restrict_uid)
     return send(address, request, timeout_s=timeout_s, connect_s=connect_s, limit=limit)
@@ -67,11 +69,12 @@ def send(
     limit: int = 1 << 30,
 ) -> Answer:
     """As `call`, for a request that is a complete frame already."""
-    deadline_s = time.monotonic() + timeout_s
     where = f"{address[0]}:{address[1]}"
     patience_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
     try:
-        connection = socket.create_connection(address, timeout=patience_s)
+        found = addresses_of(address[0])
+        deadline_s = time.monotonic() + timeout_s
+        connection = connected(found, address[1], patience_s)
     except OSError as error:
         raise NotConnected(f"{where}: {error}") from error
     try:

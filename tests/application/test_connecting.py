@@ -3,20 +3,27 @@
 from __future__ import annotations
 
 import contextlib
+import pwd
 import queue
 import socket
-from collections.abc import Callable, Iterator
+import threading
+from collections.abc import Callable, Iterator, Sequence
+from types import SimpleNamespace
 
 import pytest
 
 from actors.net import agent
 from actors.net.agents import Agents
+from flurm.bridge import users
 from flurm.config import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
-from flurm.net import post
+from flurm.net import post, rpc
 from protocol.auth import Authority, MungeKey, Signer
-from tests.application.controllers import free_ports
+from protocol.constants import MessageType
+from tests.application.controllers import free_ports, until
+from tests.core.world import ALICE, World
+from tests.node_daemon.controller import FakeController
 from tests.surroundings import surroundings
 
 
@@ -45,11 +52,27 @@ def agents() -> Iterator[Callable[..., Agents]]:
         yield make
 
 
-def nodes(*ports: int) -> Cluster:
+@pytest.fixture
+def names(monkeypatch):
+    """Every name in .test is this host; one that begins with `slow` only after `answers` is set, or `slow_s`."""
+    look_up, service = socket.getaddrinfo, SimpleNamespace(answers=threading.Event(), slow_s=30, asked=[])
+
+    def getaddrinfo(host, *rest, **how):
+        if host.startswith("slow"):
+            service.asked.append(host)
+            service.answers.wait(service.slow_s)
+        return look_up("127.0.0.1" if host.endswith(".test") else host, *rest, **how)
+
+    monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
+    yield service
+    service.answers.set()
+
+
+def nodes(*ports: int, hosts: Sequence[str] = ()) -> Cluster:
     """A cluster of nodes that listen there."""
     cluster = Cluster()
     for index, port in enumerate(ports):
-        node = Node(name=f"n{index}", index=index, address="127.0.0.1", port=port)
+        node = Node(name=f"n{index}", index=index, address=hosts[index] if hosts else "127.0.0.1", port=port)
         cluster = cluster.with_(nodes=cluster.nodes.set(node.name, node))
     return cluster
 
@@ -80,14 +103,84 @@ def test_nodes_that_take_no_connection_or_give_no_answer_keep_no_other_waiting(a
     assert (sent.task.node, "refused" in sent.error) == ("n100", True)
 
 
-def test_hosts_that_are_asked_no_more_are_forgotten(monkeypatch):
+def test_hosts_that_are_asked_no_more_are_forgotten(monkeypatch, names):
     monkeypatch.setattr(post, "FOUND_S", 0.0)
     came = queue.SimpleQueue()
     with contextlib.closing(post.Post("asks")) as asking:
-        for host in ("127.0.0.1", "127.0.0.2", "127.0.0.3"):
-            with socket.create_server((host, 0)) as node:
-                asking.send(node.getsockname(), b"", came.put, timeout_s=60)
+        for host in ("a.test", "b.test", "c.test"):
+            with socket.create_server(("127.0.0.1", 0)) as node:
+                asking.send((host, node.getsockname()[1]), b"", came.put, timeout_s=60)
                 node.settimeout(60)
                 node.accept()[0].close()
                 assert came.get(timeout=60) is None
-        assert list(asking._found) == ["127.0.0.3"]
+        assert list(asking._found) == ["c.test"]
+
+
+@pytest.mark.parametrize("kind", [agent.Kind.NOTIFY, agent.Kind.HEALTH])
+def test_nodes_whose_names_are_slow_to_look_up_keep_no_other_waiting(agents, names, kind):
+    told: queue.SimpleQueue[agent.Sent] = queue.SimpleQueue()
+    cluster = nodes(*free_ports(1) * 21, hosts=[*(f"slow{n}.test" for n in range(20)), "quick.test"])
+    made = agents(tcp_timeout=30, message_timeout=30)
+    for index in range(21):
+        made.start(agent.Task(kind, f"n{index}", text="x"), 1, cluster, told.put)
+    sent = told.get(timeout=5)
+    assert (sent.task.node, "refused" in sent.error) == ("n20", True)
+
+
+def test_a_name_that_takes_longer_than_a_whole_attempt_is_known_to_the_next(names):
+    came = queue.SimpleQueue()
+    with contextlib.closing(post.Post("asks")) as asking:
+        address = ("slow.test", free_ports(1)[0])
+        asking.send(address, b"", came.put, timeout_s=0.01)
+        assert "timed out" in str(came.get(timeout=5))
+        asking.send(address, b"", came.put, timeout_s=30, connect_s=5)
+        names.answers.set()
+        assert "refused" in str(came.get(timeout=10)) and names.asked == ["slow.test"]
+
+
+def test_the_time_of_the_name_service_is_not_counted_against_a_node(names):
+    names.slow_s, came = 0.25, queue.SimpleQueue()
+    with contextlib.closing(post.Post("asks")) as asking:
+        asking.send(("slow.test", free_ports(1)[0]), b"", came.put, connect_s=0.2)
+        assert "refused" in str(came.get(timeout=10))
+
+
+def test_nor_against_a_controller_that_has_the_request(names, monkeypatch):
+    clock = SimpleNamespace(monotonic=lambda: 20.0 * len(names.asked), time=rpc.time.time)
+    monkeypatch.setattr(rpc, "time", clock)
+    names.answers.set()
+    signer = Signer(MungeKey(bytes(64)), 0, 0)
+    with contextlib.closing(FakeController(signer)) as controller:
+        address = ("slow.test", controller.address[1])
+        assert rpc.call(address, MessageType.REQUEST_PING, None, version=0x2A00, signer=signer).body is not None
+
+
+def test_a_user_who_is_slow_to_look_up_keeps_no_other_waiting_and_what_is_cancelled_meanwhile_stays_so(monkeypatch):
+    answers, asked, told = threading.Event(), [], queue.SimpleQueue()
+
+    def getpwuid(uid):
+        asked.append(uid)
+        answers.wait(30)
+        raise KeyError(uid)
+
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(pwd, "getpwuid", getpwuid)
+    world = World(cpus=20)
+    jobs = [world.start(group_proven=True) for _ in range(20)]
+    env = surroundings(
+        {"cluster": world.cluster, "in_charge": True}, config=Config(), node_uids={},
+        authority=Authority(Signer(MungeKey(bytes(64)), 0, 0)), store=SimpleNamespace(blobs={}),
+    )  # fmt: skip
+    with contextlib.closing(Agents(env)) as made:
+        try:
+            for job in jobs:
+                made.start(agent.Task(agent.Kind.LAUNCH, world.job(job).batch_host, job), 0, world.cluster, told.put)
+            made.start(agent.Task(agent.Kind.NOTIFY, "n0", text="x"), 0, nodes(*free_ports(1)), told.put)
+            assert told.get(timeout=5).task.kind is agent.Kind.NOTIFY
+            assert until(lambda: asked) == [ALICE]
+            for job in jobs:
+                world.kill(job)
+            env.published.cluster = world.cluster
+        finally:
+            answers.set()
+        assert {(sent.done, sent.error) for sent in (told.get(timeout=5) for _ in jobs)} == {(True, "")}

@@ -1,11 +1,13 @@
 """Names of users are looked up for whoever asks, and remembered."""
 
 import pwd
+import threading
 from types import SimpleNamespace
 
 import pytest
 
 from flurm.bridge import users
+from tests.application.controllers import until
 
 
 def test_what_is_too_long_for_a_name_is_nobodys_and_takes_no_memory():
@@ -43,3 +45,23 @@ def test_a_login_name_of_digits_goes_before_the_uid_of_that_number(monkeypatch):
     monkeypatch.setattr(pwd, "getpwnam", {student.pw_name: student}.__getitem__)
     assert (users.uid_of("2026001"), users.uid_of("2026002")) == (5001, 2026002)
     assert (users.entry_of("2026001"), users.entry_of("0").pw_uid) == (student, 0)
+
+
+def test_who_is_wanted_all_the_time_is_waited_for_once(monkeypatch):
+    clock, asking = SimpleNamespace(now_s=0), []
+
+    def getpwuid(uid):
+        asking.append(threading.current_thread())
+        return pwd.struct_passwd((f"name{len(asking)}", "x", uid, 100, "", "/", "/bin/sh"))
+
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(users, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(pwd, "getpwuid", getpwuid)
+    assert users.user_name(5001) == "name1"
+    for before, after in (("name1", "name2"), ("name2", "name3")):
+        clock.now_s += 0.6 * users.KEEP_S
+        assert users.user_name(5001) == before
+        until(lambda name=after: users.user_name(5001) == name, 5)
+    assert asking.count(threading.current_thread()) == 1
+    clock.now_s += users.KEEP_S
+    assert users.user_name(5001) == "name4"
