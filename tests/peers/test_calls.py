@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import socket
 import threading
+import time
 from concurrent.futures import ThreadPoolExecutor
+from types import SimpleNamespace
 
 import pytest
 
-from actors.net.peers import FrameError, PeerGone, PeerRefused, PeerTimeout
+from actors.net.peers import FrameError, PeerGone, PeerRefused, PeerTimeout, link, wire
 from tests.peers.world import World, until
 
 
@@ -155,3 +158,18 @@ def test_a_call_ends_with_the_membership(world):
         a.peers.set_members({})
         with pytest.raises(PeerGone):
             asking.result(20)
+
+
+def test_controllers_connect_though_a_name_takes_longer_to_look_up_than_a_handshake_may(world, monkeypatch):
+    own, look_up = threading.local(), socket.getaddrinfo
+
+    def slowly(*what, **how):
+        own.waited_s = getattr(own, "waited_s", 0) + 5
+        return look_up(*what, **how)
+
+    clock = SimpleNamespace(monotonic=lambda: time.monotonic() + getattr(own, "waited_s", 0), time=time.time)
+    monkeypatch.setattr(socket, "getaddrinfo", slowly)
+    for module in (link, wire):
+        monkeypatch.setattr(module, "time", clock)
+    a, b = world.pair()
+    assert a.is_connected_to("b") and b.is_connected_to("a")

@@ -178,8 +178,8 @@ class Link:
     def _connect(self) -> ssl.SSLSocket:
         """Connect and be let in. Raises OSError, FrameError, Stranger."""
         host, _, port = self.address.rpartition(":")
-        deadline_s = time.monotonic() + wire.HANDSHAKE_S
         plain = socket.create_connection((host.strip("[]"), int(port)), timeout=wire.CONNECT_S)
+        deadline_s = time.monotonic() + wire.HANDSHAKE_S  # the name service may have taken longer than that
         try:
             wire.tune(plain, self.lane)
             contexts = self._own.tls.contexts()
