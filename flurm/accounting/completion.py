@@ -12,7 +12,7 @@ from flurm.core.records.jobs import Job
 from protocol.constants import INFINITE
 from protocol.versions import NEWEST
 
-__all__ = ["document", "environment", "facts_of", "line"]
+__all__ = ["document", "environment", "facts_of", "line", "with_names"]
 
 Facts = dict[str, Any]
 _LINE = (
@@ -34,13 +34,11 @@ _VARIABLES = {
 
 
 def facts_of(cluster: Cluster, job: Job) -> Facts:
-    """All that any of them needs; names of times begin with @."""
-    info, has_run = job_info(cluster, job, NEWEST, 0, users.user_name), job.allocation is not None
+    """All that any of them needs but what `with_names` adds; names of times begin with @. Waits for nothing."""
+    info, has_run = job_info(cluster, job, NEWEST, 0, lambda _: None), job.allocation is not None
     alike = "user_id group_id cluster partition account qos nodes work_dir std_in std_out std_err"
     facts = {name: getattr(info, name) for name in (*alike.split(), "array_job_id", "array_task_id")} | {
         "jobid": job.id,
-        "username": users.user_name(info.user_id),
-        "groupname": users.group_name(info.group_id),
         "job_name": job.script.name,
         "state": job.state.name,
         "batch": "yes" if info.batch_flag else "no",
@@ -61,6 +59,12 @@ def facts_of(cluster: Cluster, job: Job) -> Facts:
         "derived_ec": _exit(job.derived_exit_status),
     }
     return {name: "" if value is None else value for name, value in facts.items()}
+
+
+def with_names(facts: Facts) -> Facts:
+    """With those of the user and the group, for which the directory may take its time."""
+    user, group = users.user_name(facts["user_id"]), users.group_name(facts["group_id"])
+    return facts | {"username": user or "", "groupname": group or ""}
 
 
 def _exit(status: int) -> str:

@@ -1,14 +1,17 @@
 """JobCompType."""
 
+import grp
 import http.server
 import json
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 
 from actors.accounting import completions
 from actors.failures import Failures
+from flurm.bridge import users
 from flurm.config import Config
 from tests.application.controllers import until
 
@@ -55,3 +58,12 @@ def test_a_server_that_is_away_is_told_later_and_in_order(ends, kind):
         finally:
             server.shutdown()
     assert taken == [("/jobs", "Basic bWU6cHc=", name) for name in "ac"]
+
+
+def test_who_tells_of_an_end_does_not_wait_for_the_name_of_its_group(ends, tmp_path, monkeypatch):
+    told, out = threading.Event(), tmp_path / "out"
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(grp, "getgrgid", lambda gid: SimpleNamespace(gr_name="later" if told.wait(2) else "at once"))
+    ends("filetxt", out, "a")
+    told.set()
+    assert " GroupId=later(" in until(lambda: out.exists() and out.read_text())
