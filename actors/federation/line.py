@@ -41,7 +41,8 @@ FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 5.0
 UNVISITED_S, LONGEST_UNVISITED_S = 3.0, 60.0
 MOST_REFUSALS = 30
 MOST_LETTERS, MOST_BYTES = 200, 4 << 20
-"""In one round."""
+"""In one round. A sibling that has not answered one gets fewer in the next: its job_submit script may be slow."""
+SHRINKS = 8
 
 Address = tuple[str, int]
 log = structlog.get_logger(__name__)
@@ -65,6 +66,7 @@ class State(msgspec.Struct):
     patience_s: float = UNVISITED_S
     refusals: int = 0
     """Rounds on this connection in which a slurmctld has refused a lock."""
+    most_letters: int = MOST_LETTERS
 
 
 class Line(GenServer[ControllerEnvironment]):
@@ -159,16 +161,28 @@ class Line(GenServer[ControllerEnvironment]):
             state.sync = sync_for(state.sibling, context) if (context := self._context(connection)) else None
         if (context := self._context(connection)) is None:
             return False
-        letters = post.waiting(context.cluster, state.sibling, MOST_LETTERS)
+        letters = post.waiting(context.cluster, state.sibling, state.most_letters)
         if letters := [each for each in letters if state.sync is None or each.number <= state.sync.serial]:
             confirm(self)
-            commit(self, self._sent(letters, connection, context, state))
+            commit(self, self._round(letters, connection, context, state))
         elif state.sync is not None:
             _send_together(connection, [pack_item(state.sync, connection.version)])
             state.sync, contact.has_told = None, True
         else:
             return False
         return True
+
+    def _round(self, letters: list[Letter], connection: Connection, context: Context, state: State) -> Delivered:
+        """`_sent`, and how many letters the next round may have."""
+        began_s = self.monotonic_s()
+        try:
+            delivered = self._sent(letters, connection, context, state)
+        except Unreachable:
+            state.most_letters = max(1, len(letters) // SHRINKS)
+            raise
+        if self.monotonic_s() - began_s < self.system.env.config.message_timeout / 4:
+            state.most_letters = min(max(state.most_letters, 2 * len(letters)), MOST_LETTERS)
+        return delivered
 
     def _sent(self, letters: list[Letter], connection: Connection, context: Context, state: State) -> Delivered:
         """Send the first of these, as many as are not too much at once."""

@@ -27,7 +27,7 @@ from flurm.core.effects import Done, Rejected, Reply
 from flurm.core.federation import origin
 from flurm.core.records.enums import Refusal
 from flurm.core.records.letters import Lock, Sync
-from flurm.otp import GenServer, NoReply, Ok, Stop
+from flurm.otp import GenServer, NoReply, Ok, Overloaded, Stop
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -111,14 +111,23 @@ class Visit(GenServer[ControllerEnvironment]):
             if some and (len(some) >= MOST_WORDS or size + len(each.data) > MOST_BYTES):
                 yield some
                 some, size = [], 0
-            word = None
-            with self.system.env.failures.of("messages of siblings"):
-                word = self._read_item(each, state)
-            if word is not None:
+            if (word := self._taken(each, state)) is not None:
                 some.append(word)
                 size += len(each.data)
         if some:
             yield some
+
+    def _taken(self, packed: wire.BufferItem, state: Visitor) -> Numbered | None:
+        """None for what is left out. Raises NotCommitted where the job_submit plugins have no time for it now."""
+        busy = None
+        with self.system.env.failures.of("messages of siblings"):
+            try:
+                return self._read_item(packed, state)
+            except Overloaded as error:
+                busy = error
+        if busy is not None:
+            raise NotCommitted(str(busy)) from busy
+        return None
 
     def _read_item(self, packed: wire.BufferItem, state: Visitor) -> Numbered | None:
         try:
