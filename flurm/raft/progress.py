@@ -31,6 +31,10 @@ class SnapshotSent(msgspec.Struct):
     offset: int = 0
     in_flight: bool = False
     sent_ms: int = 0
+    patience: int = 1
+    """Election timeouts until a piece is sent again: on a slow line its copies would keep the next pieces waiting."""
+    is_repeated: bool = False
+    """Whether this piece was, so that nobody knows to which copy an answer belongs."""
 
 
 class Progress(msgspec.Struct):

@@ -17,6 +17,8 @@ from flurm.raft.messages import AppendEntries, AppendReply
 from flurm.raft.progress import Phase, Progress, SnapshotSent, size_of
 from flurm.raft.records import Entry, EntryKind, Role
 
+_MOST_PATIENCE = 16
+
 
 def become_leader(me: Member) -> None:
     """Open the term with a no-op, whose commit says that everything before it is committed."""
@@ -208,5 +210,6 @@ def _want_snapshot(me: Member) -> None:
 
 def _retry_chunk(me: Member, progress: Progress) -> None:
     sent = progress.snapshot
-    if sent is not None and sent.in_flight and me.now_ms - sent.sent_ms >= me.timing.election_ms[1]:
-        sent.in_flight = False
+    if sent is not None and sent.in_flight and me.now_ms - sent.sent_ms >= sent.patience * me.timing.election_ms[1]:
+        sent.in_flight, sent.is_repeated = False, True
+        sent.patience = min(2 * sent.patience, _MOST_PATIENCE)

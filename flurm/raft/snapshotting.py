@@ -54,7 +54,11 @@ def reply(me: Member, message: SnapshotReply) -> None:
         if news:
             replication.advance_commit(me)
     elif sent is not None and message.index >= sent.index:
-        sent.index, sent.offset, sent.in_flight = message.index, message.offset, False
+        if (message.index, message.offset) == (sent.index, sent.offset):
+            return  # of a copy of the piece before: the one that it asks for is on its way
+        if not sent.is_repeated:
+            sent.patience = min(sent.patience, 2 * (me.now_ms - sent.sent_ms) // me.timing.election_ms[1] + 1)
+        sent.index, sent.offset, sent.in_flight, sent.is_repeated = message.index, message.offset, False, False
 
 
 def install(me: Member, message: InstallSnapshot) -> None:

@@ -1,5 +1,9 @@
 """What the log forgets, and how a member that needs it gets a snapshot instead, told as conversations."""
 
+from collections import deque
+
+import pytest
+
 from flurm.raft.effects import Append, Restore, Send, SendChunk, StoreChunk, TakeSnapshot
 from flurm.raft.events import (
     Appended,
@@ -227,3 +231,20 @@ def test_a_snapshot_takes_the_place_of_the_log_only_when_its_term_is_on_disk():
     assert stores(server.handle(piece(0, b"all", done=True))) == []
     server.handle(Appended(0, 0, HardState(2)))
     assert stores(server.handle(piece(0, b"all", done=True))) == [(0, b"all", True)]
+
+
+@pytest.mark.parametrize("piece_ms", [400, 1_000])
+def test_a_slow_line_is_not_filled_with_copies_of_pieces(piece_ms):
+    cluster = Cluster("abc", limits=NO_MARGIN)
+    cluster.elect("a")
+    cluster.cut_off = {"c"}
+    cluster.propose("a", *[b"xxx"] * 10)
+    cluster.run(300)
+    cluster.tell("a", cluster.snapshot("a"))
+    cluster.cut_off, line, deliver = set(), deque(), cluster.deliver_one
+    cluster.deliver_one = lambda sent: (line.append if isinstance(sent.message, InstallSnapshot) else deliver)(sent)
+    for _ in range(16):
+        cluster.run(piece_ms)
+        if line:
+            deliver(line.popleft())
+    assert cluster.did("c", Restore)
