@@ -24,6 +24,7 @@ CALL = "blobs"
 """The kind of these calls on the peers' wire."""
 TRY_S = 10.0
 PATIENCE_S = 300.0
+"""Without anything coming."""
 AGAIN_S = 0.5
 
 _encoder = msgspec.msgpack.Encoder()
@@ -54,6 +55,8 @@ class BlobExchange:
         while (wanted := copy.wanted()) and self._clock.monotonic() < deadline_s:
             if not any(self._ask(whom, wanted, copy) for whom in self._whom()):
                 self._clock.sleep(AGAIN_S)
+            elif copy.wanted() != wanted:
+                deadline_s = self._clock.monotonic() + PATIENCE_S
         left = len(copy.wanted(1 << 30)) + len(copy.unavailable)
         if left:
             log.error("scripts or environments of jobs are missing", missing=left)
