@@ -73,10 +73,12 @@ class Herald:
         if not (news := updates(self._known, told, site.name)):
             return True
         address, kind = (site.host, site.port), MessageType.ACCOUNTING_UPDATE_MSG
+        patience_s = PUSH_S + self._pause_s  # one that is slow is given longer each time; nobody waits for that
         try:
             answer = rpc.call(
-                address, kind, AccountingUpdate(news), version=site.version, signer=self._signer, timeout_s=PUSH_S
-            ).body
+                address, kind, AccountingUpdate(news), version=site.version, signer=self._signer,
+                timeout_s=patience_s, connect_s=PUSH_S,
+            ).body  # fmt: skip
         except (rpc.Unreachable, ProtocolError) as error:
             if not self._pause_s:
                 log.warning("changes wait for a controller", cluster=site.name, reason=str(error))
