@@ -5,7 +5,8 @@ brings no credential by itself.
 
 A request holds one of its user's turns from its body to the last byte of its answer, and a thread only while something
 is computed or asked. A client that sends or reads nothing for PATIENCE_S is hung up on. The threads are not those of
-the pages and metrics, and accounting has its own: a database that hangs holds up nothing else.
+the pages and metrics, and accounting has its own: a database that hangs holds up nothing else. Nor does what waits
+for the directory, a job_submit script or the disk take the few threads that make listings.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ __all__ = ["routes"]
 PATIENCE_S = 30.0
 MOST_BODY = 8 << 20
 PIECE = 1 << 20
-THREADS = 8
+THREADS, WAITING_THREADS = 8, 64
 JSON, YAML = "application/json", "application/yaml"
 _DESCRIPTIONS = ("/openapi/v3", "/openapi", "/openapi.json")
 _STATUS = {
@@ -99,11 +100,13 @@ class Rest:
     def __init__(self, system: ControllerSystem) -> None:
         self._system = system
         self._threads = anyio.CapacityLimiter(THREADS)
+        self._for_names = anyio.CapacityLimiter(WAITING_THREADS)
+        self._for_changes = anyio.CapacityLimiter(WAITING_THREADS)
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         request = Request(scope, receive)
         try:
-            asker = await self._beside(self._asker, request)
+            asker = await anyio.to_thread.run_sync(self._asker, request, limiter=self._for_names)
             async with asker.turn():
                 exchange = _Exchange(asker, request, await _body_of(request))
                 try:
@@ -125,7 +128,8 @@ class Rest:
             raise TurnedDown(Errno.ESLURM_REST_AUTH_FAIL, str(error)) from error
 
     async def _answer(self, exchange: _Exchange, receive: Receive, send: Send) -> None:
-        piece = await self._beside(exchange.begin)
+        threads = self._for_changes if exchange.is_small_change else self._threads
+        piece = await anyio.to_thread.run_sync(exchange.begin, limiter=threads)
         headers = [(b"content-type", exchange.media_type.encode())]
         if exchange.is_over:
             headers.append((b"content-length", str(len(piece)).encode()))
@@ -133,11 +137,8 @@ class Rest:
         async with anyio.create_task_group() as group:
             group.start_soon(_end_with_the_client, receive, group.cancel_scope)
             while await _sent(send, piece, more=not exchange.is_over) and not exchange.is_over:
-                piece = await self._beside(exchange.next_piece)
+                piece = await anyio.to_thread.run_sync(exchange.next_piece, limiter=self._threads)
             group.cancel_scope.cancel()
-
-    async def _beside(self, work: Any, *arguments: Any) -> Any:
-        return await anyio.to_thread.run_sync(work, *arguments, limiter=self._threads)
 
 
 async def _body_of(request: Request) -> bytes:
@@ -175,6 +176,8 @@ class _Exchange:
         self.media_type = YAML if "yaml" in accepted and "json" not in accepted else JSON
         self.status = 200
         self.is_over = False
+        self.is_small_change = request.method != "GET" and len(body) <= PIECE
+        """Whether it mostly waits, and takes little memory meanwhile."""
 
     def begin(self) -> bytes:
         """Carry the request out, and give the first piece of its answer. Raises TurnedDown."""
