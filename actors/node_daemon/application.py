@@ -120,6 +120,7 @@ class NodeDaemon:
         self._stop.set()
         if self.system is not None:
             self.system.env.lingering.wait(PATIENCE_S)
+            self.system.env.ordering.wait(PATIENCE_S)
             self.system.stop()
         if self.listener is not None:
             self.listener.close()
@@ -144,7 +145,7 @@ class NodeDaemon:
             return
         self.system.env.settings = settings
         self.system.env.controllers.renew(settings.controllers, settings.message_timeout_s, settings.connect_s)
-        for exchanges in (self.system.env.lingering, self.system.env.launching):
+        for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):
             exchanges.trusted_uids = settings.trusted_uids
         self.system.cast(m.REGISTRAR, REGISTER)
         log.info("reconfigured")
@@ -172,6 +173,8 @@ class NodeDaemon:
             listener=listener,
             lingering=Lingering(settings.trusted_uids),
             launching=Lingering(settings.trusted_uids, LAUNCHES, LAUNCHES_OF_ONE_USER),
+            ordering=Lingering(settings.trusted_uids),
+            for_orders=threading.Semaphore(HANDLERS - 1),
             controllers=Controllers(
                 settings.controllers, authority.signer, settings.message_timeout_s, settings.connect_s
             ),

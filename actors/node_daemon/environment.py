@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import threading
 from collections.abc import Callable
 from typing import TypeAlias
 
@@ -31,6 +32,10 @@ class NodeEnvironment(Environment):
     """Exchanges that take no handler."""
     launching: Lingering
     """Those of them in which srun has tasks started."""
+    ordering: Lingering
+    """Orders to begin and end jobs that wait for the spool or the user database, where these are slow."""
+    for_orders: threading.Semaphore
+    """Held by a handler that waits for such an order itself: the others are left for pings."""
     controllers: Controllers
     displays: Displays
     upkeep: Upkeep

@@ -90,21 +90,36 @@ class Handler(GenServer[NodeEnvironment]):
             exchange = Exchange(frame, identity, record, client.peer[0])
             response = refused(exchange, self.system)
             if response is None:
-                self._reply_to_allowed(client, exchange, state)
+                self._reply_leaving_room(client, exchange, state)
                 return
         except (CredentialError, DecodeError, OtpError) as error:
             response = _failure(frame, error)
         self.ensure_alive()
         client.reply(frame, response)
 
-    def _reply_to_allowed(self, client: Client, exchange: Exchange, state: State) -> None:
+    def _reply_leaving_room(self, client: Client, exchange: Exchange, state: State) -> None:
+        """A node whose spool is slow still answers pings: an order that would take the last handler has a thread."""
+        env = self.system.env
+        if not SERVED[exchange.frame.msg_type].is_order:
+            self._reply_to_allowed(client, exchange, state)
+        elif env.for_orders.acquire(blocking=False):
+            try:
+                self._reply_to_allowed(client, exchange, state)
+            finally:
+                env.for_orders.release()
+        else:
+            if not (exchange.frame.forward and exchange.frame.forward.nodes):
+                client.lingering = env.ordering
+            self._reply_to_allowed(client, exchange, state, aside=True)
+
+    def _reply_to_allowed(self, client: Client, exchange: Exchange, state: State, *, aside: bool = False) -> None:
         """Serve a request here, or leave that to a thread where it lasts, or further nodes have to be waited for."""
         frame, system = exchange.frame, self.system
         if SERVED[frame.msg_type].who is Who.HOLDER:
             client.lingering = system.env.launching
         fan_out = self._fan_out(client, frame, state) if frame.forward is not None and frame.forward.nodes else None
         lasts = SERVED[frame.msg_type].lasts
-        if (fan_out or lasts) and client.linger(lambda: _reply_with_others(client, exchange, fan_out, system)):
+        if (fan_out or lasts or aside) and client.linger(lambda: _reply_with_others(client, exchange, fan_out, system)):
             return
         response = code(Errno.ESLURMD_TOO_MANY_RPCS) if lasts else _answer(exchange, system)
         if isinstance(response, Later):

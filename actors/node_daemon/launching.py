@@ -15,6 +15,7 @@ from actors.node_daemon.settings import Settings
 from flurm.node import from_wire
 from flurm.node.cards.granted import CardsDiffer, sight_of
 from flurm.node.extern_plan import ExternSpec, extern_spec
+from flurm.node.plan import looked_up
 from flurm.node.programs import JobFacts, prolog_environment
 from flurm.node.spank import wishes
 from protocol.auth import CredentialError, ForgedCredential, MalformedCredential, TokenKey
@@ -80,7 +81,9 @@ def launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
     facts = facts_of(credential, record, settings)
     if stack := settings.programs.spank:
         spec = msgspec.structs.replace(spec, spank=wishes.of_batch(stack, spec, credential))
-    request = m.Launch(spec, allocated_s, _prolog(facts, settings), ends_at_once=record.profile == ENDS_AT_ONCE)
+    request = m.Launch(
+        looked_up(spec), allocated_s, _prolog(facts, settings), ends_at_once=record.profile == ENDS_AT_ONCE
+    )
     return code(system.call(m.STEPS, request, CALL_TIMEOUT_S))
 
 

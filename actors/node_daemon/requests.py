@@ -181,11 +181,13 @@ def _shutdown(exchange: Exchange, system: NodeSystem) -> None:
 
 
 class Served(NamedTuple):
-    """What is done with a request, and who may make it. One that `lasts` takes no handler: how long is up to users."""
+    """What is done with a request, and who may make it. One that `lasts` takes no handler: how long is up to users.
+    One that `is_order` begins or ends something, and waits for the spool: these never take all handlers."""
 
     serve: Callable[[Exchange, NodeSystem], Response | Later | None]
     who: Who
     lasts: bool = False
+    is_order: bool = False
     refuse: Callable[[int, NodeSystem], Response] = lambda number, system: code(number)
 
 
@@ -195,18 +197,18 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_HEALTH_CHECK: Served(_check_health, Who.CONTROLLER),
     MessageType.REQUEST_REBOOT_NODES: Served(_reboot, Who.CONTROLLER),
     MessageType.REQUEST_ACCT_GATHER_UPDATE: Served(_nothing_to_do, Who.CONTROLLER),
-    MessageType.REQUEST_LAUNCH_PROLOG: Served(launching.launch_prolog, Who.CONTROLLER),
-    MessageType.REQUEST_BATCH_JOB_LAUNCH: Served(launching.launch_batch, Who.CONTROLLER),
-    MessageType.REQUEST_LAUNCH_TASKS: Served(srun_launch.launch_tasks, Who.HOLDER),
+    MessageType.REQUEST_LAUNCH_PROLOG: Served(launching.launch_prolog, Who.CONTROLLER, is_order=True),
+    MessageType.REQUEST_BATCH_JOB_LAUNCH: Served(launching.launch_batch, Who.CONTROLLER, is_order=True),
+    MessageType.REQUEST_LAUNCH_TASKS: Served(srun_launch.launch_tasks, Who.HOLDER, is_order=True),
     MessageType.REQUEST_FILE_BCAST: Served(bcast.take_block, Who.HOLDER, lasts=True),
     MessageType.REQUEST_FORWARD_DATA: Served(_forward_data, Who.OWNER),
     MessageType.REQUEST_REATTACH_TASKS: Served(attaching.attach, Who.OWNER, refuse=attaching.refuse),
     MessageType.REQUEST_SIGNAL_TASKS: Served(interfering.signal_tasks, Who.OWNER),
     MessageType.REQUEST_TERMINATE_TASKS: Served(interfering.signal_tasks, Who.OWNER),
-    MessageType.REQUEST_TERMINATE_JOB: Served(interfering.terminate, Who.CONTROLLER),
-    MessageType.REQUEST_KILL_TIMELIMIT: Served(interfering.terminate, Who.CONTROLLER),
-    MessageType.REQUEST_KILL_PREEMPTED: Served(interfering.terminate, Who.CONTROLLER),
-    MessageType.REQUEST_ABORT_JOB: Served(interfering.terminate, Who.CONTROLLER),
+    MessageType.REQUEST_TERMINATE_JOB: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
+    MessageType.REQUEST_KILL_TIMELIMIT: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
+    MessageType.REQUEST_KILL_PREEMPTED: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
+    MessageType.REQUEST_ABORT_JOB: Served(interfering.terminate, Who.CONTROLLER, is_order=True),
     MessageType.REQUEST_SUSPEND_INT: Served(interfering.suspend, Who.CONTROLLER),
     MessageType.REQUEST_JOB_NOTIFY: Served(interfering.notify, Who.OWNER),
     MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.ANYBODY, lasts=True),  # it checks the owner

@@ -18,6 +18,7 @@ from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Respons
 from flurm.node import from_wire, srun_from_wire
 from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
+from flurm.node.plan import looked_up
 from flurm.node.programs import prolog_environment
 from flurm.node.spank import wishes
 from protocol.auth import CredentialError, MalformedCredential
@@ -97,7 +98,7 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         control=record.spank_job_env,
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
-    request = m.Launch(spec, credential.ctime, prolog, waits)
+    request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)
     answer: int = system.call(m.STEPS, request, PROLOG_PATIENCE_S if waits else CALL_TIMEOUT_S)
     return answer
 

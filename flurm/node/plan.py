@@ -5,6 +5,7 @@ The plan is a plain dictionary that the spool keeps as JSON; `task` and `stepd` 
 
 from __future__ import annotations
 
+import contextlib
 import os
 import pwd
 from typing import Any, TypeVar
@@ -123,6 +124,13 @@ def _container(bundle: str, programs: StepPrograms) -> dict[str, Any]:
 _S = TypeVar("_S", LaunchSpec, SrunSpec)
 
 
+def looked_up(spec: _S) -> _S:
+    """`complete_user` ahead of the plan, by a thread that may wait for the user database; the plan refuses."""
+    with contextlib.suppress(LaunchRefusedError):
+        return complete_user(spec)
+    return spec
+
+
 def complete_user(spec: _S) -> _S:
     """Fills in what the launch leaves to the node's own user database; refuses users that this daemon cannot become."""
     own = os.geteuid()
@@ -131,6 +139,8 @@ def complete_user(spec: _S) -> _S:
             f"job {spec.job_id} belongs to uid {spec.uid}, but this node daemon runs as uid {own} and can only run "
             "that user's jobs: start flurmd as root to serve others"
         )
+    if spec.user_name and spec.home and spec.shell and spec.gids:
+        return spec
     try:
         entry = pwd.getpwuid(spec.uid)
     except KeyError:

@@ -213,6 +213,7 @@ def test_the_node_is_told_how_the_job_ended(state, msg_type, sent_state):
         (0, False, False, False),
         (Errno.ESLURM_DUPLICATE_JOB_ID, False, False, False),
         (11, True, True, False),
+        (Errno.SLURM_COMMUNICATIONS_SEND_ERROR, True, True, False),
         (Errno.ESLURMD_CREDENTIAL_REVOKED, True, True, False),
         (Errno.ESLURMD_INVALID_JOB_CREDENTIAL, True, False, False),
         (Errno.ESLURMD_CREATE_BATCH_DIR_ERROR, True, False, True),

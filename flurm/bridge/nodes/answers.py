@@ -16,7 +16,9 @@ _SPOOL_FAILS = {
 }
 """Refusals that every other job would get there too."""
 _EAGAIN = 11
-_AGAIN = frozenset({_EAGAIN, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)})
+_TOO_SLOW = int(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
+"""flurmd has not come to it in time, and may yet start the job."""
+_AGAIN = frozenset({_EAGAIN, _TOO_SLOW, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)})
 """Refusals that pass: a credential is revoked that is not at least a second younger than the job's last end there."""
 
 
