@@ -1,7 +1,10 @@
 """What becomes of a state out of a backup: the world has gone on since, and some of what it says may be so no more.
 
 Nodes tell what they run when they register, and get no job before. Besides, there is what nobody would tell unasked.
+The history goes on too, and names jobs, associations, QOS and reservations by ids: none of them may be given again.
 """
+
+from collections.abc import Iterator
 
 from flurm.core.around.programs import forget
 from flurm.core.buffers.stages import buffer_of, with_buffer
@@ -10,12 +13,13 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.power import PowerSaving
+from flurm.core.records.registry import Account, Association, Qos, Registry, Row, User, WcKey
 from flurm.core.records.tables import put, put_node
 from flurm.core.records.ties import bit, origin_of
 
 
-def restored(cluster: Cluster, next_job_id: int) -> Cluster:
-    """The state to go on with, in the place of one that would have given this id next."""
+def restored(cluster: Cluster, replaced: Cluster | None = None) -> Cluster:
+    """The state to go on with, and in the place of which, where there is one."""
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending)):
         cluster = _to_be_staged_anew(cluster, job) if job.id in cluster.buffers else _in_doubt(cluster, job)
     for job in map(cluster.jobs.__getitem__, sorted(cluster.active)):
@@ -25,7 +29,41 @@ def restored(cluster: Cluster, next_job_id: int) -> Cluster:
             cluster = put_node(cluster, node.with_(state=NodeState.UNKNOWN))
     if cluster.settings.power is not None:
         cluster = _to_be_switched_off(cluster, cluster.settings.power)
-    return cluster.with_(next_job_id=next_job_id) if cluster.next_job_id < next_job_id else cluster
+    return cluster if replaced is None else _behind_the_ids_of(replaced, cluster)
+
+
+def _behind_the_ids_of(replaced: Cluster, cluster: Cluster) -> Cluster:
+    return cluster.with_(
+        next_job_id=max(cluster.next_job_id, replaced.next_job_id),
+        next_reservation=max(cluster.next_reservation, replaced.next_reservation),
+        own_registry=cluster.own_registry.with_rows(_added_since(cluster.own_registry, replaced.own_registry)),
+    )
+
+
+def _added_since(then: Registry, later: Registry) -> Iterator[Row]:
+    """Rows that came after a backup, as if they had been deleted since. Of another cluster's registry, or of one that
+    began anew, those whose ids mean something else here are left out."""
+
+    def is_new(row: Association | WcKey) -> bool:
+        return row.cluster in then.sites and row.id > then.sites[row.cluster].last_id
+
+    for name, site in then.sites.items():
+        yield site.with_(last_id=max(site.last_id, later.sites.get(name, site).last_id))
+    for row in later.rows_since(then):
+        match row:
+            case Account() if row.name not in then.accounts:
+                yield row.with_(deleted=True)
+            case User() if row.name not in then.users:
+                yield User(row.name, row.uid, deleted=True)
+            case Qos() if row.name not in then.qos and all(row.id != each.id for each in then.qos.values()):
+                yield Qos(row.name, row.id, deleted=True)
+            case WcKey() if row.key not in then.wckeys and is_new(row):
+                yield row.with_(deleted=True)
+            case Association() if row.key not in then.associations:
+                if all(each.key in then.associations or is_new(each) for each in later.lineage(row)):
+                    yield row.with_(qos=(), limits={}, deleted=True)
+    taken = {each.id for each in then.tres.values()}
+    yield from (row for row in later.tres.values() if row.name not in then.tres and row.id not in taken)
 
 
 def _to_be_told_whether_it_runs(cluster: Cluster, job: Job) -> Cluster:

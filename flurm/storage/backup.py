@@ -181,8 +181,8 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     agree on something else among themselves. None leaves it to the configuration file.
     Refused where a running controller holds the directory (StateDirHeld), or it holds a cluster's state already
     (NotEmpty), unless ``force`` moves that to ``replaced-<time>`` in the same directory. Raises DamagedBackup where the
-    backup is not what was written; nothing has been touched then. Job ids that the replaced state has given out are
-    not given again: users have files by those names.
+    backup is not what was written; nothing has been touched then. Ids that the replaced state has given out are
+    not given again: the history has them, and users have files by those of jobs.
     """
     try:
         directory.mkdir(0o755, parents=True, exist_ok=True)  # as a controller makes it: clients read a slurm.conf there
@@ -193,19 +193,19 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")
         try:
             with staged(directory, _STAGING) as staging:
-                manifest = _unpack(file, staging, alone, _next_job_id(directory))
+                manifest = _unpack(file, staging, alone, _replaced(directory))
         except OSError as error:
             raise from_os_error("restoring to", directory, error) from error
     return manifest
 
 
-def _next_job_id(directory: Path) -> int:
-    """Of the state there, as far as that can be read; nothing is changed."""
+def _replaced(directory: Path) -> Cluster | None:
+    """The state there, as far as that can be read; nothing is changed."""
     try:
         newest = reading.newest_snapshot(directory)
-        return replay(newest, _until_damage(directory, newest.index if newest else 0), len).cluster.next_job_id
+        return replay(newest, _until_damage(directory, newest.index if newest else 0), len).cluster
     except (StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError):
-        return 0
+        return None
 
 
 def _until_damage(directory: Path, after: int) -> Iterator[Entry]:
@@ -289,7 +289,7 @@ def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
     return cluster
 
 
-def _unpack(file: Path, staging: Path, alone: Configuration | None, next_job_id: int) -> Manifest:
+def _unpack(file: Path, staging: Path, alone: Configuration | None, replaced: Cluster | None) -> Manifest:
     """Build the parts of a state directory in ``staging``."""
     with contextlib.closing(_files(file)) as files:
         _, data = next(files)
@@ -301,8 +301,8 @@ def _unpack(file: Path, staging: Path, alone: Configuration | None, next_job_id:
             for name, content in files:
                 if name == _SNAPSHOT:
                     cluster = _check_state(file, manifest, content)
-                    after = restored(cluster, next_job_id)
-                    state = content if after is cluster else snapshot.dump(after)
+                    after = restored(cluster, replaced)
+                    state = content if after == cluster else snapshot.dump(after)
                     SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [state], alone)
                     continue
                 if name.startswith(_HISTORY):

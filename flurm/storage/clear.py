@@ -60,6 +60,7 @@ def _build(directory: Path, old: State) -> None:
     shutil.rmtree(staging, ignore_errors=True)
     cluster = Cluster(
         next_job_id=old.cluster.next_job_id,
+        next_reservation=old.cluster.next_reservation,
         version=old.cluster.version + 1,
         shape_version=old.cluster.shape_version + 1,
         own_registry=old.cluster.own_registry,

@@ -236,7 +236,7 @@ def test_a_job_that_waits_in_a_backup_is_staged_in_anew(until):
     site = Depot()
     job = site.ask()
     site.until(job, until)
-    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster, 0)))
+    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster)))
     assert site.schedule() == []
     site.after()
     assert site.until(job) == ["job_teardown"]

@@ -52,7 +52,7 @@ def test_an_origin_out_of_a_backup_starts_nothing_that_a_sibling_has_started_sin
     backup = league.a.cluster
     league.a.update(runs, priority=UNLIMITED)
     assert league.start_on(league.b) == [runs]
-    league.a.cluster = restored(backup, 0)
+    league.a.cluster = restored(backup)
     league.a.register("n1")
     league.wait(MARGIN_S + 1)
     league.sync(league.a, league.b)

@@ -365,7 +365,7 @@ def test_nodes_that_were_off_in_a_backup_may_be_on_by_now_and_are_powered_down_o
     site.comes("c1")
     assert site.after(100) == ["/down c1"] and site.order("c3", "drain", reason="too dear")
     job = site.place("c4")
-    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster, 0)))
+    site.cluster = snapshot.load(snapshot.dump(restored(site.cluster)))
     assert site.after(30) == ["/up c4", "/down c2", "/down c1"]
     site.comes("c4")
     assert site.after(30) == [] and site.shown("c1", "c2", "c3") == "idle~ idle~ drain~"
@@ -376,6 +376,6 @@ def test_nodes_that_were_off_in_a_backup_may_be_on_by_now_and_are_powered_down_o
 def test_a_cloud_node_that_was_up_in_a_backup_is_asked_what_it_runs():
     site = Cloud()
     site.comes("c1")
-    site.cluster = restored(site.cluster, 0)
+    site.cluster = restored(site.cluster)
     site.configure(*SAVING)
     assert site.shown("c1") == "unk"

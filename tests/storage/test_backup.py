@@ -73,7 +73,7 @@ def test_a_backup_restored_elsewhere_is_the_same_cluster_with_all_it_refers_to(t
     recovered = store.recovered()
     assert (recovered.hard_state, recovered.configuration) == (HardState(3, None), None)
     assert (recovered.snapshot_index, recovered.snapshot_term, recovered.entries) == (len(world.log), 3, ())
-    assert snapshot.dump(read_back(store).cluster) == snapshot.dump(restored(world.cluster, 0))
+    assert snapshot.dump(read_back(store).cluster) == snapshot.dump(restored(world.cluster))
     assert sorted(map(store.blobs.get, store.blobs.digests())) == sorted(SCRIPTS)
     store.close()
 

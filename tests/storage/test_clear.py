@@ -6,6 +6,8 @@ from pathlib import Path
 
 import pytest
 
+from flurm.core import commands as c
+from flurm.core.records.reservations import Wish
 from flurm.storage import clear as clearing
 from flurm.storage.clear import CLEARED, clear
 from flurm.storage.errors import StateDirHeld, StorageError
@@ -42,6 +44,14 @@ def test_no_job_is_left_and_the_next_one_gets_the_id_it_would_have_had(used):
     assert after.cluster.next_job_id == before.cluster.next_job_id == 4
     assert (after.index, after.term) == (before.index, before.term)
     assert after.cluster.version > before.cluster.version
+
+
+def test_the_next_reservation_gets_no_id_that_the_history_has(tmp_path):
+    world = World()
+    wish = Wish(world.now_s, duration_s=60, nodes="n1", lists={"users": ("root",)}, uids={"root": 0})
+    world.do(c.Reserve(0, "repair", wish, True, now_s=world.now_s))
+    clear(state_directory(tmp_path, world))
+    assert newest(tmp_path).cluster.next_reservation == 2
 
 
 def test_the_state_of_before_is_kept_and_can_still_be_read(used):
