@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from concurrent.futures import CancelledError, Future
 from pathlib import Path
 from typing import Any, ParamSpec, Protocol, TypeVar
+from weakref import WeakKeyDictionary
 
 import cloudpickle
 import msgspec
@@ -30,12 +31,14 @@ from flurm.config import Config
 from flurm.config.nearby import is_started
 from protocol.constants import NO_VAL16
 
-__all__ = ["Executor"]
+__all__ = ["Executor", "abort_all"]
 
 MOST_WORKERS = 64
 """Where nobody says how many."""
 _TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
 """With one of these, workers are the tasks of one job."""
+_state_dirs: WeakKeyDictionary[Executor, Path] = WeakKeyDictionary()
+"""Of the cluster of each executor that there is."""
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -84,6 +87,7 @@ class Executor(concurrent.futures.Executor):
             addresses = [node.node_addr or node.node_hostname or node.name or "" for node in nodes]
             self._door = Door(controller, addresses, address, self._crew.serve)
         self._crew.start(at_end=self._door.close)
+        _state_dirs[self] = Path(controller.config.state_dir)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Wait for the calls, but not after Ctrl-C."""
@@ -142,6 +146,13 @@ class Executor(concurrent.futures.Executor):
         told = {"hosts": self._door.hosts, "port": self._door.port, "secret": self._door.secret.hex(), "number": number}
         environment = [*self._job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
         return submitted(msgspec.structs.replace(self._job, environment=environment), self._controller)
+
+
+def abort_all(state_dir: Path) -> None:
+    """Abort the executors of a cluster that goes for good: they would wait for it, and this program for them."""
+    for executor, its in _state_dirs.copy().items():
+        if its == state_dir:
+            executor.abort()
 
 
 class _Pickled(bytes):

@@ -56,6 +56,7 @@ def cluster(**shape: Unpack[Shape]) -> Iterator[Cluster]:
 def started(**shape: Unpack[Shape]) -> Iterator[Path]:
     """The flurm.toml of a cluster that runs."""
     from flurm.api import Error
+    from flurm.api.executor import abort_all
 
     if unknown := shape.keys() - USUAL.keys():
         raise TypeError(f"a cluster has no {', '.join(sorted(unknown))}; it has {', '.join(USUAL)}")
@@ -69,7 +70,11 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
             said = json.loads(keeper.stdout.readline() or '{"error": "its keeper has ended"}')
             if "error" in said:
                 raise Error(f"the cluster did not start: {said['error']}")
-            yield Path(said["config"])
+            config = Path(said["config"])
+            try:
+                yield config
+            finally:
+                abort_all(config.parent / "state")
         finally:
             if os.getpid() == pid:  # a fork that leaves the block leaves the cluster alone
                 with suppress(OSError):

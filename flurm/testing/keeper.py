@@ -82,13 +82,7 @@ def main() -> None:
 
 def emptied(cluster: Cluster) -> bool:
     """Cancel all jobs; whether they have ended in time."""
-
-    def is_empty() -> bool:
-        left = cluster.jobs()
-        cluster.cancel({job.id for job in left if job.ended is None})
-        return not left
-
-    return _until(is_empty, END_S)
+    return _until(lambda: _cancel_all(cluster), END_S)
 
 
 def _place() -> Path:
@@ -100,9 +94,8 @@ def _place() -> Path:
 
 def _start(home: Path, ending: contextlib.ExitStack, shape: dict[str, Any]) -> Path:
     config = _configured(home, **shape)
-    nodes = load(config).nodes
-    daemons = {"controller": _daemon(ending, home / "controller.log", "flurm.cli.main", "foreground")}
-    for node in nodes:
+    commands = {"controller": ["flurm.cli.main", "foreground"]}
+    for node in load(config).nodes:
         words = [
             "--foreground",
             "--bind=127.0.0.1",
@@ -110,11 +103,12 @@ def _start(home: Path, ending: contextlib.ExitStack, shape: dict[str, Any]) -> P
             f"--spool-dir={home}/spool/{node.name}",
         ]
         claims = [f"--cpus={node.cpus}", f"--memory={node.real_memory_mib}"]
-        daemons[node.name] = _daemon(ending, home / f"{node.name}.log", "flurm.cli.flurmd", *words, *claims)
+        commands[node.name] = ["flurm.cli.flurmd", *words, *claims]
+    daemons = {name: _daemon(ending, home / f"{name}.log", *words) for name, words in commands.items()}
     cluster = Cluster(config)
     if not _until(lambda: _is_up(cluster, home, daemons), START_S):
         raise Error(f"after {START_S:g} s its nodes are not idle: {_last_words(home, 'n1')}")
-    ending.callback(_clear, cluster)
+    ending.callback(_clear, cluster, home, daemons, commands)
     return config
 
 
@@ -169,9 +163,31 @@ def _daemon(ending: contextlib.ExitStack, log: Path, module: str, *words: str) -
     return daemon
 
 
-def _clear(cluster: Cluster) -> None:
-    with contextlib.suppress(Error):  # a test has stopped the controller
-        emptied(cluster)
+def _clear(
+    cluster: Cluster, home: Path, daemons: dict[str, subprocess.Popen[bytes]], commands: dict[str, list[str]]
+) -> None:
+    """Jobs outlive daemons: those that a test has ended are started again, in vain where it has done so itself."""
+
+    def is_empty() -> bool:
+        for name in [name for name, daemon in first.items() if daemon.poll() is not None]:
+            del first[name]
+            _daemon(ending, home / f"{name}.log", *commands[name])
+        with contextlib.suppress(Error):
+            return _cancel_all(cluster)
+        return False
+
+    first = dict(daemons)
+    with contextlib.ExitStack() as ending, contextlib.suppress(OSError):
+        _until(is_empty, END_S)
+        if "controller" not in first:
+            _daemon(ending, home / "stop.log", "flurm.cli.main", "stop").wait()
+
+
+def _cancel_all(cluster: Cluster) -> bool:
+    """Whether there was none."""
+    left = cluster.jobs()
+    cluster.cancel({job.id for job in left if job.ended is None})
+    return not left
 
 
 def _end(daemon: subprocess.Popen[bytes]) -> None:

@@ -61,3 +61,23 @@ def test_nothing_is_left_of_the_cluster_of_a_program_that_is_killed(tmp_path):
 def test_a_cluster_that_cannot_be_says_why(shape, error, said):
     with pytest.raises(error, match=said), flurm.testing.cluster(**shape):
         pass
+
+
+def test_an_executor_that_was_left_open_ends_with_its_cluster_and_keeps_no_program_from_ending(tmp_path):
+    with flurm.testing.cluster():
+        executor = flurm.Executor(chdir=tmp_path, hold=True)
+        future = executor.submit(abs, -1)
+    try:
+        assert future.cancelled() and executor.jobs == []
+    finally:
+        executor.abort()
+
+
+@pytest.mark.parametrize("commands", [["stop"], ["stop", "start"], ["scontrol shutdown"]])
+def test_nothing_is_left_of_a_cluster_whose_daemons_a_test_has_stopped_or_started(tmp_path, commands):
+    with flurm.testing.cluster() as it:
+        started = [psutil.Process(int(next(flurm.submit("echo $$; exec sleep 1000", chdir=tmp_path).follow())))]
+        for command in commands:
+            subprocess.run([sys.executable, "-m", "flurm.cli.main", *command.split()], check=True)
+        started += [each for each in psutil.process_iter(["cmdline"]) if str(it.config) in (each.info["cmdline"] or ())]
+    until(lambda: are_gone(started))
