@@ -23,7 +23,7 @@ def command(config_path: Path | None, days: int, as_json: bool) -> None:
 def _for_people(found: dict[str, Any]) -> str:
     lines = [columns(found["rows"]) or "Nothing is planned."]
     if found["is_cut"]:
-        lines.append(f"The queue is too long to look beyond {found['until']}.")
+        lines.append(f"There was no time to look beyond {found['until']}.")
     if found["waiting"]:
         lines.append(f"Still waiting at {found['until']}: {found['waiting']}")
     return "\n".join(lines)

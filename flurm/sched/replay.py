@@ -130,7 +130,10 @@ class Replay:
     def _events_s(self) -> Iterator[int]:
         cluster, rules = self.cluster, self.cluster.scheduling
         yield from (end_s for _, end_s in self._ends())
-        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or cluster.timed or cluster.dependent):
+        timed = [cluster.jobs[job_id] for job_id in cluster.timed]
+        yield from (moment_s for job in timed for moment_s in (job.spec.begin_s, job.spec.deadline_s))
+        has_delays = any(each.delay_min for job in timed for each in job.dependencies)
+        if self.plan.wake_s and (self.plan.wake_s != self.now_s + LOOK_AGAIN_S or has_delays):
             yield self.plan.wake_s
         if cluster.active and cluster.pending and (rules.priorities.weights or cluster.accounting.has_limits):
             yield self.now_s + rules.priorities.period_s

@@ -22,6 +22,8 @@ from flurm.sched.verdict import Verdict
 
 MOST_COUNTED = 1000
 """A page asks about hundreds of jobs at once."""
+MOST_SECONDS = 600
+"""What is further away is told by the calendar."""
 
 
 def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int) -> str:
@@ -62,6 +64,8 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     if job.reason is Reason.FED_JOB_LOCK:
         return "may start once the cluster that it was submitted to says that no other one does"
     left_s = job.spec.begin_s - now_s
+    if left_s > MOST_SECONDS:
+        return f"is not to begin before {on_the_wall(job.spec.begin_s)}"
     return f"is not to begin for another {_count(left_s, 'second')}" if left_s > 0 else None
 
 

@@ -7,12 +7,14 @@ from click.testing import CliRunner
 
 from flurm.cli.simulate import command as simulate
 from flurm.console.timetable import timetable
+from flurm.core import commands as c
+from flurm.core.jobs.dependencies import parse
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import CPU
 from flurm.simulation.workload.traces import NoTrace, Past, read
 from protocol import messages as wire
 from protocol.constants import MessageType
-from tests.scheduling.site import ALICE, BOB, CONF, Site
+from tests.scheduling.site import ALICE, BOB, CONF, Site, spec_of
 
 
 def busy(*lines):
@@ -62,6 +64,24 @@ def test_the_timetable_knows_limits_and_reservations(zone):
         ("1", "17:47"), ("2", "18:17"), ("reserved", "19:47"), ("3", "20:47"),
     ]  # fmt: skip
     assert found["waiting"] == 1
+
+
+def test_the_timetable_goes_straight_to_a_begin_time_and_to_the_end_of_what_is_waited_for():
+    site = Site("AccountingStorageEnforce=limits")
+    site.limit("arts", grp_tres={CPU: 1})
+    site.run(2, user=BOB)
+    first = site.run(begin_s=(begin_s := site.now_s + 7000))
+    second = site.do(c.SubmitJob(spec_of(), dependencies=parse(f"afterok:{first}"), now_s=site.now_s)).job_id
+    moments = [*site.moments(until_s=begin_s)]
+    assert (moments[1:], site.states(first, second)) == ([begin_s], "RUNNING PENDING")
+    site.wait(600)
+    assert site.job(second).start_s == begin_s + 600
+
+
+def test_a_begin_time_that_is_far_is_told_by_the_calendar(zone):
+    zone("UTC0")
+    site = Site()
+    assert site.why(site.run(begin_s=site.now_s + 5 * 86400)) == "Job 1 is not to begin before 2030-03-22 17:47."
 
 
 def swf(*jobs):
