@@ -21,9 +21,10 @@ from flurm.api.backlog import Call
 from flurm.api.connecting import connected
 from flurm.api.crew import Crew
 from flurm.api.door import Door
+from flurm.api.earlier import check_forgotten
 from flurm.api.errors import asking
 from flurm.api.handle import Job, submitted
-from flurm.api.names import Named
+from flurm.api.names import Named, several
 from flurm.api.options import Value, described
 from flurm.calls import worker
 from flurm.client.nodes import load_nodes
@@ -78,6 +79,7 @@ class Executor(concurrent.futures.Executor):
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
         script = _script(str(python), controller.config, is_one_job, keeps_output="output" in options)
+        self._after = after = list(several(after))
         self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, after)
         with asking(controller):
             nodes = load_nodes(controller)
@@ -143,6 +145,7 @@ class Executor(concurrent.futures.Executor):
         self._crew.end(wait=True)
 
     def _hire(self, number: int) -> Job:
+        check_forgotten(self._after, self._controller)
         told = {"hosts": self._door.hosts, "port": self._door.port, "secret": self._door.secret.hex(), "number": number}
         environment = [*self._job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
         return submitted(msgspec.structs.replace(self._job, environment=environment), self._controller)

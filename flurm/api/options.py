@@ -9,6 +9,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 
+from flurm.api.earlier import check_forgotten
 from flurm.api.errors import plain
 from flurm.api.handle import check_cluster
 from flurm.api.names import Named, number_of, several
@@ -43,7 +44,7 @@ def described(
     controller: Controller,
     after: Named | Iterable[Named] = (),
 ) -> JobDescription:
-    """The job. Raises TypeError, ValueError; OSError for a script that cannot be read."""
+    """The job. Raises TypeError, ValueError; OSError for a script that cannot be read; as `check_forgotten`."""
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ValueError(f"env: {name!r} and {value!r} are not the name and the text of a variable")
@@ -61,6 +62,7 @@ def described(
             job = submitting.described(script, typed, line, controller)
     except (CommandError, UsageError) as error:
         raise ValueError(plain(error)) from None
+    check_forgotten(earlier, controller)
     kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
     job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
     return job
