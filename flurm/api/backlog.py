@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import contextlib
+import math
 import pickle
 import threading
+import time
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -15,6 +17,21 @@ from flurm.api.errors import Error
 
 __all__ = ["Backlog", "Call"]
 
+AWAKE_S = 0.5
+"""Who waits for a result looks up so often."""
+
+
+class _Future(Future[Any]):
+    """Ctrl-C may be given to a thread that is just starting; the main one learns of it only when it runs again."""
+
+    def result(self, timeout: float | None = None) -> Any:
+        """As that of any future."""
+        until_s = time.monotonic() + (math.inf if timeout is None else timeout)
+        while not self.done() and (left_s := until_s - time.monotonic()) > 0:
+            with contextlib.suppress(TimeoutError):
+                self.exception(min(left_s, AWAKE_S))
+        return super().result(0)
+
 
 @dataclass(eq=False)
 class Call:
@@ -22,7 +39,7 @@ class Call:
 
     function: bytes
     arguments: bytes
-    future: Future[Any] = field(default_factory=Future)
+    future: Future[Any] = field(default_factory=_Future)
     losses: int = 0
 
     def begins(self) -> bool:

@@ -1,0 +1,32 @@
+"""The futures of calls."""
+
+import signal
+import threading
+
+import pytest
+
+from flurm.api import backlog
+
+
+@pytest.mark.parametrize("timeout", [None, 100])
+def test_ctrl_c_that_the_kernel_gives_to_another_thread_ends_the_wait_for_a_result(monkeypatch, timeout):
+    monkeypatch.setattr(backlog, "AWAKE_S", 0.005)
+    future, before = backlog.Call(b"", b"").future, signal.signal(signal.SIGINT, signal.default_int_handler)
+    too_late = threading.Timer(5, future.cancel)
+    other = threading.Timer(0.03, lambda: signal.pthread_kill(threading.get_ident(), signal.SIGINT))
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            too_late.start(), other.start(), future.result(timeout)
+    finally:
+        too_late.cancel()
+        signal.signal(signal.SIGINT, before)
+    assert not future.done()
+
+
+def test_a_wait_for_a_result_ends_with_its_time_and_with_what_the_call_has_raised():
+    future = backlog.Call(b"", b"").future
+    with pytest.raises(TimeoutError):
+        future.result(0.001)
+    future.set_exception(TimeoutError("the call's own"))
+    with pytest.raises(TimeoutError, match="own"):
+        future.result()
