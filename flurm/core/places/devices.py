@@ -20,7 +20,20 @@ def left(devices: Devices, taken: Grants) -> Devices:
         if device.name not in (GPU, *PARTS) or not any(_rules_out(each, device) for each in uses):
             count = device.count - sum(each.count for each in taken if _is_of(device, each.name, each.index, each.type))
             found += [device.with_(count=count)] if count > 0 else []
+    for each in taken:
+        if each.index == COUNTED and not any(_is_of(device, each.name, COUNTED, each.type) for device in devices):
+            found = _without_any(found, each.name, each.count)
     return tuple(found)
+
+
+def _without_any(stock: list[Device], name: str, count: int) -> list[Device]:
+    """An amount that was granted when the node declared it otherwise is some of what has that name now."""
+    kept = []
+    for device in stock:
+        less = min(count, device.count) if device.name == name else 0
+        kept += [device.with_(count=device.count - less)] if less < device.count else []
+        count -= less
+    return kept
 
 
 def _rules_out(use: Grant, device: Device) -> bool:
