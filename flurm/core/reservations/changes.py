@@ -161,11 +161,11 @@ def _exists(cluster: Cluster, wish: Wish, field: str, name: str) -> bool:
 def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: Wish, now_s: int) -> Reservation:
     if new.partition not in (None, was.partition, *cluster.partitions):
         raise _Refused(Refusal.INVALID_PARTITION_NAME)
-    if features.check(new.features, {each for node in cluster.nodes.values() for each in node.features}):
-        raise _Refused(Refusal.INVALID_FEATURE)
+    if new.features != was.features:
+        _check_features(cluster, new)
     if was.nodes and wish.nodes is None:
         _check_choice(new, was, wish)
-    if not choosing.has_its_licenses(cluster, new, now_s):
+    if not choosing.has_its_licenses(cluster, new, was, now_s):
         raise _Refused(Refusal.INVALID_LICENSES)
     new = new if wish.nodes is None else _with_named_nodes(cluster, new, wish.nodes)
     if new.has("REPLACE", "REPLACE_DOWN") and new.has("SPEC_NODES"):
@@ -190,6 +190,11 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     if refusal := choosing.clash(cluster, new, now_s, nodes_of(cluster, was) if new.start_s >= was.start_s else 0):
         raise _Refused(refusal)
     return new
+
+
+def _check_features(cluster: Cluster, new: Reservation) -> None:
+    if features.check(new.features, {each for node in cluster.nodes.values() for each in node.features}):
+        raise _Refused(Refusal.INVALID_FEATURE)
 
 
 def _check_choice(new: Reservation, was: Reservation, wish: Wish) -> None:
@@ -219,6 +224,7 @@ def _with_named_nodes(cluster: Cluster, new: Reservation, text: str) -> Reservat
 
 
 def _with_chosen_nodes(cluster: Cluster, new: Reservation, now_s: int) -> Reservation:
+    _check_features(cluster, new)
     if new.node_count > len(cluster.nodes):
         raise _Refused(Refusal.INVALID_NODE_COUNT)
     default = default_partition(cluster)

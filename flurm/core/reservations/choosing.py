@@ -26,10 +26,19 @@ def rivals(cluster: Cluster, wanted: Reservation, now_s: int) -> list[Reservatio
     return [each for each in others if not each.has("MAINT", "OVERLAP") and wanted.ever_meets(each.at(now_s))]
 
 
-def has_its_licenses(cluster: Cluster, wanted: Reservation, now_s: int) -> bool:
-    """Whether there are so many beside those of others."""
-    texts = [each.licenses or "" for each in (wanted, *rivals(cluster, wanted, now_s))]
-    return not wanted.licenses or licenses.are_valid(",".join(texts), licenses.configured(cluster))
+def has_its_licenses(cluster: Cluster, wanted: Reservation, was: Reservation, now_s: int) -> bool:
+    """Whether there are so many beside those of others. Where the cluster has lost some, it keeps what it `was` given,
+    as long as no more of them are promised than before."""
+    try:
+        own, had = licenses.parse(wanted.licenses), licenses.parse(was.licenses)
+    except ValueError:
+        return False
+    there = licenses.parse(licenses.configured(cluster))
+    now, before = (
+        licenses.wanted(",".join(each.licenses or "" for each in (it, *rivals(cluster, it, now_s))))
+        for it in (wanted, was)
+    )
+    return all(now.count(name) <= max(there.get(name, -1), before.count(name) if name in had else -1) for name in own)
 
 
 def clash(cluster: Cluster, wanted: Reservation, now_s: int, had: int) -> Refusal | None:
