@@ -82,7 +82,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOBID": job.id,
         "SLURM_JOB_LICENSES": spec.licenses,
         "SLURM_JOB_NAME": script.name,
-        "SLURM_JOB_NODELIST": fold(job.node_names) if job.node_names else "(null)",
+        "SLURM_JOB_NODELIST": fold(_in_order(job, cluster)) if job.node_names else "(null)",
         "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job),
         "SLURM_JOB_PARTITION": job.partition,
         "SLURM_JOB_QOS": spec.qos,
@@ -104,6 +104,13 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
     if spec.user_name is None:
         names["SLURM_JOB_USER"] = ("user", spec.user_id)
     return {name: str(value) for name, value in found.items() if value is not None}, names
+
+
+def _in_order(job: Job, cluster: Cluster) -> list[str]:
+    """Its nodes as their CPUs are told. The job is as it was then, so the numbers in its shares may be outdated."""
+    if not all(name in cluster.nodes for name in job.node_names):
+        return list(job.node_names)
+    return cluster.names_in(cluster.mask_of(job.node_names))
 
 
 def _of_allocation(job: Job) -> dict[str, object]:

@@ -223,7 +223,7 @@ def step_layout(cluster: Cluster, job: Job, step_id: int, version: int) -> StepL
     step_id = number_of(step_id)
     if step_id not in ((BATCH_STEP, EXTERN_STEP) if job.is_batch else (EXTERN_STEP,)) or not _holds_nodes(job):
         return None
-    names = job.node_names if step_id == EXTERN_STEP else job.node_names[:1]
+    names = cluster.names_by_share(job) if step_id == EXTERN_STEP else job.node_names[:1]
     node_version = 0 if version <= Version.V22_05 else spoken_by(version, job.spec.protocol_version)
     return StepLayout(
         has_layout=1, node_list=fold(names), node_cnt=len(names), start_protocol_ver=node_version, task_cnt=len(names),
