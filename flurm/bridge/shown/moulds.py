@@ -100,7 +100,7 @@ class Moulds:
                 _SHARED(job),
                 not job.priority, not job.dependencies, not job.node_names, not start_s, job.script.digest is None,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
-                allocation and tuple(map(_HELD, allocation.shares)),
+                allocation and tuple(map(_HELD, allocation.shares + allocation.gone)),
                 job.parts and job_id, job.tie and (job.tie.viable, job.tie.active, origin_of(job_id)),
             )  # fmt: skip
             mould = mould_of(key) or self._mould(cluster, job, key, user_name)

@@ -25,13 +25,13 @@ def renumbered(cluster: Cluster, names: list[str]) -> Cluster:
     new_index = {name: i for i, name in enumerate(order)}
     moves = {old: new_index[name] for old, name in enumerate(cluster.node_order) if name in new_index}
     placed = (job for job in cluster.jobs.values() if job.allocation or job.planned_nodes or job.completing)
-    jobs = cluster.jobs.update({job.id: _moved(job, moves) for job in placed})
+    jobs = cluster.jobs.update({job.id: _moved(job, moves, remembers=cluster.machine_version >= 2) for job in placed})
     kept = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
     rebooting = Map({name: value for name, value in cluster.rebooting.items() if name in new_index})
     return cluster.with_(jobs=jobs, nodes=kept, node_order=order, rebooting=rebooting)
 
 
-def _moved(job: Job, moves: Mapping[int, int]) -> Job:
+def _moved(job: Job, moves: Mapping[int, int], *, remembers: bool) -> Job:
     """The job with the new numbers of its nodes; those that have none are gone."""
 
     def moved(mask: int) -> int:
@@ -43,7 +43,9 @@ def _moved(job: Job, moves: Mapping[int, int]) -> Job:
     if job.allocation is None:
         return job
     shares = (share.with_(node=moves[share.node]) for share in job.allocation.shares if share.node in moves)
-    return job.with_(allocation=job.allocation.with_(shares=tuple(sorted(shares, key=lambda share: share.node))))
+    gone = (*job.allocation.gone, *(share for share in job.allocation.shares if remembers and share.node not in moves))
+    in_order = tuple(sorted(shares, key=lambda share: share.node))
+    return job.with_(allocation=job.allocation.with_(shares=in_order, gone=gone))
 
 
 def with_members(cluster: Cluster, now_s: int) -> Cluster:

@@ -97,11 +97,12 @@ def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, 
 def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
     """What it has got."""
     cpus, memory_mib, gres = 0, 0, list[Grant]()
-    for share in allocation.shares:
+    shares = allocation.shares + allocation.gone
+    for share in shares:
         cpus, memory_mib = cpus + share.held.cpus, memory_mib + share.held.memory_mib
         gres += share.gres
     named = _of_job(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
-    return amounts(cluster, partition, cpus, memory_mib, len(allocation.shares), named)
+    return amounts(cluster, partition, cpus, memory_mib, len(shares), named)
 
 
 def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "") -> Amounts:

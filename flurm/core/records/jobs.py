@@ -247,6 +247,8 @@ class Allocation(Record, frozen=True):
     """The partition whose limits it counts for (MaxCPUsPerNode, MaxCPUsPerSocket)."""
     is_idle: bool = False
     """Its job is suspended, and others may have its cores meanwhile."""
+    gone: tuple[NodeShare, ...] = ()
+    """What it had of nodes that were deleted after its end; their numbers mean nothing."""
 
     @property
     def in_use(self) -> "Allocation":
