@@ -58,6 +58,8 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
     changed = _of_cluster(command.fingerprint) != _of_cluster(cluster.fingerprint) or not command.keep_changes
     cluster, effects = _drop_nodes(cluster, command)
     saving = cluster.settings.power
+    if cluster.machine_version >= 2 and command.settings.memory_is_consumed and not cluster.settings.memory_is_consumed:
+        cluster = redeclared.with_memory_counted(cluster)
     if cluster.scheduling.priorities.weights is not None and command.scheduling.priorities.weights is None:
         cluster = lined_up(cluster)
     cluster = cluster.with_(

@@ -81,6 +81,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
+- jobs that run hold their memory once that is counted (the same);
+- an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);
 - job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
 - a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.control`);

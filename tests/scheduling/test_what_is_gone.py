@@ -5,23 +5,30 @@ import pytest
 from flurm.accounting.chronicle import reports_of
 from flurm.bridge import configure
 from flurm.bridge.context import HostNames
+from flurm.bridge.jobs.programs import order_of
 from flurm.bridge.nodes.credentials import credential_of
+from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.resources import job_resources
 from flurm.bridge.shown.steps import allocation
 from flurm.core import commands as c
-from flurm.core.effects import Done
+from flurm.core.effects import Done, StepCreated
 from flurm.core.jobs.targets import Target
 from flurm.core.nodes.numbering import renumbered
 from flurm.core.policy.usage import rolled_up
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.gres import Device
+from flurm.core.records.jobs import ProgramRun
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, User
+from flurm.core.records.reservations import Wish
+from flurm.core.records.steps import StepSpec
 from flurm.core.watching import watched
 from protocol.constants import DbdMessageType as Dbd
 from protocol.hostlist import expand
 from protocol.versions import NEWEST
 from tests.core.world import ALICE, World, code
+from tests.resources.gpu_site import GpuSite
 from tests.scheduling.site import Site, config_of, spec_of
 from tests.scheduling.test_crontabs import ON, WRITE, crontab
 
@@ -69,8 +76,8 @@ def test_an_id_that_a_job_still_waits_for_is_not_given_again():
     assert world.job(waiting).reason is Reason.DEPENDENCY_NEVER_SATISFIED
 
 
-def reconfigure(site, *lines):
-    assert site.do(configure.command(config_of(*lines), now_s=site.now_s, keep_changes=False)) == Done()
+def reconfigure(site, *lines, **size):
+    assert site.do(configure.command(config_of(*lines, **size), now_s=site.now_s, keep_changes=False)) == Done()
     site.wait()
 
 
@@ -224,3 +231,91 @@ def test_an_entry_of_a_crontab_goes_on_in_the_partition_that_is_left():
     reconfigure(site, ON)
     site.wait(60)
     assert (site.states(job), site.job(job).partition) == ("RUNNING", "debug")
+
+
+def with_scratch(kind):
+    return GpuSite(gres=f"Gres=scratch:{kind}:100", found=(Device("scratch", type=kind, count=100),))
+
+
+def test_what_jobs_hold_of_a_counted_resource_is_not_given_again_under_another_type():
+    site = with_scratch("disk")
+    first = site.gres("scratch:60", 1, 5)
+    site.do(c.UpdateNode(0, "g1", changes={"gres": "scratch:ssd:100"}, now_s=site.now_s))
+    site.register("g1", (Device("scratch", type="ssd", count=100),))
+    more, rest = site.gres("scratch:41", 1, 5), site.gres("scratch:40", 1, 5)
+    assert site.states(first, more, rest) == "RUNNING PENDING RUNNING"
+    site.wait(300)
+    assert site.states(more) == "RUNNING"
+
+
+def change_reservation(site, **wish):
+    return site.do(c.Reserve(0, "r", Wish(**wish), now_s=site.now_s))
+
+
+def test_a_reservation_whose_license_is_gone_can_be_changed_but_gets_no_more_of_it():
+    site = Site("Licenses=matlab:2")
+    site.reserve(nodes="n1", plain={"licenses": "matlab:1"})
+    reconfigure(site)
+    assert change_reservation(site, longer_s=600) == change_reservation(site, nodes="n2") == Done()
+    assert code(change_reservation(site, plain={"licenses": "matlab:2"})) is Refusal.INVALID_LICENSES
+
+
+def test_a_reservation_that_lacks_a_license_is_not_stretched_into_what_another_has():
+    site = Site("Licenses=matlab:2,old:1")
+    site.reserve(nodes="n1", plain={"licenses": "matlab:2,old:1"})
+    site.reserve("later", 7200, nodes="n2", plain={"licenses": "matlab:1"})
+    reconfigure(site, "Licenses=matlab:2")
+    assert code(change_reservation(site, longer_s=7200)) is Refusal.INVALID_LICENSES
+
+
+def test_a_license_that_is_gone_keeps_nobody_from_reserving_another():
+    site = Site("Licenses=matlab:2,old:1")
+    site.reserve(nodes="n1", plain={"licenses": "old:1"})
+    reconfigure(site, "Licenses=matlab:2")
+    site.reserve("next", nodes="n2", plain={"licenses": "matlab:1"})
+    assert "next" in site.cluster.reservations
+
+
+def test_a_reservation_whose_feature_is_gone_can_be_changed():
+    site = Site("NodeName=x1 Features=big")
+    site.reserve(node_count=1, plain={"features": "big"})
+    reconfigure(site, "NodeName=x1")
+    assert change_reservation(site, longer_s=600) == Done()
+    assert code(change_reservation(site, node_count=2)) is Refusal.INVALID_FEATURE
+
+
+def test_programs_around_a_job_are_told_its_nodes_in_the_order_of_their_cpus():
+    site = Site("NodeName=x1 CPUs=1 RealMemory=1000 Features=big", nodes=1)
+    job = site.job(site.run(3, features="[big*1]", batch_features="big"))
+    told = order_of(ProgramRun(1, "prolog", ("/prolog",), job=job), 0, site.cluster, site.config)["env"]
+    assert (told["SLURM_JOB_NODELIST"], told["SLURM_JOB_CPUS_PER_NODE"]) == ("n1,x1", "2,1")
+
+
+def test_an_epilog_is_told_the_nodes_that_its_job_had_though_they_have_other_numbers_by_now():
+    site = Site(nodes=3)
+    job = site.job(site.run(3, required_nodes="n[2-3]", min_nodes=2))
+    site.do(c.DeleteNodes(0, "n1", now_s=site.now_s))
+    told = order_of(ProgramRun(1, "epilog", ("/epilog",), job=job), 0, site.cluster, site.config)["env"]
+    assert told["SLURM_JOB_NODELIST"] == "n[2-3]"
+
+
+@pytest.mark.parametrize("deleted", ["n1", "n[1-2]"])
+def test_an_ended_job_is_as_large_as_it_was_when_its_nodes_are_deleted(deleted):
+    site = Site(nodes=3)
+    job = site.run(3)
+    site.wait(600)
+    site.do(c.DeleteNodes(0, deleted, now_s=site.now_s))
+    info = job_info(site.cluster, site.job(job), NEWEST, 0, str)
+    assert (info.num_nodes, info.num_cpus, info.tres_alloc_str) == (2, 3, "cpu=3,mem=300M,node=2,billing=3")
+
+
+@pytest.mark.parametrize("memory", [{"memory_per_node_mib": 800}, {"memory_per_cpu_mib": 800}])
+def test_a_running_job_has_its_memory_once_that_is_counted(memory):
+    site = Site("SelectTypeParameters=CR_Core", nodes=1)
+    first = site.run(**memory)
+    reconfigure(site, nodes=1)
+    assert isinstance(site.do(c.CreateStep(ALICE, first, StepSpec(**memory), now_s=site.now_s)), StepCreated)
+    second = site.run(**memory)
+    assert site.states(second) == "PENDING"
+    site.wait(1200)
+    assert site.states(second) == "COMPLETED" and site.cluster.nodes["n1"].used.memory_mib == 0

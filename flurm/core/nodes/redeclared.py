@@ -1,11 +1,15 @@
-"""What follows for a node that is in use when its line of the configuration says something else than before."""
+"""What follows for a node that is in use when its line of the configuration says something else than before, or
+when its memory begins to be counted."""
 
 from flurm.core.effects import Effect
 from flurm.core.nodes import reboots, registration
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.jobs import JobSpec, NodeShare
 from flurm.core.records.nodes import Node
+from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put, put_node
 
 _OUT_OF_SERVICE = NodeFlag.DRAIN | NodeFlag.FAIL
@@ -62,3 +66,23 @@ def with_cores_renumbered(cluster: Cluster, name: str, threads_before: int) -> C
     return put_node(
         cluster, node.with_(used_cores=moved(node.used_cores), shared_cores=shared, used=node.used.with_(cpus=cpus))
     )
+
+
+def with_memory_counted(cluster: Cluster) -> Cluster:
+    """Jobs that have started while memory was not counted hold as much as they have named, be it more than is there:
+    their steps ask for it, and no further job is to have it."""
+    for job in cluster.active_jobs():
+        if job.allocation is None or job.is_completing or job.allocation.held.memory_mib:
+            continue
+        shares = []
+        for share in job.allocation.shares:
+            node, more = cluster.node_at(share.node), Resources(memory_mib=_named_mib(job.spec, share))
+            cluster = put_node(cluster, node.with_(used=node.used + more))
+            shares.append(share.with_(held=share.held + more))
+        cluster = put(cluster, job.with_(allocation=job.allocation.with_(shares=tuple(shares))))
+    return cluster
+
+
+def _named_mib(spec: JobSpec, share: NodeShare) -> int:
+    of_devices = sum(e.count * ask.memory_each_mib for ask in valid_asks_of(spec) for e in share.gres if ask.matches(e))
+    return of_devices or (spec.memory_per_cpu_mib or 0) * share.held.cpus or spec.memory_per_node_mib or 0
