@@ -60,7 +60,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a node that is named twice is changed once (the same);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
-- `scontrol requeuehold state=SpecialExit` is shown so (`flurm.core.jobs.control`);
+- `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.control`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
 - of a job's partitions only the first one's default time counts (the same);

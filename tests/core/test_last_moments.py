@@ -100,3 +100,12 @@ def test_a_job_whose_node_fails_does_not_look_like_a_success():
     job = world.start(requeue=False)
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n1", state="down", reason="dead"))
     assert (world.state(job), world.job(job).exit_status) == (JobState.NODE_FAIL, 1 << 8)
+
+
+@pytest.mark.parametrize("is_clean", [False, True])
+def test_a_job_that_is_held_for_its_exit_code_is_shown_as_cancelled_once_it_is(is_clean):
+    world = World(settings=SITE)
+    job = world.start()
+    world.do(c.BatchEnded(job, "n1", AGAIN_LATER << 8, nothing_left=is_clean, now_s=world.now_s))
+    world.kill(job)
+    assert world.state(job) is JobState.CANCELLED and not world.job(job).flags & JobFlag.SPECIAL_EXIT

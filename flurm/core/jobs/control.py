@@ -279,7 +279,7 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
         return cluster, job.with_(
             spec=released, priority=priority, hold=None, eligible_s=max(command.now_s, job.spec.begin_s),
             requeue_held=False, has_fixed_priority=False,
-            flags=job.flags & ~(JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD),
+            flags=job.flags & ~lifecycle.HOLD_FLAGS,
         )  # fmt: skip
     assert command.priority is not None
     is_fixed = job.has_fixed_priority or is_operator(cluster, command.user_id)
@@ -339,6 +339,7 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
         if job.is_follower and command.target.part is not None:
             return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
         if job.flags & JobFlag.COMPLETING:
+            job = lifecycle.without_hold_flags(cluster, job)
             ended = job.with_(state=JobState.CANCELLED, reason=Reason.NONE, end_s=command.now_s)
             ended = ended.with_(start_s=0) if cluster.machine_version >= 2 else ended  # that was only expected
             cluster = mail.ended(put(cluster, ended), ended, command.now_s)

@@ -70,6 +70,7 @@ _NO_SUCCESS = 1 << 8
 """The wait status of a job that has failed where no script tells one: `sbatch --wait` goes by nothing else."""
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
+HOLD_FLAGS = JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD
 _OF_PLUGINS = (1011, 4020)
 """What a node reports whose required SPANK plugin has failed before the script: the job tries another."""
 _ENDED_FROM_OUTSIDE = (JobState.CANCELLED, JobState.TIMEOUT, JobState.DEADLINE, JobState.PREEMPTED)
@@ -359,10 +360,19 @@ def cancel_pending(cluster: Cluster, job: Job, now_s: int, *, event: str = "canc
     """End a job that never started."""
     state = next_state(job.state, event)
     job = job if event == "cancel" else _without_success(cluster, job)
-    ended = job.with_(state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0)
+    ended = without_hold_flags(cluster, job).with_(
+        state=state, start_s=now_s, end_s=now_s, dependencies=(), planned_nodes=0
+    )
     cluster = put(cluster, ended).with_(jobs_changed_s=now_s)
     cluster = mail.ended(cluster, ended, now_s)
     return Outcome(cluster, effects=(JobEnded(job.id, state.name), ScheduleSoon(), *allocators.told(job)))
+
+
+def without_hold_flags(cluster: Cluster, job: Job) -> Job:
+    """A held job that ends: clients would go on showing these in place of its state."""
+    if job.flags is JobFlag.NONE or cluster.machine_version < 2:
+        return job
+    return job.with_(flags=job.flags & ~HOLD_FLAGS)
 
 
 def _without_success(cluster: Cluster, job: Job) -> Job:

@@ -36,7 +36,7 @@ def _follow(cluster: Cluster, job: Job, moved: Job, now_s: int) -> Outcome:
     if not moved.state.is_finished or job.state.is_finished:
         return Outcome(cluster)
     if waits and job.is_completing:
-        ended = job.with_(state=JobState.CANCELLED, start_s=0, end_s=now_s)
+        ended = lifecycle.without_hold_flags(cluster, job).with_(state=JobState.CANCELLED, start_s=0, end_s=now_s)
         return Outcome(put(cluster, ended), effects=(JobEnded(job.id, ended.state.name),))
     if waits:
         return lifecycle.cancel_pending(cluster, job, now_s)
