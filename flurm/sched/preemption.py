@@ -172,12 +172,18 @@ class Preemptor:
                 for other in alike if mode != OFF or (own and own.max_start_delay_s) else ():
                     assert other.allocation is not None
                     borrows = own is not None and precedence.borrows(other.spec, own)
-                    if borrows or (mode != OFF and self._is_ripe(other, mode, exempt_s)):
+                    is_below = mode != OFF and (not other.parts or self._outranks_all_of(job, shape, other))
+                    if borrows or (is_below and self._is_ripe(other, mode, exempt_s)):
                         place = -other.start_s if by_age else len(other.allocation.shares)
                         victim = Victim(other, other.allocation.node_mask, CANCEL if borrows else mode, borrows)
                         found.append((not borrows, rank, place, -other.id, victim))
             self._below[key] = [each[-1] for each in sorted(found)]
         return self._below[key]
+
+    def _outranks_all_of(self, job: Job, shape: Shape, other: Job) -> bool:
+        """All parts of a heterogeneous job go with one."""
+        parts = (each for each in self._cluster.parts_of(other) if not each.state.is_finished)
+        return all(precedence.outranks(self._cluster, job, shape.partition, each) for each in parts)
 
     def _is_ripe(self, job: Job, mode: str, exempt_s: int) -> bool:
         if exempt_s and job.start_s + exempt_s > self._now_s:

@@ -104,6 +104,30 @@ def test_all_parts_have_the_grace_time_of_one_and_begin_anew_though_their_script
     assert site.states(*parts) == "PENDING PENDING"
 
 
+def test_nobody_preempts_a_job_of_which_he_does_not_outrank_every_part():
+    site = Site(
+        "PreemptType=preempt/partition_prio", "PreemptMode=CANCEL", "PartitionName=up Nodes=n1 PriorityTier=2",
+        "PartitionName=top Nodes=n2 PriorityTier=3",
+    )  # fmt: skip
+    parts = run(site, spec_of(2), spec_of(2, partition="top"))
+    assert site.states(*parts, site.run(2, partition="up")) == "RUNNING RUNNING PENDING"
+
+
+def test_no_part_is_stopped_to_take_turns():
+    site = Site("PreemptMode=GANG", "PartitionName=shared Nodes=n1 OverSubscribe=FORCE:2")
+    parts = run(site, spec_of(2, partition="shared"), spec_of(2))
+    site.run(2, partition="shared")
+    site.wait(100)
+    assert [site.job(each).pause.turn for each in parts] == [0, 0]
+
+
+def test_parts_start_that_fit_only_if_the_later_one_is_placed_first():
+    site = Site("NodeName=big CPUs=4 RealMemory=1000 Weight=1", "NodeName=small CPUs=2 RealMemory=1000 Weight=9",
+                "PartitionName=two Nodes=big,small")  # fmt: skip
+    parts = run(site, spec_of(2, partition="two"), spec_of(4, partition="two", max_nodes=1))
+    assert site.states(*parts) == "RUNNING RUNNING"
+
+
 def test_every_part_is_shown_to_plugins_and_none_is_taken_in_anothers_name():
     site, kind = Site("JobSubmitPlugins=require_timelimit"), MessageType.REQUEST_HET_JOB_ALLOCATION
     hers, his = (JobDescription(user_id=each, group_id=each) for each in (ALICE, BOB))

@@ -91,7 +91,7 @@ def _has_its_cores(cluster: Cluster, job: Job) -> bool:
 
 def turns(cluster: Cluster, now_s: int) -> list[Job]:
     """The jobs that are to stop or to go on now. Higher tiers come first; then who is within his slice, who has waited
-    longest, and who has had his slice."""
+    longest, and who has had his slice. No part of a heterogeneous job stops: the others would run on without it."""
     rules = cluster.scheduling.preempting
     is_gang = "gang" in rules.modes
 
@@ -99,7 +99,7 @@ def turns(cluster: Cluster, now_s: int) -> list[Job]:
         if job.state is JobState.SUSPENDED:
             return not job.pause.by_hand and _has_its_cores(cluster, job)
         shares = is_gang and job.allocation is not None and job.allocation.shared_in is not None
-        return shares and job.state is JobState.RUNNING and job.is_launched
+        return shares and job.state is JobState.RUNNING and job.is_launched and not job.parts
 
     def place(job: Job) -> tuple[int, int, int, int]:
         since_s = job.pause.since_s or job.start_s
