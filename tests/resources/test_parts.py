@@ -121,6 +121,18 @@ def test_no_part_is_stopped_to_take_turns():
     assert [site.job(each).pause.turn for each in parts] == [0, 0]
 
 
+def test_suspended_parts_go_on_together_when_all_have_their_cores():
+    site = Site()
+    parts = run(site, spec_of(2), spec_of(2))
+    site.do(c.SuspendJob(0, Target(parts[0]), now_s=site.now_s))
+    site.run(2, 5)
+    site.do(c.SuspendJob(0, Target(parts[0]), resumes=True, now_s=site.now_s))
+    later = site.run(2, 60)
+    assert site.states(*parts) == "SUSPENDED SUSPENDED"
+    site.wait(300)
+    assert site.states(*parts, later) == "RUNNING RUNNING PENDING"
+
+
 def test_parts_start_that_fit_only_if_the_later_one_is_placed_first():
     site = Site("NodeName=big CPUs=4 RealMemory=1000 Weight=1", "NodeName=small CPUs=2 RealMemory=1000 Weight=9",
                 "PartitionName=two Nodes=big,small")  # fmt: skip

@@ -84,6 +84,11 @@ def told(cluster: Cluster, command: PauseTold) -> Outcome:
 
 
 def _has_its_cores(cluster: Cluster, job: Job) -> bool:
+    """The parts of a heterogeneous job go on together."""
+    return all(_are_free(cluster, each) for each in cluster.parts_of(job) if each.state is JobState.SUSPENDED)
+
+
+def _are_free(cluster: Cluster, job: Job) -> bool:
     held = job.allocation
     assert held is not None
     return not held.is_idle or all(has_room(cluster, cluster.node_at(s.node), held, s.cores) for s in held.shares)
