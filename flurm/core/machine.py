@@ -77,6 +77,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
+- a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
+  (`flurm.core.jobs.control`, `flurm.core.jobs.lifecycle`);
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.control`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);

@@ -109,3 +109,18 @@ def test_a_job_that_is_held_for_its_exit_code_is_shown_as_cancelled_once_it_is(i
     world.do(c.BatchEnded(job, "n1", AGAIN_LATER << 8, nothing_left=is_clean, now_s=world.now_s))
     world.kill(job)
     assert world.state(job) is JobState.CANCELLED and not world.job(job).flags & JobFlag.SPECIAL_EXIT
+
+
+def test_a_running_job_that_is_released_no_longer_says_that_it_is_held():
+    world = World()
+    job = world.start()
+    world.update(job, priority=0)
+    world.update(job, priority=UNLIMITED)
+    assert world.job(job).reason is Reason.NONE
+
+
+def test_a_job_that_is_requeued_after_its_end_is_on_no_node():
+    world = World()
+    world.end(job := world.start())
+    world.requeue(job)
+    assert world.job(job).node_names == ()

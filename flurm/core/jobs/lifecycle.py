@@ -281,7 +281,8 @@ def waiting_anew(cluster: Cluster, job: Job, now_s: int, *, hold: bool, delay: b
     """The same without a word to anybody."""
     again = _waiting_again(cluster, job, now_s, reason=Reason.NONE, hold=hold, delay=delay)
     again = again if is_news else again.with_(requeue_held=False)
-    again = again if job.is_completing else again.with_(allocation=None)
+    if not job.is_completing:
+        again = again.with_(allocation=None, node_names=() if cluster.machine_version >= 2 else job.node_names)
     return put(cluster, waiting_reason(cluster, again, now_s)).with_(jobs_changed_s=now_s)
 
 
