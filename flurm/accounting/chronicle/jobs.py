@@ -204,7 +204,7 @@ def written(amounts: tres.Amounts) -> str:
 
 def _tell_array(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
     if (array := job.array) is not None:
-        told.array_job_id, told.array_max_tasks = array.job_id, array.max_running
+        told.array_job_id, told.array_max_tasks = array.job_id, shown.throttle(array)
         told.array_task_id = NO_VAL if array.task_id is None else array.task_id
         if array.task_id is None:
             told.array_task_str, told.array_task_pending = f"0x{array.waiting:X}", array.waiting.bit_count()

@@ -27,7 +27,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag as StateFlag
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
-from flurm.core.records.jobs import Job, JobSpec, Script
+from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
@@ -57,6 +57,7 @@ __all__ = [
     "of_place",
     "of_script",
     "reason_number",
+    "throttle",
     "time_limit_min",
 ]
 
@@ -262,6 +263,11 @@ def is_blocked(job: Job) -> bool:
     return job.state is JobState.PENDING and (held or bool(job.dependencies))
 
 
+def throttle(array: ArrayTask) -> int:
+    """How many of its tasks may run at a time; `--array` takes more digits than clients can be told."""
+    return min(array.max_running, 0x7FFFFFFF)
+
+
 def _show_array(info: JobInfo, job: Job) -> None:
     array = job.array
     if array is None:
@@ -275,7 +281,7 @@ def _show_array(info: JobInfo, job: Job) -> None:
         return
     info.array_job_id = array.job_id
     info.array_task_id = NO_VAL if array.task_id is None else array.task_id
-    info.array_max_tasks = array.max_running
+    info.array_max_tasks = throttle(array)
     if array.task_id is None and array.waiting:
         info.array_task_str = f"0x{array.waiting:0{array.highest // 4 + 1}X}"
 
