@@ -26,6 +26,8 @@ __all__ = [
 ]
 
 _UNITS = "KMGTP"
+_CALENDAR_S = 1 << 55
+"""Not much further from 1970 the C library knows no year."""
 _MINUTE, _HOUR, _DAY = 60, 3600, 86400
 
 
@@ -43,7 +45,7 @@ def span(seconds: int) -> str:
 
 def moment(when_s: int, absent: str = "Unknown") -> str:
     """A point in time by the local clock; SLURM_TIME_FORMAT may say `relative`, or hold another strftime format."""
-    if when_s in (0, NO_VAL, INFINITE):
+    if when_s in (0, NO_VAL, INFINITE) or abs(when_s) > _CALENDAR_S:
         return absent
     wanted, when = os.environ.get("SLURM_TIME_FORMAT", ""), time.localtime(when_s)
     if wanted == "relative":

@@ -53,6 +53,8 @@ _TEXTS, _MOST = attrgetter(*_NAMES), tuple(LONGEST.get(name, LINE) for name in _
 _LEAST = min(_MOST)
 """Where all texts together are no longer, none is too long."""
 _MOST_NODES, _MOST_COUNTS = 65_536, 1024
+_LAST_BEGIN_S = 253_402_214_400
+"""31 December 9999: as good as never, and still a date in every time zone."""
 _OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 
 
@@ -68,6 +70,8 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return refusal
     if fields.get("features") and not is_expression(str(fields["features"])):
         return Rejected(Refusal.INVALID_FEATURE)
+    if fields.get("batch_features") and not is_expression(str(fields["batch_features"])):
+        return Rejected(Refusal.BATCH_CONSTRAINT)
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
     if fields.get("licenses") and not are_valid(str(fields["licenses"]), configured(context.cluster)):
@@ -76,6 +80,8 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(code)
     if record.tres_per_task and not all(map(_OF_A_TASK.match, record.tres_per_task.split(","))):
         return Rejected(Refusal.INVALID_TRES, "--tres-per-task takes cpu and gres/NAME; licenses go by --licenses")
+    if record.begin_time > _LAST_BEGIN_S:
+        fields["begin_s"] = _LAST_BEGIN_S
     bound_wait_for_switches(fields, context.config.max_switch_wait)
     return fields
 
