@@ -100,6 +100,15 @@ def is_expression(text: str) -> bool:
     return True
 
 
+def is_wish(text: str) -> bool:
+    """The same of an accepted job's --prefer or --batch, which the first release took unread."""
+    try:
+        parse(text)
+    except BadExpression:
+        return False
+    return True
+
+
 def check(text: str | None, known_features: Collection[str]) -> Refusal | None:
     """Whether a submission may ask for this: it parses, and some node could have each feature it names."""
     try:
