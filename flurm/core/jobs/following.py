@@ -10,10 +10,13 @@ from collections.abc import Collection
 from flurm.core.jobs.defaults import with_time_of_first, with_usual_memory
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.record import UNLIMITED
 
 __all__ = ["followed", "with_cpus_of_a_task"]
 
 _CPUS = re.compile(r"\bcpu([=:])[0-9]+")
+_MOST = UNLIMITED - 2
+"""Tasks or CPUs that clients can be told of; so large a job never runs."""
 
 
 def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
@@ -40,12 +43,12 @@ def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
 
 
 def _tasks_of_nodes(spec: JobSpec) -> int:
-    return spec.min_nodes * (spec.ntasks_per_node or 0)
+    return min(spec.min_nodes * (spec.ntasks_per_node or 0), _MOST)
 
 
 def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     def in_all(each: JobSpec) -> int:
-        return (each.num_tasks or each.min_nodes) * (each.cpus_per_task or 1)
+        return min((each.num_tasks or each.min_nodes) * (each.cpus_per_task or 1), _MOST)
 
     if "min_cpus" not in named and was.min_cpus <= in_all(was) and not spec.overcommit:
         spec = spec.with_(min_cpus=in_all(spec))
