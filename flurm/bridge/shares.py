@@ -31,6 +31,8 @@ from protocol.constants import INFINITE64, NO_VAL, NO_VAL64, MessageType, Privat
 __all__ = ["assoc_mgr_info", "share_info"]
 
 _ASSOCIATIONS, _USERS, _QOS = 1, 2, 4
+_MOST = 1 << 63
+"""Billing weights times time limits may come to more than the wire holds."""
 
 
 class _View:
@@ -68,7 +70,7 @@ class _View:
         """By TRES: what its jobs have, a node counted once as limits do, and the seconds of that to come."""
         sums = {each: self._tally.sums(group, each) for each in self.tres}
         held = [nodes.bit_count() if each == NODE else amount for each, (amount, nodes, _, _) in sums.items()]
-        return held, [round(60 * left) for _, _, left, _ in sums.values()]
+        return [min(each, _MOST) for each in held], [min(round(60 * left), _MOST) for _, _, left, _ in sums.values()]
 
     def within(self, qos: int) -> dict[str, Any]:
         """What each user and each account with jobs in a QOS has of it; only his own where users are private."""
@@ -123,7 +125,7 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 tres_grp_mins=_by_id(view, view.shown.association(row).grp_tres_mins),
                 usage_efctv=usage,
                 usage_norm=NO_VAL64 if is_root else view.shares.used(row) / view.shares.total,
-                usage_raw=min(int(view.shares.used(row)), 1 << 63),
+                usage_raw=min(int(view.shares.used(row)), _MOST),
                 usage_tres_raw=used["usage_tres_raw"],
                 fs_factor=view.factors.get(row.id, 0.0),
                 level_fs=NO_VAL64 if is_root else level,
