@@ -12,6 +12,9 @@ import msgspec
 from flurm.config.machine import Machine
 from flurm.config.records import Config, NodeConfig, PartitionConfig, SlurmdConfig
 
+MOST_CPUS, MOST_MEMORY_MIB = 0xFFFF, 1 << 44
+"""Of a node: more CPUs no list of nodes holds, more memory no sum over them."""
+
 
 def node(name: str, given: Mapping[str, Any], port: int, warnings: list[str]) -> NodeConfig:
     """Return the node called name; processors that do not add up are put right with a warning, or refused.
@@ -24,6 +27,10 @@ def node(name: str, given: Mapping[str, Any], port: int, warnings: list[str]) ->
     if per_board is not None:
         values["sockets"] = boards * per_board
     values |= _processors(name, values, warnings)
+    if values["cpus"] > MOST_CPUS:
+        raise ValueError(f"expected at most {MOST_CPUS} cpus on a node, found {values['cpus']}")
+    if values.get("real_memory_mib", 0) > MOST_MEMORY_MIB:
+        raise ValueError(f"expected at most {MOST_MEMORY_MIB} MiB on a node, found {values['real_memory_mib']}")
     values.setdefault("hostname", name)
     values.setdefault("address", values["hostname"])
     values.setdefault("port", port)

@@ -109,3 +109,15 @@ def test_users_create_and_delete_no_nodes():
     record = wire.NodeUpdate(node_names="n1")
     assert mapped("REQUEST_DELETE_NODE", record, ALICE) == Rejected(Refusal.USER_ID_MISSING)
     assert mapped("REQUEST_DELETE_NODE", record).command.names == "n1"
+
+
+@pytest.mark.parametrize("hardware", ["Sockets=300 CoresPerSocket=300", "RealMemory=UNLIMITED"])
+def test_no_node_is_created_that_is_larger_than_clients_can_be_told(hardware):
+    assert isinstance(created(f"NodeName=d1 State=CLOUD {hardware}"), Rejected)
+
+
+@pytest.mark.parametrize("hardware", [{"cpus": 0}, {"cores": 0}, {"real_memory": 1 << 63}])
+def test_no_node_joins_with_hardware_that_there_cannot_be(hardware):
+    usual = {"cpus": 4, "boards": 1, "sockets": 1, "cores": 4, "threads": 1, "real_memory": 9000}
+    record = wire.NodeRegistration(node_name="d1", dynamic_type=DynamicNode.NORM, **usual | hardware)
+    assert mapped("MESSAGE_NODE_REGISTRATION_STATUS", record) == Rejected(Refusal.INVALID_ARGUMENT)

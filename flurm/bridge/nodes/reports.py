@@ -10,6 +10,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import ConfigError
 from flurm.config.from_slurm import node_line
+from flurm.config.nodes import MOST_MEMORY_MIB
 from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs.control import may_touch
@@ -67,6 +68,8 @@ _NO_FAULT_OF_ITS_OWN = frozenset({Errno.ESLURMD_CREDENTIAL_REVOKED, Errno.ESLURM
 
 def register(record: wire.NodeRegistration, context: Context) -> Mapped:
     """MESSAGE_NODE_REGISTRATION_STATUS."""
+    if record.dynamic_type == DynamicNode.NORM and not _can_be(record):
+        return Rejected(Refusal.INVALID_ARGUMENT)
     name = record.node_name or record.hostname or ""
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     said_s = min(record.timestamp or context.now_s, context.now_s)
@@ -87,6 +90,11 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             else None,
         )
     )
+
+
+def _can_be(record: wire.NodeRegistration) -> bool:
+    """Whether there is such hardware: that of a node that joins is what the scheduler reckons with."""
+    return all((record.cpus, record.sockets, record.cores, record.threads)) and record.real_memory <= MOST_MEMORY_MIB
 
 
 def _shows_its_job(step: wire.StepId, node: str, context: Context) -> bool:
