@@ -9,13 +9,14 @@ from datetime import UTC, datetime, timedelta
 
 from flurm.bridge import states
 from flurm.client import following, jobs
-from flurm.client.job_fields.reading import mebibytes
 from flurm.client.texts import user_name
 from protocol import messages as wire
 from protocol.constants import INFINITE, NO_VAL, JobState
 from protocol.hostlist import expand
 
 __all__ = ["JobInfo", "NodeInfo", "job_infos", "node_info"]
+
+_UNITS = "KMGTPE"
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,8 +123,8 @@ def _moment(since_epoch_s: int) -> datetime | None:
 
 def _mib(amount: str) -> int:
     """Of `500M`, `1.50G`."""
-    number = amount.rstrip("KMGT")
-    return round(float(number) * mebibytes(f"1{amount[len(number) :]}", 0))
+    number = amount.rstrip(_UNITS)
+    return round(float(number) * 1024.0 ** (_UNITS.index(amount[len(number) :] or "M") - 1))
 
 
 def _gpus(gres: str | None) -> int:
