@@ -21,6 +21,7 @@ from flurm.accounting.registry.shown import Shown
 from flurm.accounting.registry.wckeys import named_by_a_job
 from flurm.accounting.reports import Amendment, Own
 from flurm.bridge import step_ids
+from flurm.bridge.jobs.asked import NAME
 from flurm.core.outcome import AdminLevel
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import Association
@@ -181,6 +182,8 @@ def modify(request: wire.DbdModifyJob, draft: Draft, connection: sa.Connection) 
     values = {name: value for name in (*his, *others) if (value := getattr(request.rec, name)) not in (None, NO_VAL)}
     if request.rec.tres_alloc_str:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM does not change what a job has had")
+    if any(isinstance(each, str) and len(each) > NAME for each in values.values()):  # everybody's sacct reads them
+        raise TurnedDown(Errno.ESLURM_PATHNAME_TOO_LONG, f"A job's texts have at most {NAME} characters")
     request.cond.flags |= JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE
     said = []
     for job in found(request.cond, draft, connection) if values else ():
