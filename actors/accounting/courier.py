@@ -37,6 +37,7 @@ from protocol.constants import SELECT_CONS_TRES, MessageType
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import FEDERATION_STATE_BASE, RC_AS_CLUSTER_ID, FederationState
 from protocol.errno import Errno
+from protocol.errors import EncodeError
 from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.persist import Form
 from protocol.versions import Version
@@ -215,7 +216,14 @@ class Courier(Embedded):
         """slurmdbd answers up to the first that it has anything to say about."""
         rest = [_message(kind, record, connection.version, self._inherited) for kind, record in told]
         while rest:
-            body = connection.ask(Dbd.DBD_SEND_MULT_MSG, pack_messages(rest[:AT_ONCE], connection.version))
+            try:
+                packed = pack_messages(rest[:AT_ONCE], connection.version)
+            except EncodeError:
+                if len(fitting := [each for each in rest if _fits(each, connection.version)]) == len(rest):
+                    raise
+                rest = fitting
+                continue
+            body = connection.ask(Dbd.DBD_SEND_MULT_MSG, packed)
             answers: list[Any] = [each.record for each in unpack_messages(body, connection.version)]
             for sent, answer in zip(rest, answers or [wire.PersistReply(rc=Errno.ESLURM_DB_CONNECTION)], strict=False):
                 code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
@@ -232,6 +240,17 @@ class Courier(Embedded):
     def close(self) -> None:
         super().close()
         self._hang_up()
+
+
+def _fits(message: Message, version: int) -> bool:
+    """One that the wire cannot hold is told in the log, and keeps no later report waiting."""
+    try:
+        pack_messages([message], version)
+    except EncodeError as error:
+        job_id = getattr(message.record, "job_id", None)
+        log.error("a report is left out", kind=type(message.record).__name__, job=job_id, reason=str(error))
+        return False
+    return True
 
 
 def _message(kind: int, record: Any, version: int, inherited: dict[int, int]) -> Message:

@@ -2,7 +2,11 @@
 
 import os
 import subprocess
+from types import SimpleNamespace
 
+from structlog.testing import capture_logs
+
+from actors.accounting.courier import Courier
 from actors.net.members import Members
 from flurm.net.persistent import connect
 from flurm.net.rpc import Unreachable
@@ -10,6 +14,8 @@ from protocol import messages as w
 from protocol.auth import MungeKey, Signer
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
+from protocol.nested import Message, pack_messages, unpack_messages
+from protocol.versions import NEWEST
 from tests.application.controllers import until
 from tests.application.three import KEY, Three
 from tests.ports import free_ports
@@ -34,6 +40,22 @@ def jobs_at(port):
             return [job.jobid for job in found.items or ()]
     except Unreachable:
         return []
+
+
+def test_a_report_that_the_wire_cannot_hold_keeps_no_other_waiting():
+    sent = []
+
+    def ask(kind, body):
+        if kind != Dbd.DBD_SEND_MULT_MSG:
+            return None
+        sent.extend(each.record.job_id for each in unpack_messages(body, NEWEST))
+        return pack_messages([Message(Dbd.DBD_ID_RC, w.DbdIdRc())] * len(body.items), NEWEST)
+
+    told = [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=n, priority=1 << 40 if n == 2 else 1)) for n in (1, 2, 3)]
+    with capture_logs() as said:
+        Courier._send(SimpleNamespace(_inherited={}), SimpleNamespace(version=NEWEST, ask=ask), told)
+    assert sent == [1, 3]
+    assert [each["job"] for each in said if each["event"] == "a report is left out"] == [2]
 
 
 def test_a_leader_that_has_missed_a_part_of_the_log_while_the_daemon_was_away_still_reports_it(tmp_path):

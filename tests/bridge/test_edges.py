@@ -38,10 +38,10 @@ def tell_everybody(site):
         context.version = version
         answers = [ask(kind, request, context) for kind, request in LISTINGS.items()]
         for kind, body in (*answers, *census(site.cluster, site.now_s)):
-            assert isinstance(body, bytes) or encode_body(kind, body, version)
+            assert b"only an outline" not in (body if isinstance(body, bytes) else encode_body(kind, body, version))
     for job_id in site.cluster.jobs:
         site.cancel(job_id)
-        completion.line(completion.facts_of(site.cluster, site.job(job_id)))
+        completion.line(completion.with_names(completion.facts_of(site.cluster, site.job(job_id))))
 
 
 def update(site, job_id, **fields):

@@ -26,10 +26,9 @@ from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobS
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_all
 from flurm.core.records.ties import Tie
-from protocol.codec import pack
+from protocol.codec import pack, unpack
 from protocol.constants import MessageType, ShowFlag
-from protocol.errors import EncodeError
-from protocol.messages import JobDescription, JobInfoRequest, ReturnCode, UserJobsRequest
+from protocol.messages import JobDescription, JobInfo, JobInfoRequest, ReturnCode, UserJobsRequest
 from protocol.versions import NEWEST, Version
 from tests.bridge import sent, twin
 from tests.bridge.sent import ALICE, BOB, NOW_S, ROOT, ask
@@ -134,9 +133,14 @@ def test_what_is_cast_is_what_the_plain_way_packs(version, seed, monkeypatch):
             assert ours == wanted, job
 
 
-def test_the_codec_says_which_value_does_not_fit():
-    with pytest.raises(EncodeError, match="priority"):
-        moulds.Moulds(NEWEST, 0).forms(sent.cluster(), NAMES, [Job(1, twin.SPEC, priority=1 << 40)])
+@pytest.mark.parametrize("version", [Version.V22_05, NEWEST])
+def test_a_job_with_a_value_that_does_not_fit_says_so_and_the_others_are_listed(version):
+    odd, usual = Job(1, twin.SPEC, Script(name="odd"), priority=1 << 40), Job(2, twin.SPEC, priority=5)
+    first, second = moulds.Moulds(version, 0).forms(sent.cluster(), NAMES, [odd, usual])
+    shown = unpack(JobInfo, first, version)
+    assert (shown.name, shown.user_id) == ("odd", twin.SPEC.user_id)
+    assert "outline" in shown.system_comment and "priority" in shown.system_comment
+    assert [second] == plain(sent.cluster(), [usual], version, 0)
 
 
 def listed_plainly(context: Context, flags: int, user_id: int | None) -> bytes:

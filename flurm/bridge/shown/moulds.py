@@ -18,7 +18,7 @@ from flurm.bridge.shown.jobs import Alike, UserName
 from flurm.core.jobs.dependencies import describe
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
-from flurm.core.records.jobs import Job, Script
+from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.ties import origin_of
 from protocol.codec import pack
 from protocol.constants import NO_VAL, ShowFlag
@@ -81,14 +81,23 @@ class Moulds:
         self._places: dict[object, Forms] = {}
 
     def forms(self, cluster: Cluster, user_name: UserName, jobs: list[Job]) -> list[bytes]:
-        """The jobs as they stand in a RESPONSE_JOB_INFO. Raises EncodeError."""
+        """The jobs as they stand in a RESPONSE_JOB_INFO."""
         try:
             return self._cast(cluster, jobs, user_name)
         except (*UNFIT, EncodeError):
-            return self._plainly(cluster, jobs, user_name)  # the codec says which value does not fit
+            return [self._plainly(cluster, job, user_name) for job in jobs]
 
-    def _plainly(self, cluster: Cluster, jobs: list[Job], user_name: UserName) -> list[bytes]:
-        return [pack(self._record(cluster, job, user_name), self._version) for job in jobs]
+    def _plainly(self, cluster: Cluster, job: Job, user_name: UserName) -> bytes:
+        """One with a value that the wire does not hold is shown in outline, and says why: it costs nobody his list."""
+        try:
+            return pack(self._record(cluster, job, user_name), self._version)
+        except EncodeError as error:
+            spec = JobSpec(user_id=job.spec.user_id, group_id=job.spec.group_id, partitions=job.spec.partitions)
+            script = Script(name=job.script.name, digest=job.script.digest)
+            outline = Job(job.id, spec, script, state=job.state, partition=job.partition, priority=min(job.priority, 1))
+            info = self._record(cluster, outline, user_name)
+            info.system_comment = f"only an outline of this job is shown: {error}"
+            return pack(info, self._version)
 
     def _cast(self, cluster: Cluster, jobs: list[Job], user_name: UserName) -> list[bytes]:
         """One loop, since a call costs a tenth of what a job does."""
