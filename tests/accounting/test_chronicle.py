@@ -163,6 +163,13 @@ def test_a_job_that_gives_a_node_back_pays_for_each_size_once(ledger):
     assert [each[1] for each in ledger.cluster.usage.values()] == [210]
 
 
+def test_a_job_that_starts_shrinks_and_ends_in_one_second_has_no_time_below_nothing(ledger):
+    job = ledger.start(min_nodes=2)
+    ledger.update(job, min_nodes=1)
+    ledger.end(job)
+    assert [(each.elapsed, each.end - each.start) for each in ledger.sacct()] == [(1, 1), (0, 0)]
+
+
 def test_a_job_that_is_killed_for_its_memory_is_told_so(ledger):
     ledger.end(ledger.start(digest="script"), 253)
     (job,) = ledger.sacct()

@@ -107,7 +107,8 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if not (runs(was) and job.state.is_finished):
         yield Dbd.DBD_JOB_START, _start(cluster, job, was or job)
     if job.state.is_finished:
-        yield _end(job, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
+        ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it began a second ahead
+        yield _end(ended, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
 
 
 def revoked(was: Job | None, change: Change) -> Iterator[Report]:
