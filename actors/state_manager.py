@@ -108,6 +108,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self._publish(state)
         self._bring_blobs()
         self._take_charge_if_due(state)
+        self.system.env.published.in_charge = state.in_charge  # its predecessor may have died before it heard otherwise
         self._follow_configuration(state)
         self._look_after_checkpoints()
         return Ok(state)

@@ -214,6 +214,14 @@ def test_what_the_snapshot_holds_is_not_applied_again_where_consensus_did_not_kn
     assert system.find("flurm_state_manager") is None, "a repeated entry is a bug"
 
 
+def test_a_controller_that_lost_the_lead_while_its_state_manager_was_dead_is_no_longer_in_charge():
+    published = {"members": Configuration(voters=("c1",)), "in_charge": True}
+    system = Simulation(surroundings(published, config=SimpleNamespace()))
+    system.spawn(Beginning, name="flurm_consensus")
+    system.spawn(StateManager, name="flurm_state_manager")
+    assert not system.env.published.in_charge
+
+
 class Losing:
     """A store whose disk dropped scripts that it failed to sync."""
 
