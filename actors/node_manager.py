@@ -120,8 +120,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
             effects = outstanding(cluster)
-        watched = tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))
-        self._carry((*effects, PingNodes(watched)), state)
+        with self._failures.of("heartbeats of nodes"):
+            effects += (PingNodes(tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))),)
+        self._carry(effects, state)
 
     @property
     def _failures(self) -> Failures:
