@@ -52,6 +52,8 @@ class Exchange(msgspec.Struct):
     is_forwarded: bool = False
     may_pass_on: bool = True
     """Whether it may be given to another controller."""
+    is_repeated: bool = False
+    """Whether an earlier attempt to forward it may still be carried out."""
     verdict: Verdict | None = None
     """What job submit plugins said of it; they are asked once."""
     job_id: int = 0

@@ -29,6 +29,7 @@ from typing import Any
 
 import msgspec
 import structlog
+from msgspec.structs import replace
 
 from actors.net.peers import FrameError, PeerError, Peers, PeerTimeout
 from actors.published import Published
@@ -77,6 +78,8 @@ class Forwarded(msgspec.Struct, frozen=True):
     """Whether the receiver, where it is not in charge either, may give it to the controller that is."""
     began_here: bool = False
     """It has come over HTTP to this very controller, and may go every way that a client's own may."""
+    is_repeated: bool = False
+    """An earlier attempt may still be carried out: its client must not be told to come again."""
 
 
 class Answer(msgspec.Struct, frozen=True):
@@ -133,17 +136,15 @@ class Forwarder:
         self.forwarded += 1
         began_s, patience_s = self._clock.monotonic(), max(self._timeout_s() - MARGIN_S, MARGIN_S)
         deadline_s = began_s + patience_s
-        direct = _encoder.encode(request)
-        relayed = _encoder.encode(msgspec.structs.replace(request, may_pass_on=True)) if through_others else b""
         tries, begun = 0, False
         while not self._published.is_alone and self._clock.monotonic() < deadline_s:
             if self._published.in_charge:
                 return None
             leader = self._published.leader
             if leader is not None and leader not in self._silent():
-                answer = self._try(leader, direct, deadline_s)
-            elif relayed and (whom := self._relay(leader, self._clock.monotonic() - began_s)):
-                answer = self._try(whom, relayed, deadline_s)
+                answer = self._try(leader, request, deadline_s)
+            elif through_others and (whom := self._relay(leader, self._clock.monotonic() - began_s)):
+                answer = self._try(whom, replace(request, may_pass_on=True), deadline_s)
                 self._relays = whom if answer.taken else None
             else:
                 self._clock.sleep(POLL_S)
@@ -153,6 +154,7 @@ class Forwarder:
                 self.repeated += tries > 1
                 self._catch_up(answer.index)
                 return answer
+            request = replace(request, is_repeated=True) if begun else request
             self._clock.sleep(POLL_S)
         raise NobodyInCharge(request.request_id, begun)
 
@@ -170,7 +172,7 @@ class Forwarder:
             return None
         return random.choice(sorted(others))  # noqa: S311 spreads what is tried again
 
-    def _try(self, whom: str, payload: bytes, deadline_s: float) -> Answer:
+    def _try(self, whom: str, request: Forwarded, deadline_s: float) -> Answer:
         """A member's answer; one that is not taken where it is gone, or does not lead. Raises TooLong."""
 
         def moment_s() -> float:
@@ -180,7 +182,7 @@ class Forwarder:
             return moment_s() if self._is_still_there(whom) else 0
 
         try:
-            return _answers.decode(self._peers.call(whom, CALL, payload, moment_s(), longer_s))
+            return _answers.decode(self._peers.call(whom, CALL, _encoder.encode(request), moment_s(), longer_s))
         except PeerTimeout as error:
             self._silent_until_s[whom] = self._clock.monotonic() + SILENT_S
             return Answer(False, begun=error.sent)

@@ -127,7 +127,7 @@ class Service:
         exchange = Exchange(frame, identity, record, peer, data)
         if forwarded is not None:
             exchange.request_id, exchange.is_forwarded = forwarded.request_id, not forwarded.began_here
-            exchange.may_pass_on = forwarded.may_pass_on
+            exchange.may_pass_on, exchange.is_repeated = forwarded.may_pass_on, forwarded.is_repeated
         else:
             exchange.request_id = credential_id(frame) or (self._request_ids.next() if self._request_ids else "")
         return exchange
@@ -186,7 +186,10 @@ class Service:
         the next one would carry it out again.
         """
         identity = exchange.identity
-        request = Forwarded(exchange.request_id, exchange.data, identity.uid, identity.gid, exchange.peer)
+        request = Forwarded(
+            exchange.request_id, exchange.data, identity.uid, identity.gid, exchange.peer,
+            is_repeated=exchange.is_repeated,
+        )  # fmt: skip
         step_aside()
         with self.pool.waiting(system):
             try:
@@ -354,6 +357,8 @@ class Service:
         close."""
         match error:
             case Overloaded() if find(exchange.frame.msg_type).form in (Form.UNLESS_BUSY, Form.NONE):
+                return None
+            case Overloaded() if exchange.is_repeated and find(exchange.frame.msg_type).by is By.IN_CHARGE:
                 return None
             case Overloaded():
                 code: int = _come_again(exchange.frame.version)

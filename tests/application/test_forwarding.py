@@ -9,10 +9,11 @@ import msgspec
 import pytest
 
 from actors.net import proposals
-from actors.net.forwarding import STILL_THERE, Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
+from actors.net.forwarding import STILL_THERE, Answer, Forwarded, Forwarder, NobodyInCharge, TooLong, decode
 from actors.net.members import Members
 from actors.net.odd_key import outvoting
 from actors.net.peers import FrameError, PeerTimeout
+from actors.net.serving import Service
 from actors.published import Published
 from flurm.application import Application
 from flurm.cli.doctor import cluster as doctor
@@ -22,14 +23,17 @@ from flurm.config import load
 from flurm.console.names import namespace
 from flurm.console.refused import Refused as ConsoleRefused
 from flurm.net import rpc
+from flurm.otp import Overloaded
 from flurm.raft.records import Configuration
-from protocol.auth import MungeKey, Signer
+from protocol.auth import Authority, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages import NodeInfoRequest
+from protocol.versions import NEWEST
 from tests.application.controllers import until
 from tests.application.three import KEY, NAMES, Three
 from tests.faults.daemons import Client, Refused, description
+from tests.surroundings import surroundings
 from tests.thorough import thorough_only
 
 ALICE, PROJECT, SHADOW, BOB = 1001, 3001, 42, 1002
@@ -121,6 +125,25 @@ def test_a_slow_leader_is_waited_for_and_a_silent_or_deposed_one_is_not():
         raise PeerTimeout("no answer", sent=True)
 
     assert [asked_of(leader) for leader in (lambda: b"c2", silent, lambda: b"")] == [b"c2", b"c3", b"c3"]
+
+
+@pytest.mark.parametrize("sent", [True, False])
+def test_nobody_is_told_to_submit_again_while_his_first_attempt_may_be_carried_out(sent):
+    known, signer = Published(), Signer(MungeKey(KEY), ALICE, ALICE)
+    known.in_charge, known.leader, known.members = False, "c2", Configuration(voters=("c1", "c2", "c3"))
+    busy = Service(surroundings({"decoder": SimpleNamespace(decode=lambda *_: None)}, authority=Authority(signer)))
+
+    def call(whom, kind, payload, *_):
+        if whom == "c2":
+            raise PeerTimeout("no answer", sent=sent)
+        forwarded = decode(payload)
+        exchange = busy.open(forwarded.data, forwarded.peer, forwarded)
+        return msgspec.msgpack.encode(Answer(True, busy.failure(exchange, Overloaded("jobs", 56))))
+
+    data = rpc.make_request(MessageType.REQUEST_SUBMIT_BATCH_JOB, description("true"), NEWEST, signer, time.time())
+    forwarder = Forwarder("c1", SimpleNamespace(call=call), known, lambda: 10.0)
+    answer = forwarder.ask(Forwarded("c1/1", data[4:], ALICE, ALICE, ("", 0)), True)
+    assert (answer.parts is None) is sent
 
 
 SLOW_HOOK = """
