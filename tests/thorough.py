@@ -55,7 +55,7 @@ PARTS = {
     ),
     "nodes": Part(
         "flurmd and slurmd: what they run, report and survive; nodes that come and go",
-        4,
+        3,
         "node node_daemon slurm/test_real_slurmd.py slurm/test_real_slurmd_faults.py slurm/test_node_programs.py"
         " slurm/test_sackd.py slurm/test_dynamic_nodes.py faults/test_dynamic_nodes.py",
     ),
@@ -67,25 +67,25 @@ PARTS = {
     "plugins": Part("SPANK plugins beside Slurm, public ones, and those that crash or hang", 3, "plugins"),
     "steps": Part(
         "srun, salloc and their kin on both node daemons; MPI; programs that people run on top",
-        13,
+        6,
         "steps node_daemon/test_srun.py core/test_steps.py core/test_step_queue.py"
         " faults/test_steps.py sim/test_steps.py",
     ),
     "accounting": Part(
         "sacct, sacctmgr, sreport and sshare beside slurmdbd, on three databases; flurmdbd; taking a database over",
-        10,
+        5,
         "accounting",
     ),
     "clusters": Part("several clusters with one database: -M, federations in accounting, beside Slurm", 2, "clusters"),
-    "federation": Part("sibling jobs and their lock: between FLURM's clusters, and with slurmctld", 6, "federation"),
+    "federation": Part("sibling jobs and their lock: between FLURM's clusters, and with slurmctld", 3, "federation"),
     "scheduling": Part(
         "priorities, limits, preemption, reservations and crontabs beside slurmctld; random workloads",
-        14,
+        7,
         "scheduling",
     ),
     "resources": Part(
         "GPUs, cores and heterogeneous jobs beside Slurm; control groups and binding in a virtual machine",
-        10,
+        7,
         "resources",
     ),
     "api": Part(
@@ -101,11 +101,11 @@ PARTS = {
         5,
         "first_minute",
     ),
-    "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 3, "rest"),
-    "web": Part("the pages, in Chromium too; logins; 100,000 jobs", 3, "web"),
+    "rest": Part("REST and --json beside slurmrestd; generated clients; tokens", 2, "rest"),
+    "web": Part("the pages, in Chromium too; logins; 100,000 jobs", 1, "web"),
     "wire": Part(
         "messages, credentials, certificates, what peers and strangers send",
-        15,
+        8,
         "protocol wire fuzz peers tls slurm/test_accounting_wire.py",
     ),
     "faults": Part(
