@@ -22,7 +22,7 @@ from operator import or_
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
 from flurm.core.places import licenses
-from flurm.core.places.features import is_wish
+from flurm.core.places.features import is_expression
 from flurm.core.policy.limits import Measure
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -285,7 +285,7 @@ class Pass:
         """On nodes that it would rather have (--prefer); as it is; until something is in the way (--time-min)."""
         if spec.time_min_min and shape.duration_s < YEAR_S:
             spec = spec.with_(time_limit_min=shape.duration_s // 60)
-        if spec.prefer and is_wish(spec.prefer):
+        if spec.prefer and is_expression(spec.prefer, is_accepted=True):
             yield self._screen.shape_of(
                 spec.with_(features=spec.prefer), shape.partition, standing, shape.reservation, 0
             )

@@ -91,19 +91,11 @@ def read(text: str) -> Expression:
     return tree
 
 
-def is_expression(text: str) -> bool:
-    """Whether the text can be read."""
+def is_expression(text: str, *, is_accepted: bool = False) -> bool:
+    """Whether the text can be read. That of an accepted job is kept; the first release took its --prefer and --batch
+    unread."""
     try:
-        read(text)
-    except BadExpression:
-        return False
-    return True
-
-
-def is_wish(text: str) -> bool:
-    """The same of an accepted job's --prefer or --batch, which the first release took unread."""
-    try:
-        parse(text)
+        (parse if is_accepted else read)(text)
     except BadExpression:
         return False
     return True
