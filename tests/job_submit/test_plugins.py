@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from actors.net.job_submit import Chain, check
+from actors.net.job_submit.chain import IN_LINE_S, MOST_IN_LINE
 from flurm.bridge.context import Context
 from flurm.config import Config, ConfigError
 from flurm.core.records.cluster import Cluster
@@ -232,6 +233,11 @@ def test_a_hook_that_waits_outside_python_is_left_behind_and_the_next_request_is
     assert "took too long" in site.look(name="a").message
     assert site.look(name="b").code == 0
     os.close(os.open(pipe, os.O_WRONLY | os.O_NONBLOCK))
+
+
+def test_the_manual_has_the_bounds_of_the_line():
+    page = (Path(__file__).parents[2] / "docs" / "hooks.md").read_text()
+    assert f"At most {MOST_IN_LINE} requests stand in line, each for {IN_LINE_S:g} s;" in page
 
 
 @pytest.mark.parametrize("line", [{"in_line_s": 0.05}, {"places": 1}])
