@@ -191,7 +191,7 @@ def measure(jobs: int, has_history: bool, below: str) -> None:
     """Print a line for each step; this process is to have done nothing else. Raises BenchError."""
     spare_the_collector()
     hide_tables()
-    logs.configure("warning")
+    logs.begin("warning")
     with tempfile.TemporaryDirectory(prefix="flurm-bench-", dir=below) as directory:
         for figure in Run(Path(directory), jobs, has_history).figures():
             print(f"{jobs:>10,}  {figure.step:16}{figure.us:10.1f}{figure.kib:10.2f}", flush=True)

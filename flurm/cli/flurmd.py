@@ -77,7 +77,7 @@ def main(
             log_file = log_file or str(Path(config.log_dir) / LOG)
             let_caller_go = detach()
         streams = _log_to(log_file, config)
-        logs.configure(log_level or config.log_level, streams)
+        logs.begin(log_level or config.log_level, streams)
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )

@@ -43,7 +43,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     config = read_config(config_path, to_start=True)
     refuse_root_on_slurm_users_state(config)
     log_file = logs.Streams.at(Path(config.log_dir) / CONTROLLER_LOG, config)
-    logs.configure(log_level or config.log_level, log_file)
+    logs.begin(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     hide_tables()
     application = Application(config, config_path or find_file())

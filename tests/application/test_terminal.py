@@ -61,14 +61,9 @@ def test_the_console_and_the_observer_show_the_same():
     assert visible("größe") == "größe"
 
 
-class Terminal(io.StringIO):
-    def isatty(self) -> bool:
-        return True
-
-
 def test_nothing_that_is_logged_on_a_terminal_begins_a_line_of_its_own():
-    terminal = Terminal()
-    logs.configure("info", terminal)
+    terminal = io.StringIO()
+    logs.configure("info", terminal, terminal=True)
     structlog.get_logger("x").warning("request refused", reason="x\n2026 [error] forged\x1b[1m")
     assert terminal.getvalue().count("\n") == 1
     assert "x?2026 [error] forged?[1m" in terminal.getvalue()

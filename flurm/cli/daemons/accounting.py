@@ -81,7 +81,7 @@ def _log_to(options: SlurmdbdOptions, read: DaemonConfig, user: User) -> logs.Lo
         user.own(log_file.handle)
     sink: logs.Sink = log_file or logs.Syslog(SLURMDBD)
     level = nearest_level(read.debug_level + options.louder)
-    logs.configure(level, logs.Both(sys.stderr, sink) if options.foreground else sink)
+    logs.begin(level, sink, shown=options.foreground)
     return log_file
 
 

@@ -109,7 +109,7 @@ def _log_to(options: SlurmctldOptions, config: Config, user: User) -> logs.LogFi
         log_file = logs.LogFile(path)
         user.own(log_file.handle)
     sink: logs.Sink = log_file or logs.Syslog(SLURMCTLD)
-    logs.configure(config.log_level, logs.Both(sys.stderr, sink) if options.foreground else sink)
+    logs.begin(config.log_level, sink, shown=options.foreground)
     return log_file
 
 

@@ -2,24 +2,28 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
 import os
 import stat
 import sys
 import syslog
 from collections.abc import MutableMapping
-from io import TextIOBase
 from pathlib import Path
 from typing import Any, Protocol
 
 import structlog
 
 from flurm.cli.daemons.log_limit import Repetitions
+from flurm.cli.daemons.log_relay import Relay
 from flurm.cli.daemons.log_rotation import rotate
 from flurm.config import Config
 from flurm.console.log_levels import LEVELS, NamedLogger, drop_unwanted
 from flurm.console.visible import visible
 from flurm.storage import trusted_paths
+
+LAST_LINES_S = 2.0
+"""How long a daemon that ends waits for its log."""
 
 
 class Sink(Protocol):
@@ -122,21 +126,40 @@ class Syslog:
         """Nothing waits to be written."""
 
 
-class Both:
-    """Two places at once."""
-
-    def __init__(self, first: Sink, second: Sink) -> None:
-        self._sinks = (first, second)
+class StandardError:
+    """Standard error without Python's buffer, whose lock a write that hangs would keep from the program's end."""
 
     def write(self, text: str, /) -> None:
-        """Write to both."""
-        for each in self._sinks:
-            Lossy(each).write(text)
+        """Write all of it. Where it was closed at the start, its number is some other file's by now."""
+        data = text.encode(errors="replace")
+        while data and sys.stderr is not None:
+            data = data[os.write(2, data) :]
 
     def flush(self) -> None:
-        """Flush both."""
-        for each in self._sinks:
-            Lossy(each).flush()
+        """Nothing waits to be written."""
+
+
+class Relayed:
+    """Places that each get every line, and of which none holds up a logger or another one. Loggers take turns."""
+
+    def __init__(self, *sinks: Sink) -> None:
+        self._relays = [Relay(Lossy(each).write) for each in sinks]
+        self._line = ""
+
+    def write(self, text: str, /) -> None:
+        """Add to the line."""
+        self._line += text
+
+    def flush(self) -> None:
+        """The line is whole."""
+        line, self._line = self._line, ""
+        for relay in self._relays:
+            relay.hand(line)
+
+    def finish(self) -> None:
+        """Give the last lines their time."""
+        for relay in self._relays:
+            relay.finish(LAST_LINES_S)
 
 
 class Lossy:
@@ -166,10 +189,16 @@ class _Factory:
         return NamedLogger(self._stream, names[0] if names else "")
 
 
-def configure(level: str, stream: Sink | None = None) -> None:
-    """Send structlog's events to `stream` (standard error by default) from `level` on."""
-    out = stream or sys.stderr
-    terminal = isinstance(out, TextIOBase) and out.isatty()
+def begin(level: str, sink: Sink | None = None, *, shown: bool = False) -> None:
+    """Have a daemon log to `sink`, and to standard error where there is none or the lines are to be `shown` too."""
+    sinks: list[Sink] = [StandardError()] if sink is None else [sink, StandardError()] if shown else [sink]
+    relayed = Relayed(*sinks)
+    atexit.register(relayed.finish)
+    configure(level, relayed, terminal=sink is None and os.isatty(2))
+
+
+def configure(level: str, stream: Sink, *, terminal: bool = False) -> None:
+    """Send structlog's events to `stream` from `level` on."""
     renderer: structlog.typing.Processor
     renderer = structlog.dev.ConsoleRenderer() if terminal else structlog.processors.JSONRenderer()
     # JSON has names for line ends and the like; a terminal would begin another line, or do as it is told
@@ -185,7 +214,7 @@ def configure(level: str, stream: Sink | None = None) -> None:
             structlog.processors.format_exc_info,
             renderer,
         ],
-        logger_factory=_Factory(Lossy(out)),
+        logger_factory=_Factory(Lossy(stream)),
         cache_logger_on_first_use=False,
     )
     LEVELS.set(level)

@@ -136,7 +136,7 @@ def _log_to(options: SlurmdOptions, config: Config) -> logs.LogFile | None:
     path = options.log_file or log_path(config, "SlurmdLogFile", config.slurmd.node_name, _hostname())
     log_file = logs.LogFile(_made(path.parent) / path.name) if path is not None else None
     sink: logs.Sink = log_file or logs.Syslog(SLURMD)
-    logs.configure(config.log_level, logs.Both(sys.stderr, sink) if options.foreground else sink)
+    logs.begin(config.log_level, sink, shown=options.foreground)
     return log_file
 
 
