@@ -6,6 +6,7 @@ CI repeats itself, so that what it says is about the change; everywhere else pro
 
 import gc
 import os
+import sys
 from collections.abc import Iterator
 
 import pytest
@@ -17,6 +18,8 @@ from tests.thorough import THOROUGH, part_of
 
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
+# past `capsys`: what a thread of an earlier test logs at its end is not what a command under test has printed
+structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
