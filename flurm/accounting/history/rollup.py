@@ -153,7 +153,7 @@ class _Hours:
 
     def _add_run(self, job: Any, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1) -> None:
         owners = [(ASSOCIATION, job.associd, str(job.qosid))]
-        owners += [(WCKEY, job.uid, job.wckey[:255])] if job.wckey else []
+        owners += [(WCKEY, job.uid, job.wckey[:255].rstrip(" "))] if job.wckey else []  # as MariaDB compares
         for hour, seconds in self._cut(from_s, until_s) if amounts else ():
             self._busy_s[hour, job.resvid] += sign * seconds
             for kind, amount in amounts.items():
