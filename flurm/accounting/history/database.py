@@ -28,9 +28,9 @@ _DRIVERS = {
     "mysql": "mysql+pymysql",
 }
 _WAIT_S = 30
-_PATIENCE: dict[str, dict[str, int]] = {
+_ARGUMENTS: dict[str, dict[str, int | str]] = {
     "sqlite": {"timeout": _WAIT_S},
-    "postgresql": {"connect_timeout": 5, "keepalives_idle": 30, "tcp_user_timeout": 60_000},
+    "postgresql": {"connect_timeout": 5, "keepalives_idle": 30, "tcp_user_timeout": 60_000, "client_encoding": "utf8"},
     "mysql": {"connect_timeout": 5, "read_timeout": 900, "write_timeout": 60},
 }
 _OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
@@ -52,7 +52,7 @@ def engine_of(url: str) -> sa.Engine:
     kind = driven.get_backend_name()
     level = {"isolation_level": "READ COMMITTED"} if kind == "mysql" else {}
     try:
-        return sa.create_engine(driven, connect_args=_PATIENCE[kind], pool_pre_ping=True, max_overflow=32, **level)
+        return sa.create_engine(driven, connect_args=_ARGUMENTS[kind], pool_pre_ping=True, max_overflow=32, **level)
     except ImportError:
         raise Away(lacking("the database", kind.replace("mysql", "mariadb"))) from None
 
@@ -66,6 +66,7 @@ class Database:
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
         with self.reading() as connection:
+            _check_encoding(connection)
             if not _is_current(connection):
                 with _alone(connection), connection.begin():
                     _migrate(connection)
@@ -100,6 +101,14 @@ class Database:
 def _tune_sqlite(connection: Any, record: object) -> None:
     for pragma in ("journal_mode=WAL", "synchronous=FULL", "journal_size_limit=67108864"):
         connection.execute(f"PRAGMA {pragma}")
+
+
+def _check_encoding(connection: sa.Connection) -> None:
+    """PostgreSQL has one for a whole database."""
+    if connection.dialect.name == "postgresql":
+        found = connection.scalar(sa.text("SHOW server_encoding"))
+        if found != "UTF8":
+            raise Away(f"its encoding {found} cannot hold every job's name: create it with ENCODING 'UTF8'")
 
 
 def _is_current(connection: sa.Connection) -> bool:
