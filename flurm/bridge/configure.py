@@ -16,6 +16,7 @@ from flurm.config import ConfigFiles, changed_s, config_files, in_force, shared_
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
 from flurm.config.power import power_saving_of
+from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config, NodeConfig, PartitionConfig
 from flurm.config.scheduling import scheduling_of
 from flurm.core.commands import Configure
@@ -43,7 +44,8 @@ class Reading(msgspec.Struct, frozen=True):
 
 
 def read_from(config: Config) -> Reading:
-    """What belongs to a configuration that has just been loaded. Raises OSError."""
+    """What belongs to a configuration that has just been loaded. Raises OSError, ConfigError."""
+    check_texts(config)
     fingerprint = _fingerprint(_settings(config), config)
     return Reading(config, fingerprint, changed_s(config), config_files(config))
 

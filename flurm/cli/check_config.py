@@ -10,10 +10,13 @@ import json
 import sys
 
 import click
+from msgspec.structs import replace
 
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import interpret
 from flurm.config.machine import this_machine
+from flurm.config.reconfigure import check_texts
+from flurm.config.records import Config
 from flurm.config.slurmconf import State, read_slurm_conf
 from flurm.config.slurmconf.companions import GRES_CONF
 from flurm.config.slurmconf.report import companions_of, findings
@@ -33,7 +36,8 @@ def command(file: str, as_json: bool) -> None:
     warnings: list[str] = []
     errors: list[ConfigError] = []
     try:
-        interpret(conf, this_machine(), warnings)
+        site = interpret(conf, this_machine(), warnings)
+        check_texts(replace(Config(**site.settings), nodes=site.nodes, partitions=site.partitions, slurm_conf=file))
     except ConfigError as error:
         errors += error.all
     companions = companions_of(file)

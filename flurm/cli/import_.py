@@ -25,6 +25,7 @@ from flurm.client.connection import own_signer
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, tls_files
 from flurm.config.drop_in import load_drop_in, slurm_conf_path
+from flurm.config.reconfigure import check_texts
 from flurm.core.records.cluster import Cluster
 from flurm.importing import spool
 from flurm.importing.asking import Asking, CannotImport, tres_ids
@@ -84,6 +85,7 @@ def command(
         raise click.UsageError("--dry-run ends nothing: leave --shutdown out")
     try:
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
+        check_texts(config)
         _check_user(config)
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:

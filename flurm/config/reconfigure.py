@@ -7,6 +7,7 @@ from pathlib import Path
 import msgspec
 
 from flurm.config.burst_buffer import terms_file
+from flurm.config.errors import ConfigError
 from flurm.config.reading import RESTART_SETTINGS
 from flurm.config.records import Config
 from flurm.config.site_settings import SiteSettings
@@ -65,6 +66,17 @@ def shared_digest(config: Config) -> str:
     data = msgspec.json.encode({key: getattr(config, key) for key in keys}, order="deterministic")
     texts = msgspec.json.encode(config.slurm, order="deterministic")
     return hashlib.sha256(data + texts).hexdigest()
+
+
+def check_texts(config: Config) -> None:
+    """What controllers have in common goes into the log, which holds Unicode only. Raises ConfigError."""
+    try:
+        shared_digest(config)
+        msgspec.json.encode((config.nodes, config.partitions))
+    except UnicodeEncodeError as error:
+        found = error.object.encode(errors="surrogateescape").decode(errors="backslashreplace")
+        file = config.slurm_conf or config.source or "defaults"
+        raise ConfigError(f"expected values in UTF-8, found {found}", file=file) from None
 
 
 def changed_s(config: Config) -> int:

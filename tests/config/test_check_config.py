@@ -8,7 +8,9 @@ import json
 import pytest
 from click.testing import CliRunner
 
+from flurm.bridge import configure
 from flurm.cli.check_config import command
+from flurm.config import Config, ConfigError
 
 
 def told(folder, file, text):
@@ -71,3 +73,12 @@ def test_a_power_action_is_refused_with_what_to_do_instead(tmp_path):
 
 def test_a_mistake_in_cgroup_conf_is_told_once(tmp_path):
     assert list(told(tmp_path, "cgroup.conf", "ConstrainCore=yes")) == ["errors"]
+
+
+@pytest.mark.parametrize("line", [b'NodeName=a State=DOWN Reason="gr\xfcn"', b"Prolog=/gr\xfcn"])
+def test_a_value_that_is_no_utf8_is_named(tmp_path, line):
+    (tmp_path / "slurm.conf").write_bytes(b"ClusterName=a\nSlurmctldHost=localhost\n# gr\xfcn\n" + line + b"\n")
+    (error,) = json.loads(CliRunner().invoke(command, ["--json", str(tmp_path / "slurm.conf")]).output)["errors"]
+    assert "UTF-8" in error["expected"] and "gr\\xfcn" in error["expected"]
+    with pytest.raises(ConfigError, match="UTF-8"):
+        configure.read_from(Config(licenses="gr\udcfcn:1"))
