@@ -75,6 +75,7 @@ def test_sbatch_lines_end_where_the_script_begins():
         (" --comm=short", "short"),
         (" --comment=$HOME", "$HOME"),
         (" --comment=été", "été"),
+        (" --comment=実験\u3000一", "実験\u3000一"),
         (" --comment=x #SBATCH -J y", "x"),
         (' --comment=""', ""),
         (" --comment=''x", "x"),

@@ -18,7 +18,8 @@ from flurm.client.sbatch.other_systems import OTHERS
 __all__ = ["from_script", "parts_of"]
 
 _PIECE = re.compile(
-    r"""(?P<blank>\s+)|(?P<note>#.*)|'(?P<plain>[^']*)'|"(?P<quoted>(?:[^"\\]|\\.)*)"|\\|([^\s'"#\\]+)"""
+    r"""(?P<blank>\s+)|(?P<note>#.*)|'(?P<plain>[^']*)'|"(?P<quoted>(?:[^"\\]|\\.)*)"|\\|([^\s'"#\\]+)""",
+    re.ASCII,
 )
 _ESCAPED = re.compile(r"\\(.)")
 
