@@ -31,6 +31,11 @@ def test_a_line_gives_its_columns_whatever_the_job_is_called(listed):
     assert listed("-j7", "-o", columns) == ["a JobState=X b|FAILED|root|/my work|00:01:30|3:0"]
 
 
+def test_a_directory_that_looks_like_keys_spoils_no_listing(listed, tmp_path):
+    (tmp_path / "log").write_text(completion.line(FACTS | {"work_dir": "/x NodeList=[ EndTime=1x JobState=Y"}))
+    assert listed("-Nn2", "-S2024-01-01", "-o", "jobid,state") == ["7|FAILED"]
+
+
 @pytest.mark.parametrize(
     ("words", "ids"),
     [("-c", "79"), ("-sF", "7"), ("-u5", "9"), ("-j8", "9"), ("-j8_2", ""), ("-Nn2", "7"), ("-S2025-01-01", "")],

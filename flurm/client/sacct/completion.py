@@ -38,7 +38,7 @@ _KEYS = {
 """By the title of their column; those in lower case are made of others."""
 _BEGINNING = re.compile(
     r"JobId=(?P<JobId>\d+) UserId=(?P<user>.*?)\((?P<uid>\d+)\) GroupId=(?P<group>.*?)\((?P<gid>\d+)\) "
-    r"Name=(?P<Name>.*) (?=JobState=)"
+    r"Name=(?P<Name>.*) (?=JobState=\w+ Partition=)"
 )
 """Up to the end of the name, which may look like anything."""
 _PAIR = re.compile(r"(\w+)=(.*?)(?= [A-Z]\w+=| *$)")
@@ -80,7 +80,9 @@ def _at(job: Job, key: str) -> int:
 def _jobs(lines: Iterator[str]) -> Iterator[Job]:
     for number, line in enumerate(lines, 1):
         if found := _BEGINNING.match(line):
-            yield dict(_PAIR.findall(line[found.end() :].rstrip("\n"))) | found.groupdict()
+            rest = line[found.end() :].rstrip("\n")
+            sure = rest.partition(" WorkDir=")[0]  # a path may look like any of these keys
+            yield dict(_PAIR.findall(rest) + _PAIR.findall(sure)) | found.groupdict()
         elif line.strip():
             print(f"sacct: error: line {number} tells of no job", file=sys.stderr)
 
