@@ -16,5 +16,5 @@ def speak_utf8() -> None:
     for name in ("stdout", "stderr"):
         if getattr(sys, name) is None:  # closed by who has started it
             setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors == "strict":
-        sys.stdout.reconfigure(errors="surrogateescape")
+    if isinstance(sys.stdout, io.TextIOWrapper):  # PYTHONIOENCODING counts even in that mode
+        sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")

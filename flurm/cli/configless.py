@@ -104,7 +104,7 @@ def _write(answer: ConfigResponse, directory: Path) -> Path:
         if not name or not each.exists:
             continue
         draft = directory / f".{name}.{os.getpid()}"
-        draft.write_text(each.file_content or "")
+        draft.write_text(each.file_content or "", "utf-8", "surrogateescape")
         draft.chmod(0o755 if each.execute else 0o644)
         draft.rename(directory / name)
     if not (directory / "slurm.conf").exists():

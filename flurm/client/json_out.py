@@ -42,7 +42,8 @@ def _laid_out(value: Any, depth: int) -> str:
 
 
 def _quoted(text: str) -> str:
-    return json.dumps(text, ensure_ascii=False).replace("/", "\\/")
+    """With `?` for bytes that are no UTF-8, as in the other documents: no parser would take one that has them."""
+    return json.dumps(text, ensure_ascii=False).encode(errors="replace").decode().replace("/", "\\/")
 
 
 def _document(name: str, shape: Shape, records: Iterable[Any]) -> dict[str, Any]:

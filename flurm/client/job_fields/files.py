@@ -12,6 +12,7 @@ from flurm.client.job_fields.reading import always, count_from_0, if_any, minute
 from flurm.client.job_fields.row import Change, Column, JobField, Options, Part, Update, View, line, only
 from flurm.client.job_fields.told import tell
 from flurm.client.options import flag, maybe, takes
+from flurm.client.text_files import text_of
 from flurm.client.texts import span, user_name
 from protocol.constants import JobFlag, OpenMode
 from protocol.messages import JobDescription, JobInfo
@@ -72,7 +73,7 @@ def _end_for_dependency(given: str, now_s: float) -> JobFlag:
 def _read_burst_buffer(given: str, now_s: float) -> str:
     """What the file says."""
     try:
-        return Path(given).read_text()
+        return text_of(Path(given).read_bytes())
     except OSError:
         raise CommandError("sbatch: error: Invalid --bbf specification") from None
 

@@ -22,6 +22,7 @@ from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
 from flurm.client.shortened import find, in_full
 from flurm.client.squeue.chosen import JobSelector, named, parse_job_selectors
 from flurm.client.squeue.fields import STEP_NAMES
+from flurm.client.text_files import text_of
 from protocol.constants import NO_VAL, MessageType, ShowFlag
 from protocol.hostlist import HostlistError, expand, fold, fold_sorted
 from protocol.messages import (
@@ -249,7 +250,7 @@ def _hostlist(*, in_order: bool) -> Callable[[str | None], int]:
         text = which or os.environ.get("SLURM_JOB_NODELIST") or _from_stdin()
         if text.startswith(("/", ".")):
             try:
-                text = ",".join(Path(text).read_text().split())
+                text = ",".join(text_of(Path(text).read_bytes()).split())
             except OSError:
                 raise CommandError(f"Can not open {text}") from None
         names = _expanded(text)
