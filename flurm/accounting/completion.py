@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 from flurm.bridge import users
+from flurm.bridge.readable import as_given
 from flurm.bridge.shown.jobs import job_info
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -83,7 +84,8 @@ def line(facts: Facts) -> str:
 
 def environment(facts: Facts) -> dict[str, str]:
     """For jobcomp/script."""
-    return {variable: str(facts[name]) for variable, name in _VARIABLES.items()} | {"PATH": "/usr/bin:/bin"}
+    told = {variable: as_given(str(facts[name])) for variable, name in _VARIABLES.items()}
+    return told | {"PATH": "/usr/bin:/bin"}
 
 
 def document(facts: Facts) -> Facts:

@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from protocol.native import core
 from protocol.schema import Record
 
-__all__ = ["as_given", "change_texts", "make_readable"]
+__all__ = ["as_given", "change_texts", "give_back", "make_readable"]
 
 _Text = TypeVar("_Text", str, str | None)
 
@@ -40,6 +40,11 @@ def as_given(text: _Text) -> _Text:
     return text if text is None or text.isascii() else text.translate(_STRAY_BYTES)
 
 
+def give_back(record: Record) -> None:
+    """Have all texts of a record as they came, for whoever opens or runs what they name."""
+    change_texts(record, as_given)
+
+
 def change_texts(record: Record, change: Callable[[str], str]) -> None:
     """Put other texts in the place of a record's, also in its lists and in the records in it."""
     names = _no_numbers(type(record))
@@ -55,7 +60,7 @@ def _changed(value: Any, change: Callable[[str], str]) -> Any:
         return change(value)
     if isinstance(value, Record):
         change_texts(value, change)
-    elif isinstance(value, list) and not isinstance(value[0], int):
+    elif isinstance(value, list) and value and not isinstance(value[0], int):
         return [_changed(item, change) for item in value]
     return value
 

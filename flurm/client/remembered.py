@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from flurm.bridge.readable import give_back
 from flurm.client import jobs
 from flurm.client.accounting.asking import Accounts, accounts
 from flurm.client.connection import Controller
@@ -30,6 +31,7 @@ def remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
 
 
 def _as_shown(job: wire.DbJob, history: Accounts) -> wire.JobInfo:
+    give_back(job)
     nodes = expand(job.nodes) if job.nodes and job.nodes != "None assigned" else []
     return wire.JobInfo(
         job_id=job.jobid, array_job_id=job.array_job_id, array_task_id=job.array_task_id,

@@ -80,6 +80,18 @@ def test_what_a_lua_script_writes_can_go_into_the_log(tmp_path):
     assert site.record.comment == "gr\U0010fefcn"
 
 
+def test_a_lua_script_reads_the_bytes_of_a_path_that_is_no_utf8(tmp_path):
+    site = Site(tmp_path, "lua")
+    site.lua('return job_desc.work_dir == "/gr\\252n" and slurm.SUCCESS or slurm.ERROR')
+    assert site.look(work_dir="/gr\U0010fefcn").code == 0
+
+
+@pytest.mark.parametrize("head", [b"\xef\xbb\xbf", b"# coding: latin-1\n# gr\xfcn\n"])
+def test_a_python_hook_is_read_as_python_reads_a_file(tmp_path, head):
+    (tmp_path / "job_submit.py").write_bytes(head + b"def job_submit(job, partitions, uid): pass\n")
+    assert Site(tmp_path, "python").look().code == 0
+
+
 @pytest.mark.parametrize("body,code", [
     ("return slurm.ERROR", -1), ("return slurm.ESLURM_ACCESS_DENIED", 2002), ("return 7", 7),
     ("local x = nil; x.y = 1", 0), ("return 'x'", 0), ("return nil", 0), ("job_desc.nosuch = 5; return 0", 0),

@@ -20,6 +20,7 @@ from actors.programs.lua_runtime import VERSIONS, runtime, source
 from flurm.bridge.jobs import lua_records
 from flurm.bridge.jobs.hooks import CONSTANTS
 from flurm.bridge.lua import SLURM_TABLE
+from flurm.bridge.readable import as_given
 from flurm.config import Config
 from flurm.extras import lacking
 
@@ -208,7 +209,7 @@ class LuaScript:
     def _to_lua(self, value: Any) -> Any:
         """As in Slurm's Lua: lists count from 0, and large numbers become the nearest that a double holds."""
         if isinstance(value, str):
-            return value.encode("utf-8", "surrogateescape")
+            return as_given(value).encode("utf-8", "surrogateescape")
         if isinstance(value, dict):
             return self._table(value)
         if isinstance(value, list):

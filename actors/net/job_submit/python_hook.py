@@ -37,7 +37,7 @@ class PythonHook:
             "slurm": slurm,
             "Refused": Refused,
         }
-        exec(compile(path.read_text(), str(path), "exec"), self._names)  # noqa: S102 the site's own program
+        exec(compile(path.read_bytes(), str(path), "exec"), self._names)  # noqa: S102 the site's own program
         if not {"job_submit", "job_modify"} & self._names.keys():
             raise ValueError(f"{path}: neither job_submit nor job_modify is defined")
 

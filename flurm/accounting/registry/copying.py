@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from functools import partial
 from typing import Any
 
 from flurm.accounting import tres
 from flurm.accounting.registry import limits
+from flurm.bridge.readable import make_readable
 from flurm.core.records.bits import bits_of
 from flurm.core.records.registry import (
     Association,
@@ -32,6 +34,7 @@ def rows_of(
     ask: Callable[[int, Any], Any], cluster: str, uid_of: Callable[[str], int | None], known: Registry
 ) -> Iterator[Row]:
     """`ask` gives the daemon's answer to a request; `known` is the copy so far."""
+    ask = partial(_readable, ask)
     own = wire.DbAssocCond(None, [cluster], without_parent_limits=1, with_raw_qos=1)
     own.flags = AssocCondFlag.WOPL | AssocCondFlag.RAW_QOS
     places = ask(Dbd.DBD_GET_ASSOCS, own).items or ()
@@ -67,6 +70,12 @@ def rows_of(
         allowed = {part.cluster: part.allowed or part.percent_allowed for part in each.clus_res_list or ()}
         consumed = 0 if each.last_consumed == NO_VAL else each.last_consumed
         yield SharedResource(f"{each.name}@{each.server}", each.id, "", "", each.count, consumed, each.flags, allowed)
+
+
+def _readable(ask: Callable[[int, Any], Any], number: int, cond: Any) -> Any:
+    """slurmdbd keeps whatever bytes were typed."""
+    make_readable(answer := ask(number, cond))
+    return answer
 
 
 def _member(told: wire.DbCluster, federation: str, known: Registry) -> Site:

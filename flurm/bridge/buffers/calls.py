@@ -12,6 +12,7 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 
 from flurm.bridge.buffers.directives import LARGEST, filled_in
+from flurm.bridge.readable import as_given, give_back
 from flurm.bridge.shown.jobs import job_info
 from flurm.core.commands import BufferCallDone
 from flurm.core.records.buffers import Function, Pool
@@ -72,17 +73,18 @@ def of_job(function: Function, job: Job, cluster: Cluster, read_blob: Callable[[
         "pool": spec.buffer_pool or "(null)", "size": str(buffer.size if buffer else 0), "path_file": ["path_file"],
         "hurry": "true" if buffer and buffer.in_hurry else "false", "job_info": _fields(job, cluster),
     }  # fmt: skip
-    files = {"script": f"#!/bin/bash\n{spec.burst_buffer}"}
+    files = {"script": f"#!/bin/bash\n{as_given(spec.burst_buffer)}"}
     if job.script.digest is not None:
         files["script"] = read_blob(job.script.digest).decode("utf-8", "surrogateescape")
     if "%" in (spec.burst_buffer or "") and function not in _AS_SUBMITTED:
-        files["filled_in"] = filled_in(job)
+        files["filled_in"] = as_given(filled_in(job))
     return Asked(function, tuple(given[name] for name in _ARGUMENTS.get(function, _OF_DATA).split()), files)
 
 
 def _fields(job: Job, cluster: Cluster) -> dict[str, Any]:
     """The job as clients see it, by Slurm's names."""
     info = job_info(cluster, job, Version.V24_11, ShowFlag.DETAIL, lambda uid: job.spec.user_name)
+    give_back(info)
     found = msgspec.structs.asdict(info) | {
         "user_name": job.spec.user_name, "min_mem_per_cpu": job.spec.memory_per_cpu_mib,
         "min_mem_per_node": job.spec.memory_per_node_mib, "gres_detail_cnt": len(info.gres_detail_str),

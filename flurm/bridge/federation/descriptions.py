@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Collection
 
 from flurm.bridge.jobs.fields import FIELDS
+from flurm.bridge.readable import give_back
 from flurm.bridge.shown.requested import requested_memory
 from flurm.core.places import asks
 from flurm.core.records.jobs import Job, JobSpec, Script
@@ -47,6 +48,7 @@ def description_of(job: Job, read_blob: Callable[[str], bytes], origin: str, ver
     if script.digest is not None and script.environment_digest is not None:
         record.script = _text(read_blob(script.digest))
         record.environment = [_text(each) for each in read_blob(script.environment_digest).split(b"\0")]
+    give_back(record)
     return record
 
 
@@ -66,6 +68,7 @@ def changes_of(job: Job, names: Collection[str], version: int) -> JobDescription
         record.partition = ",".join(spec.partitions)
     if any(name in names and getattr(spec, name) is not None for name in _MEMORY):
         record.pn_min_memory = requested_memory(spec)
+    give_back(record)
     return _in_the_words_of(version, record)
 
 

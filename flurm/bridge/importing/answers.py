@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -18,6 +18,7 @@ from protocol.messages import (
     StepInfo,
     Trigger,
 )
+from protocol.schema import Record
 
 __all__ = ["Answers", "Note"]
 
@@ -62,3 +63,11 @@ class Answers(msgspec.Struct, frozen=True):
     """`NAME=value` each."""
     saved: Saved = {}
     """What slurmctld keeps of jobs that no request tells."""
+
+    def records(self) -> Iterator[Record]:
+        """All that are in it."""
+        for some in (self.jobs, self.nodes, self.partitions, self.steps, self.reservations, self.triggers):
+            yield from some
+        yield from (*self.crontabs.values(), *self.saved.values())
+        if self.usage is not None:
+            yield self.usage

@@ -21,6 +21,7 @@ from flurm.bridge.importing.steps import steps_of
 from flurm.bridge.importing.usage import with_usage
 from flurm.bridge.importing.waiting import held, with_reasons
 from flurm.bridge.jobs.owner import doubt, doubted
+from flurm.bridge.readable import as_given, make_readable
 from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.commands import Configure
@@ -70,6 +71,8 @@ class _Building:
 
 def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> Imported:
     """Everything that was told, as a cluster that `configure` has been applied to."""
+    for record in answers.records():
+        make_readable(record)
     build = _Building(apply(machine.switch(Cluster(), max(machine.VERSIONS)), configure).cluster)
     _take_nodes(build, answers)
     _take_partitions(build, answers)
@@ -298,7 +301,7 @@ def login_environment(job: Job) -> tuple[bytes, ...]:
         "SLURM_SUBMIT_DIR": job.script.work_dir,
         "SLURM_SUBMIT_HOST": job.spec.submit_host,
     }
-    return tuple(f"{name}={value}".encode("utf-8", "surrogateescape") for name, value in given.items() if value)
+    return tuple(as_given(f"{name}={value}").encode(errors="surrogateescape") for name, value in given.items() if value)
 
 
 def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:

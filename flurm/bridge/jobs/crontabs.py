@@ -5,6 +5,7 @@ from __future__ import annotations
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import submission
+from flurm.bridge.readable import as_given
 from flurm.bridge.replies import Form, number, to_wire
 from flurm.core.commands import SetCrontab, SubmitJob
 from flurm.core.effects import CrontabSet, Rejected
@@ -36,7 +37,7 @@ def read(request: wire.CrontabRequest, context: Context) -> Answer:
     disabled = ",".join(
         "{}-{}".format(*each.lines) for job_id, each in crontab.entries.items() if job_id not in in_force
     )
-    return MessageType.RESPONSE_CRONTAB, wire.CrontabResponse(crontab.text, disabled or None)
+    return MessageType.RESPONSE_CRONTAB, wire.CrontabResponse(as_given(crontab.text), disabled or None)
 
 
 def descriptions_in(request: wire.CrontabUpdateRequest) -> list[wire.JobDescription]:

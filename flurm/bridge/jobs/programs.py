@@ -14,6 +14,7 @@ from typing import Any
 
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.nodes.power_saving import resume_file, sharing_word
+from flurm.bridge.readable import as_given
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
 from flurm.core.around.programs import MAIL, POWER, RESERVATION, RESUME, TRIGGER
@@ -50,8 +51,8 @@ def order_of(run: ProgramRun, place: int, cluster: Cluster, config: Config) -> d
 
 
 def _as_c_reads(text: str) -> str:
-    """A text up to its first NUL. With one in it nothing runs, and a user could so do without an EpilogSlurmctld."""
-    return text.partition("\0")[0]
+    """A text as it came, up to its first NUL: with one nothing runs, and a user could do without an EpilogSlurmctld."""
+    return as_given(text.partition("\0")[0])
 
 
 def _program(run: ProgramRun, place: int) -> list[str]:

@@ -93,7 +93,7 @@ def batch_launch(
         std_err=as_given(script.std_err),
         argc=len(script.argv),
         argv=[as_given(each) for each in script.argv],
-        spank_job_env=list(spec.spank_environment),
+        spank_job_env=[as_given(each) for each in spec.spank_environment],
         envc=len(environment),
         environment=list(environment),
         cred_version=version,
@@ -134,7 +134,7 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
         std_err=as_given(script.std_err),
         work_dir=as_given(script.work_dir),
         user_name=users.identity_of(spec.user_id, spec.group_id).pw_name,
-        spank_job_env=list(spec.spank_environment),
+        spank_job_env=[as_given(each) for each in spec.spank_environment],
         slurm_cred=unsigned_or_token(body, version, signer, now_s),
     )
     if (x11 := spec.x11) is not None:
@@ -196,7 +196,7 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
         spec, cpus = part.spec, expand_counts(*cpu_groups(part))
         told = {
             "JOB_ACCOUNT": spec.account, "JOB_CPUS_PER_NODE": compress_counts(cpus), "JOB_ID": part.id,
-            "JOB_NAME": part.script.name, "JOB_NODELIST": fold(cluster.names_by_share(part)),
+            "JOB_NAME": as_given(part.script.name), "JOB_NODELIST": fold(cluster.names_by_share(part)),
             "JOB_NUM_NODES": len(cpus),
             "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,

@@ -62,7 +62,7 @@ def termination(
     record.work_dir = as_given(job.script.work_dir)
     record.exit_code = job.exit_status
     record.derived_ec = job.derived_exit_status
-    record.spank_job_env = list(job.spec.spank_environment)
+    record.spank_job_env = [as_given(each) for each in job.spec.spank_environment]
     if cluster is not None and job.allocation is not None:
         nodes, record.job_gres_prep, body = for_all(job, cluster, now_s, version, NO_VAL)
         record.has_slurm_cred, record.slurm_cred = 1, unsigned_or_token(body, version, signer, now_s)

@@ -9,6 +9,7 @@ import msgspec
 
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.nodes.launch import Blobs
+from flurm.bridge.readable import as_given, give_back
 from flurm.bridge.shown.steps import layout_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -47,7 +48,8 @@ def orders_of(record: wire.StepCreateRequest) -> list[bytes]:
     rest = wire.StepCreateRequest(
         flags=record.flags, tres_bind=record.tres_bind, launch_params=msgspec.structs.replace(asked, env=[])
     )
-    return [pack(rest, KEPT_AS), "\0".join(filter(None, asked.env)).encode(errors="surrogateescape")]
+    give_back(rest)
+    return [pack(rest, KEPT_AS), as_given("\0".join(filter(None, asked.env))).encode(errors="surrogateescape")]
 
 
 def launch(

@@ -95,8 +95,8 @@ def _write(text: str, user: pwd.struct_passwd, controller: Controller) -> None:
 def _edit(user: pwd.struct_passwd, controller: Controller) -> None:
     """What is refused stays in its file."""
     before = _read(user, controller) or _EXAMPLE
-    with tempfile.NamedTemporaryFile("w", encoding="utf-8", prefix="scrontab.", delete=False) as file:
-        file.write(before)
+    with tempfile.NamedTemporaryFile(prefix="scrontab.", delete=False) as file:
+        file.write(os.fsencode(before))
     path, editor = Path(file.name), os.environ.get("VISUAL") or os.environ.get("EDITOR") or "vi"
     try:
         if subprocess.run(["/bin/sh", "-c", f'{editor} "$0"', path], check=False).returncode:
