@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import os
+import sys
 import threading
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
@@ -65,6 +66,8 @@ def described(
     check_forgotten(earlier, controller)
     kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
     job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
+    if sys.getfilesystemencoding() != "utf-8":
+        _put_bytes_of_the_system(job)
     return job
 
 
@@ -88,6 +91,20 @@ def given(options: Mapping[str, Value]) -> Given:
         is_alone = value is True and option.argument is not Argument.REQUIRED
         found[option.dest] = None if is_alone else _text(keyword, value)
     return list(found.items())
+
+
+def _put_bytes_of_the_system(job: JobDescription) -> None:
+    """Python has read paths and variables by the locale; the job needs the bytes that they were."""
+
+    def as_they_were(text: str | None) -> str | None:
+        try:
+            return text and text.encode(sys.getfilesystemencoding(), "surrogateescape").decode(errors="surrogateescape")
+        except UnicodeEncodeError:  # so it has not come from there
+            return text
+
+    for name in ("work_dir", "std_in", "std_out", "std_err"):
+        setattr(job, name, as_they_were(getattr(job, name)))
+    job.argv, job.environment = [*map(as_they_were, job.argv)], [*map(as_they_were, job.environment)]
 
 
 def _text(keyword: str, value: object) -> str:

@@ -9,11 +9,13 @@ import sys
 import pytest
 
 from flurm import utf8
+from flurm.api import options
 from flurm.cli import configless
 from flurm.client.job_fields import files
 from flurm.client.json_out import jobs_document, print_document
 from flurm.client.scontrol import show
 from protocol.messages import ConfigFile, ConfigResponse, JobInfo
+from tests.client.test_sbatch import Submissions
 from tests.thorough import thorough_only
 
 NOT_UTF8 = {"LC_ALL": "C", "PYTHONUTF8": "0", "PYTHONCOERCECLOCALE": "0"}
@@ -56,3 +58,9 @@ def test_files_that_options_name_may_be_in_latin_1(tmp_path, capfdbinary):
     file.write_bytes(b"\xef\xbb\xbfn1\r\nn2\r\n")
     show._hostlist(in_order=False)(str(file))
     assert capfdbinary.readouterr().out == b"n[1-2]\n"
+
+
+def test_python_in_a_latin_1_locale_submits_the_bytes_of_paths_and_variables(monkeypatch):
+    monkeypatch.setattr(sys, "getfilesystemencoding", lambda: "iso8859-1")
+    job = options.described("true", {"chdir": "/grün"}, {"A": "ü", "B": "日"}, Submissions())
+    assert (job.work_dir, job.environment[-2:]) == ("/gr\udcfcn", ["A=\udcfc", "B=日"])
