@@ -8,7 +8,7 @@ import time
 
 import pytest
 
-from tests.accounting.office import DBD_ENV, MARIADB_URL, REPO, Cast, Office, why_not
+from tests.accounting.office import DBD_ENV, MARIADB_URL, POSTGRES, REPO, Cast, Office, why_not
 from tests.slurm.cluster import ALL_RELEASES
 from tests.slurm.flurm_cluster import spawn
 from tests.thorough import thorough_only
@@ -83,6 +83,18 @@ def test_daemons_that_start_together_on_an_empty_database_all_open_it(database, 
         office.start_database()
         office.write("/mnt/root/open.py", TOGETHER)
         office.does(f"{sys.executable} open.py {url}", host=True, timeout_s=200)
+
+
+@thorough_only
+def test_a_database_of_postgresql_that_cannot_hold_every_name_is_refused():
+    with Office(Cast("flurmdbd", "postgresql")) as office:
+        for encoding in ("LATIN1", "SQL_ASCII"):
+            make = f"createdb -h 127.0.0.1 -U postgres -T template0 --locale=C -E {encoding} {encoding}"
+            office.does(f"{POSTGRES}/{make}", host=True)
+            url = f"postgresql://postgres@127.0.0.1/{encoding}"
+            opening = f"from flurm.accounting.history.database import Database; Database({url!r})"
+            said = office.tries(f'{sys.executable} -c "{opening}"', host=True).stderr
+            assert f"its encoding {encoding} cannot hold every job's name" in said
 
 
 @pytest.mark.keys("AccountingStorageBackupHost")
