@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from typing import TypeVar
 
 from flurm.core.jobs.targets import describe
+from flurm.core.places.devices import as_declared
 from flurm.core.places.quotas import sockets_of
 from flurm.core.records.gres import COUNTED, PARTS, Device, Grant, Grants
 from flurm.core.records.nodes import Node
@@ -34,8 +35,10 @@ def of_node(node: Node) -> str | None:
 
 def used_on(node: Node) -> str | None:
     """GresUsed."""
-    used, words = _grouped(node.used_gres), []
-    for label, alike in _grouped(node.devices).items():
+    every, words = node.devices, []
+    types = {(each.name, each.index): each.type for each in every if each.index != COUNTED}
+    used = _grouped(e.with_(type=types.get((e.name, e.index), e.type)) for e in as_declared(every, node.used_gres))
+    for label, alike in _grouped(every).items():
         grants = used.get(label, [])
         detail = _which(node, alike[0].name, grants) if alike[0].type and alike[0].index != COUNTED else ""
         words.append(f"{label}:{sum(each.count for each in grants)}{detail}")

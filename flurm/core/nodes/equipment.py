@@ -16,6 +16,8 @@ def fault(node: Node, found: Devices) -> str | None:
         return reason
     for name in sorted({each.name for each in node.used_gres if each.index != COUNTED}) if node.found else ():
         before, now = ([(e.index, e.type) for e in some or () if e.name == name] for some in (node.found, found))
+        if before != now and len(before) == len(now):
+            return f"gres/{name} types changed and jobs are using them"
         if before != now:
             return f"gres/{name} count changed and jobs are using them ({len(before)} != {len(now)})"
     return None

@@ -4,36 +4,53 @@ Cards come from the socket with the most free cores, and from as few sockets as 
 chosen goes before one that is not. The parts that a job gets on a node are all of one GPU, the fullest that has enough.
 """
 
+from collections import Counter
 from collections.abc import Sequence
 from functools import lru_cache
 
 from flurm.core.places.asks import Ask
-from flurm.core.records.gres import COUNTED, GPU, MPS, PARTS, Device, Devices, Grant, Grants
+from flurm.core.records.gres import COUNTED, GPU, MPS, PARTS, Device, Devices, Grant, Grants, merged
 
 
 @lru_cache(4096)
-def left(devices: Devices, taken: Grants) -> Devices:
-    """What is still to be had of them. What is taken may be at odds with itself, where some of it is only promised."""
+def left(devices: Devices, taken: Grants, held: Grants | None = None) -> Devices:
+    """What is still to be had of them. What is taken may be at odds with itself, where some of it is only promised:
+    then `held` is what jobs have."""
+    return _without(devices, as_declared(devices, taken, held))
+
+
+def as_declared(devices: Devices, taken: Grants, held: Grants | None = None) -> Grants:
+    """What is taken, in terms of these devices. An amount that was granted when the node declared it otherwise, under
+    a type that is gone or has less now, is some of whatever else has that name."""
+    grants, strays = list(taken), Counter[str]()
+    for name, kind in dict.fromkeys((each.name, each.type) for each in taken if each.index == COUNTED):
+        there, stray = _amount(devices, name, kind), _amount(taken, name, kind)
+        if there:
+            stray = min(stray, stray if held is None else _amount(held, name, kind)) - there
+        if stray > 0:
+            grants.append(Grant(name, COUNTED, kind, -stray))
+            strays[name] += stray
+    if not strays:
+        return taken
+    for name, count in strays.items():
+        for device in (each for each in _without(devices, merged(grants)) if each.name == name):
+            grants.append(device.grant(min(count, device.count)))
+            count -= grants[-1].count
+    return merged(grants)
+
+
+def _amount(some: Devices | Grants, name: str, kind: str) -> int:
+    return sum(each.count for each in some if (each.name, each.index, each.type) == (name, COUNTED, kind))
+
+
+def _without(devices: Devices, taken: Grants) -> Devices:
     uses = [each for each in taken if each.name in (GPU, *PARTS) and each.index != COUNTED]
     found = []
     for device in devices:
         if device.name not in (GPU, *PARTS) or not any(_rules_out(each, device) for each in uses):
             count = device.count - sum(each.count for each in taken if _is_of(device, each.name, each.index, each.type))
             found += [device.with_(count=count)] if count > 0 else []
-    for each in taken:
-        if each.index == COUNTED and not any(_is_of(device, each.name, COUNTED, each.type) for device in devices):
-            found = _without_any(found, each.name, each.count)
     return tuple(found)
-
-
-def _without_any(stock: list[Device], name: str, count: int) -> list[Device]:
-    """An amount that was granted when the node declared it otherwise is some of what has that name now."""
-    kept = []
-    for device in stock:
-        less = min(count, device.count) if device.name == name else 0
-        kept += [device.with_(count=device.count - less)] if less < device.count else []
-        count -= less
-    return kept
 
 
 def _rules_out(use: Grant, device: Device) -> bool:

@@ -186,8 +186,9 @@ class Free:
 
     def stock(self, node: int) -> Devices:
         """The devices that are to be had there."""
-        every = self.layout.nodes[node].devices
-        return every and devices.left(every, self.granted.get(node, ()))
+        its = self.layout.nodes[node]
+        every = its.devices
+        return every and devices.left(every, self.granted.get(node, ()), its.used_gres)
 
     def with_gres(self, ask: Ask, count: int) -> int:
         """Nodes with at least so many of what is asked for, as a mask."""
