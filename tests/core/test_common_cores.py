@@ -9,6 +9,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import PartitionState, Reason, Refusal
@@ -125,6 +126,17 @@ def test_a_waiting_job_that_shares_is_told_when_a_place_beside_others_is_free():
     world.schedule()
     assert world.job(waits).start_s == world.now_s + 600
     assert world.job(alone).start_s >= world.now_s + 1200
+
+
+def test_cores_that_a_completing_job_has_given_back_are_no_longer_open_to_those_who_share():
+    world = world_of(TWO)
+    wide = world.start(partition="two", min_nodes=2, num_tasks=4)
+    world.do(c.KillJob(ALICE, Target(wide), now_s=world.now_s))
+    world.do(c.EpilogDone(wide, "n1", now_s=world.now_s))
+    world.start(partition="debug", num_tasks=2)
+    sharer = world.submit(partition="two")
+    assert world.schedule() == [sharer]
+    assert world.job(sharer).node_names == ("n2",)
 
 
 @pytest.mark.parametrize(("partition", "starts"), [("small", False), ("small,debug", True)])

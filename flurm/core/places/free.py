@@ -282,9 +282,9 @@ def _free_cores(node: Node, every: int) -> int:
 
 
 def _shared(cluster: Cluster, nodes: tuple[Node, ...]) -> Shared:
-    """What jobs hold that share their cores."""
+    """What jobs hold that share their cores; of one that is completing, what it has not given back yet."""
     ids = {job_id for node in nodes if node.shared_cores for job_id in node.jobs}
-    return Shared([held.in_use for job_id in sorted(ids) if (held := cluster.jobs[job_id].allocation) is not None])
+    return Shared([held for job_id in sorted(ids) if (held := held_by(cluster, cluster.jobs[job_id])) is not None])
 
 
 def _counted(cluster: Cluster) -> Shared:
