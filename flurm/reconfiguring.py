@@ -25,6 +25,7 @@ from flurm.config import Config, in_force, validate_for_reconfigure
 from flurm.console.log_levels import LEVELS
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
+from flurm.node.companions import check_companions
 
 log = structlog.get_logger(__name__)
 
@@ -56,6 +57,8 @@ class Reconfiguring:
         with self._running:
             try:
                 reading = self._read()
+                nodes = self._system.env.published.cluster.nodes.values()
+                check_companions(reading.config, {e.name for e in nodes if e.facts and e.facts.is_flurm})
                 reply = self._apply(reading)
             except Exception as error:
                 log.error("reconfigure refused", reason=str(error))

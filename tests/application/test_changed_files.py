@@ -12,6 +12,7 @@ from flurm.core.effects import Done
 from flurm.core.records.cluster import Accounting
 from tests.application.controllers import running, until
 from tests.scheduling.site import config_of
+from tests.thorough import thorough_only
 
 HOUR_MS = 3_600_000
 
@@ -34,6 +35,15 @@ def test_what_takes_a_restart_is_not_the_clusters_before_either(tmp_path):
         assert (after.accounting.keeper, after.settings.slurm_user_id) == ("controllers", before.settings.slurm_user_id)
         assert after.fingerprint == application.system.env.reading.fingerprint
         assert after.next_job_id == application.config.first_job_id == 900
+
+
+@thorough_only
+def test_a_slip_in_a_file_for_the_nodes_is_told_and_nothing_is_taken(tmp_path):
+    with running(tmp_path) as application:
+        before = application.system.env.published.cluster.shape_version
+        application.config_path.with_name("gres.conf").write_text("Name=gpu Fiel=/dev/null\n")
+        assert "gres.conf:1: Fiel" in application.carry_out(Reconfigure()).text
+        assert application.system.env.published.cluster.shape_version == before
 
 
 def test_a_shorter_interval_does_not_wait_for_the_end_of_the_longer_one(tmp_path, monkeypatch):

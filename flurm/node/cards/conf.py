@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from pathlib import Path
 
 from msgspec.structs import replace
@@ -55,10 +55,12 @@ def cards_of(
     return (*cards, *(Card(each.name, each.type, count=each.count) for each in wanted if each.name not in known))
 
 
-def faults_in(parsed: Parsed) -> Iterator[ConfigError]:
-    """The values in a gres.conf with which the daemons that they are for do not start."""
+def faults_in(parsed: Parsed, nodes: Collection[str] | None = None) -> Iterator[ConfigError]:
+    """The values in a gres.conf with which the daemons that they are for do not start: of these nodes, or of any."""
     for line in (parsed.last(), *_records(parsed)):
         try:
+            if "NodeName" in line and nodes is not None and not any(e in nodes for e in listed(line["NodeName"])):
+                continue
             _way([line])
             if "Name" in line:
                 _cards(line)
