@@ -2,11 +2,14 @@
 
 import pytest
 
+from flurm.bridge.shown.jobs import job_info
 from flurm.core import commands as c
 from flurm.core.effects import SignalJob, TerminateJob
+from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
+from protocol.versions import NEWEST
 from tests.core.test_steps import Job
-from tests.core.world import BOB, code
+from tests.core.world import BOB, ROOT, World, code
 
 
 def test_a_node_that_is_given_back_takes_other_jobs_once_it_is_clean():
@@ -18,6 +21,23 @@ def test_a_node_that_is_given_back_takes_other_jobs_once_it_is_clean():
     assert job.schedule() == []
     job.do(c.EpilogDone(now_s=job.now_s, job_id=job.id, node="n3"))
     assert (job.schedule(), job.state(job.id)) == ([other], JobState.RUNNING)
+
+
+def test_a_suspended_job_gives_nodes_back_too_and_goes_on_with_the_rest():
+    job = Job(nodes=3)
+    job.do(c.SuspendJob(ROOT, Target(job.id), now_s=job.now_s))
+    job.update(job.id, min_nodes=2)
+    assert (job.state(job.id), job.job(job.id).pause.untold) == (JobState.SUSPENDED, ("n1", "n2"))
+    job.do(c.SuspendJob(ROOT, Target(job.id), resumes=True, now_s=job.now_s))
+    assert [job.node(name).used.cpus for name in ("n1", "n2", "n3")] == [2, 2, 0]
+
+
+@pytest.mark.parametrize(("asked", "shown"), [(None, 2), (3, 3)])
+def test_its_tasks_are_shown_to_follow_its_nodes_unless_it_has_named_them(asked, shown):
+    world = World(nodes=3)
+    job_id = world.start(min_nodes=3, num_tasks=asked)
+    world.update(job_id, min_nodes=2)
+    assert job_info(world.cluster, world.job(job_id), NEWEST, 0, str).num_tasks == shown
 
 
 def test_steps_with_tasks_on_such_a_node_are_killed_and_no_others():

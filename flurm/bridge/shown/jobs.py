@@ -314,6 +314,8 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     held = tres.given(cluster, job.spec, partition, allocation)
     info.partition = partition
     info.num_cpus, info.num_nodes, info.billable_tres = held[CPU], held[NODE], held[BILLING]
+    if not job.spec.num_tasks:
+        info.num_tasks = min(info.num_tasks, held[NODE])  # one for each node, and it may have given some back
     info.tres_alloc_str = tres_text(cluster, held)
     info.cpus_per_tres = info.cpus_per_tres or _usual_cpus_per_gpu(cluster, job)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s

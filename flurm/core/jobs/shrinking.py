@@ -27,8 +27,9 @@ SIZES = frozenset({"min_nodes", "max_nodes", "node_counts", "required_nodes"})
 
 
 def is_asked_for(cluster: Cluster, job: Job, changes: Mapping[str, object]) -> bool:
-    """Whether an update is about the size of a job that runs."""
-    return job.state is JobState.RUNNING and not SIZES.isdisjoint(changes) and cluster.machine_version >= 2
+    """Whether an update is about the size of a job that runs, or is suspended."""
+    has_nodes = job.state in (JobState.RUNNING, JobState.SUSPENDED)
+    return has_nodes and not SIZES.isdisjoint(changes) and cluster.machine_version >= 2
 
 
 def to_give_back(job: Job, changes: Mapping[str, object]) -> frozenset[str] | Refusal:
@@ -80,7 +81,8 @@ def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> 
     indexes = {node.index for node in nodes}
     kept = job.allocation.with_(shares=tuple(share for share in job.allocation.shares if share.node not in indexes))
     smaller = job.with_(allocation=kept, node_names=tuple(name for name in job.node_names if name not in names))
-    smaller = smaller.with_(preparing=job.preparing & kept.node_mask)
+    untold = tuple(name for name in job.pause.untold if name not in names)
+    smaller = smaller.with_(preparing=job.preparing & kept.node_mask, pause=job.pause.with_(untold=untold))
     cluster = put(usage.charged(cluster, job, now_s), accounts.queued_anew(smaller, now_s))
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]
