@@ -7,6 +7,7 @@ import pytest
 from flurm.bridge.shown.nodes import Load, hidden_nodes, nodes_response, one_node_response, state_word
 from flurm.bridge.shown.partitions import in_configured_order, partition_info, partitions_response
 from flurm.bridge.shown.resources import memory_text, tres_text
+from flurm.bridge.states import node_state, with_use
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node, Partition
@@ -16,6 +17,7 @@ from protocol.codec import encode_body
 from protocol.constants import MEM_PER_CPU, MessageType, ShowFlag
 from protocol.versions import Version
 from tests.bridge import recorded, twin
+from tests.scheduling.site import Site
 
 CASES = [(release, version) for release in recorded.RELEASES for version in recorded.VERSIONS[release]]
 ORDER = ("debug", "long", "down", "drained")
@@ -126,3 +128,15 @@ def test_a_limit_overrun_without_end_fits_into_its_field(minutes, told):
 def test_memory_is_written_in_the_largest_unit_of_which_it_is_whole_halves():
     assert [memory_text(m) for m in (0, 1000, 1024, 1536, 1 << 20)] == ["0M", "1000M", "1G", "1.50G", "1T"]
     assert tres_text(Cluster(), {1: 2, 2: 0, 4: 1, 5: 2}) == "cpu=2,node=1,billing=2"
+
+
+@pytest.mark.parametrize(("version", "shown"), [(Version.V22_05, "mix plnd idle"), (Version.V24_11, "mix- plnd idle")])
+def test_nodes_with_room_say_that_a_waiting_job_is_promised_them(version, shown):
+    site = Site(nodes=3)
+    site.run(required_nodes="n1")
+    site.run(4, min_nodes=2, max_nodes=2, required_nodes="n[1-2]")
+    site.do(site.plan.command(site.cluster, site.now_s))
+    every = nodes_response(site.cluster, version, 0, 0, lambda _: None).node_array
+    words = (node_state(with_use(each.node_state, each.alloc_cpus, each.cpus), compact=True) for each in every)
+    assert " ".join(words).lower() == shown
+    assert one_node_response(site.cluster, "n2", version, 0, lambda _: None).node_array == every[1:2]

@@ -7,6 +7,8 @@ only partly used, MIXED, is never said: clients work it out from the allocated C
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import reduce
+from operator import attrgetter, or_
 from typing import NamedTuple
 
 from flurm.bridge.shown import gres
@@ -40,6 +42,7 @@ Loads = Callable[[str], Load | None]
 _NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
 _MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD
 _SHOWN_FLAGS = ~int(NodeFlag.POWER_DRAIN)
+_PLANNED = attrgetter("planned_nodes")
 _NO_CLUSTER = Cluster()
 _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
 _UNKNOWN_LOAD = Load(NO_VAL, NO_VAL64)
@@ -63,7 +66,20 @@ def nodes_response(
             infos.append(None)
         else:
             infos.append(_EMPTY)
-    return NodeInfoResponse(len(infos), now_s, _with_reservations(cluster, infos), Bits(count, hidden))
+    infos = _with_plans(cluster, _with_reservations(cluster, infos), version)
+    return NodeInfoResponse(len(infos), now_s, infos, Bits(count, hidden))
+
+
+def _with_plans(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
+    """Nodes with room say that they are PLANNED while a waiting job is promised them; before 24.11 idle ones alone."""
+    states = (NodeState.IDLE, NodeState.MIXED) if version >= Version.V24_11 else (NodeState.IDLE,)
+    by_name = {info.name: info for info in infos if info is not None} if cluster.pending else {}
+    roomy = [cluster.nodes[name] for name in by_name if name and cluster.nodes[name].shown_state in states]
+    waiting = map(cluster.jobs.__getitem__, cluster.pending if roomy else ())
+    planned = reduce(or_, filter(None, map(_PLANNED, waiting)), 0)
+    for node in (each for each in roomy if planned >> each.index & 1):
+        by_name[node.name].node_state |= int(NodeStateFlag.PLANNED)
+    return infos
 
 
 def _with_reservations(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
@@ -102,7 +118,8 @@ def one_node_response(
     if node is None or hidden >> node.index & 1:
         return NodeInfoResponse(0, now_s, [], None)
     load = loads(node.name) or _unknown_load(version)
-    return NodeInfoResponse(1, now_s, _with_reservations(cluster, [node_info(node, load, show_flags, cluster)]), None)
+    infos = _with_reservations(cluster, [node_info(node, load, show_flags, cluster)])
+    return NodeInfoResponse(1, now_s, _with_plans(cluster, infos, version), None)
 
 
 def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = frozenset()) -> int:
