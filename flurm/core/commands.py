@@ -247,6 +247,8 @@ class Outlook(Record, frozen=True):
     text: str | None = None
     start_s: int = 0
     nodes: Mask = EMPTY
+    is_heir: bool = False
+    """Others give way so that it can have these nodes."""
 
     def __post_init__(self) -> None:
         if type(self.nodes) is not Mask:

@@ -19,11 +19,14 @@ from collections.abc import Iterable
 from functools import reduce
 from operator import or_
 
+from msgspec.structs import replace
+
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
 from flurm.core.places import licenses
 from flurm.core.places.features import is_expression
 from flurm.core.policy.limits import Measure
+from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
@@ -175,7 +178,8 @@ class Pass:
             verdict = self.try_to_start(job, lowest.bit_length() - 1)
             if verdict is not None and not verdict.leaving:
                 return claimed or verdict
-            claimed = claimed or verdict
+            if verdict is not None:
+                claimed = replace(claimed, nodes=as_mask(claimed.nodes | verdict.nodes)) if claimed else verdict
             waiting ^= lowest
             allowed -= 1
             self._allowed[array.job_id] = allowed
@@ -277,7 +281,8 @@ class Pass:
         self._preemptor.clear(room, job)
         self._screen.take(job, shape, standing, room.allocation)
         if room.leaving:
-            return Verdict(Reason.RESOURCES, start_s=self._preemptor.empty_s(room), leaving=room.leaving)
+            start_s, nodes = self._preemptor.empty_s(room), as_mask(room.allocation.node_mask)
+            return Verdict(Reason.RESOURCES, start_s=start_s, nodes=nodes, leaving=room.leaving)
         self._note_start(job, task_id, shape, room.allocation)
         return None
 
@@ -344,13 +349,14 @@ class Pass:
 
 
 def _tell(entry: Entry, verdict: Verdict, outlooks: dict[int, Outlook]) -> None:
-    job = entry.job
+    job, is_heir = entry.job, bool(verdict.leaving)
     if (
         job.reason is not verdict.reason
         or job.reason_text != verdict.text
         or job.planned_nodes != verdict.nodes
+        or job.is_heir is not is_heir
         or abs(job.start_s - verdict.start_s) > START_TOLERANCE_S
     ):
-        outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes)
+        outlooks[job.id] = Outlook(job.id, verdict.reason, verdict.text, verdict.start_s, verdict.nodes, is_heir)
     else:
         entry.told = verdict

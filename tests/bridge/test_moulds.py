@@ -74,7 +74,7 @@ OF_A_JOB = {
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL),
     "preparing": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
-    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn"), (False, True)),
+    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir"), (False, True)),
 }  # fmt: skip
 
 

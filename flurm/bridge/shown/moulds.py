@@ -40,7 +40,7 @@ _IN_HOLES = {
 _NOT_SHOWN = {
     *("hold", "launch", "completing", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
     *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "revision"),
-    "is_drawn",
+    *("is_drawn", "is_heir"),
 }
 _SHARED = attrgetter(*(name for name in Job.__struct_fields__ if name not in _IN_HOLES | _NOT_SHOWN))
 _NUMBERS = (

@@ -110,6 +110,7 @@ def told(job: Job, outlook: Outlook, now_s: int) -> Job:
         reason_text=outlook.text,
         start_s=outlook.start_s,
         planned_nodes=outlook.nodes,
+        is_heir=outlook.is_heir,
         last_evaluated_s=now_s,
     )
 

@@ -383,6 +383,8 @@ class Job(Record, frozen=True):
     """To the other clusters of a federation (`flurm.core.federation`)."""
     preparing: Mask = EMPTY
     """Nodes that have not yet said that its Prolog is over, where they are to (`Settings.awaits_prologs`)."""
+    is_heir: bool = False
+    """Others give way so that it can have its `planned_nodes`, if it has any."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:

@@ -51,6 +51,15 @@ def spare(cluster: Cluster, power: PowerSaving, empty: list[Node], now_s: int) -
     return list(going.values())
 
 
+def unclaimed(cluster: Cluster, going: list[Node]) -> list[Node]:
+    """But for nodes of a job that others have been preempted for. While one of them powers down it could not start,
+    they would have the rest again, and be preempted once more."""
+    claimed = 0
+    for job in map(cluster.jobs.__getitem__, cluster.pending if going else ()):
+        claimed |= job.planned_nodes if job.is_heir else 0
+    return [node for node in going if not claimed >> node.index & 1]
+
+
 def _kept_places(cluster: Cluster, kept: Kept) -> int:
     """The nodes that partitions, reservations and the plans of waiting jobs keep, as a mask."""
     states, mask = {word.upper() for word in kept.states}, 0

@@ -69,7 +69,7 @@ def _round(cluster: Cluster, power: PowerSaving, now_s: int) -> Round:
         elif not (node.jobs or node.sleep or node.reboot):
             empty.append(node)
     found.to_resume.sort(key=lambda node: min(((cluster.jobs[i].start_s, i) for i in node.jobs), default=(now_s, 0)))
-    to_suspend = found.to_suspend + idle.spare(cluster, power, empty, now_s)
+    to_suspend = idle.unclaimed(cluster, found.to_suspend + idle.spare(cluster, power, empty, now_s))
     return found._replace(
         to_resume=found.to_resume[: _allowed(power.resume_rate, cluster.resumed, now_s)],
         to_suspend=to_suspend[: _allowed(power.suspend_rate, cluster.suspended, now_s)],
