@@ -1,9 +1,10 @@
 """What is wrong with the files beside the configuration that node daemons read and controllers do not go by.
 
 A node answers no reconfiguration: flurmd goes on as it was, and slurmd ends. So the controller looks at its own copies
-first, which most sites share with their nodes or serve to them.
+first, which most sites share with their nodes or serve to them. One that only root may read is left to the nodes.
 """
 
+import os
 from collections.abc import Collection
 from pathlib import Path
 
@@ -23,7 +24,7 @@ def check_companions(config: Config, own_nodes: Collection[str]) -> None:
     has_private_dirs = (config.namespace_type or config.job_container_type or "").endswith("tmpfs")
     faults: list[ConfigError] = []
     for grammar in (GRES_CONF, CGROUP_CONF, OCI_CONF, *[JOB_CONTAINER_CONF] * has_private_dirs):
-        if (path := Path(beside).with_name(grammar.file)).is_file():
+        if (path := Path(beside).with_name(grammar.file)).is_file() and os.access(path, os.R_OK):
             parsed = read(str(path), grammar)
             faults += parsed.faults or (faults_in(parsed, own_nodes) if grammar is GRES_CONF and own_nodes else ())
     if faults:

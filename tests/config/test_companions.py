@@ -33,6 +33,13 @@ def test_a_slip_is_told_with_its_place(tmp_path, file, text, line):
         check(tmp_path, file, text, line)
 
 
+def test_a_file_that_the_controller_may_not_read_is_left_to_the_nodes(tmp_path, monkeypatch):
+    with pytest.raises(ConfigError):
+        check(tmp_path, "gres.conf", "Name=gpu Fiel=/dev/null")
+    monkeypatch.setattr("os.access", lambda path, mode: not str(path).endswith("gres.conf"))
+    assert check(tmp_path, "gres.conf", "Name=gpu Fiel=/dev/null") is None
+
+
 @pytest.mark.parametrize(
     ("file", "text"),
     [("gres.conf", "NodeName=n2 Name=shard Count=4 Flags=one_sharing"), ("job_container.conf", "BsePath=/x")],
