@@ -120,9 +120,9 @@ class Timeline:
 
     def keep_planned(self, cluster: Cluster) -> None:
         """Keep the nodes that waiting jobs were promised by earlier passes, whole, from their expected start on."""
-        for job_id in cluster.pending:
+        for job_id in cluster.planned:
             job = cluster.jobs[job_id]
-            if not job.planned_nodes or not job.start_s:
+            if not job.start_s:
                 continue
             nodes = [(index, self.free.layout.all_cores[index]) for index in bits_of(job.planned_nodes)]
             allocation = Allocation(tuple(NodeShare(index, cores) for index, cores in nodes))

@@ -11,6 +11,7 @@ from flurm.core.around.programs import MAIL, decide
 from flurm.core.records.cluster import Accounting, Cluster
 from flurm.core.records.encoding import encoder
 from flurm.core.records.record import is_index
+from flurm.core.records.tables import put_changed
 from flurm.core.snapshot import dump, load, parts
 from tests.core.world import World
 
@@ -39,6 +40,9 @@ def test_every_index_is_made_anew():
     world.kill(world.submit(comment="x" * 20_000))
     world.submit(dependency=f"afterany:{world.start()}")
     world.submit(array="0-3", begin_s=world.now_s + 9)
+    promised = world.job(world.submit()).with_(planned_nodes=1)
+    world.cluster = put_changed(world.cluster, [promised])
+    assert list(world.cluster.planned) == [promised.id]
     world.do(commands.RebootNodes(now_s=world.now_s, user_id=0, names="n1"))
     world.cluster = decide(world.cluster, MAIL, ("/bin/mail",), world.now_s, job=world.job(1))
     again = load(dump(world.cluster))

@@ -47,7 +47,7 @@ class TestCluster:
             self.change_node(name, flags=NodeFlag.DRAIN)
 
     def put(self, job: Job) -> None:
-        """Store a job and keep the indexes of pending and active ones, and of arrays."""
+        """Store a job and keep the indexes of pending, planned and active ones, and of arrays."""
         jobs = self.state.jobs.set(job.id, job)
         pending, active = self.state.pending, self.state.active
         pending = pending.set(job.id, job.submit_s) if job.is_pending else _without(pending, job.id)
@@ -56,7 +56,9 @@ class TestCluster:
         if job.array is not None:
             gone, more = [before] if before and before.array else [], len(active) - len(self.state.active)
             arrays = arrays.set(job.array.job_id, arrays.get(job.array.job_id, NO_MEMBERS).after(gone, [job], more))
-        self.state = self.state.with_(jobs=jobs, pending=pending, active=active, arrays=arrays)
+        planned = self.state.planned
+        planned = planned.set(job.id, 0) if job.is_pending and job.planned_nodes else _without(planned, job.id)
+        self.state = self.state.with_(jobs=jobs, pending=pending, active=active, arrays=arrays, planned=planned)
 
     def submit(self, partition: str = "debug", priority: int | None = None, **spec: Any) -> int:
         """A pending job; `nodes=2` and `tasks=3` are short for the fields that -N and -n set."""

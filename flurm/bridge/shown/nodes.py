@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import reduce
-from operator import attrgetter, or_
+from operator import or_
 from typing import NamedTuple
 
 from flurm.bridge.shown import gres
@@ -42,7 +42,6 @@ Loads = Callable[[str], Load | None]
 _NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
 _MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD
 _SHOWN_FLAGS = ~int(NodeFlag.POWER_DRAIN)
-_PLANNED = attrgetter("planned_nodes")
 _NO_CLUSTER = Cluster()
 _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
 _UNKNOWN_LOAD = Load(NO_VAL, NO_VAL64)
@@ -73,12 +72,11 @@ def nodes_response(
 def _with_plans(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
     """Nodes with room say that they are PLANNED while a waiting job is promised them; before 24.11 idle ones alone."""
     states = (NodeState.IDLE, NodeState.MIXED) if version >= Version.V24_11 else (NodeState.IDLE,)
-    by_name = {info.name: info for info in infos if info is not None} if cluster.pending else {}
-    roomy = [cluster.nodes[name] for name in by_name if name and cluster.nodes[name].shown_state in states]
-    waiting = map(cluster.jobs.__getitem__, cluster.pending if roomy else ())
-    planned = reduce(or_, filter(None, map(_PLANNED, waiting)), 0)
-    for node in (each for each in roomy if planned >> each.index & 1):
-        by_name[node.name].node_state |= int(NodeStateFlag.PLANNED)
+    planned = reduce(or_, (cluster.jobs[job_id].planned_nodes for job_id in cluster.planned), 0)
+    for info in filter(None, infos if planned else ()):
+        node = cluster.nodes.get(info.name or "")
+        if node is not None and planned >> node.index & 1 and node.shown_state in states:
+            info.node_state |= int(NodeStateFlag.PLANNED)
     return infos
 
 

@@ -28,7 +28,8 @@ def renumbered(cluster: Cluster, names: list[str]) -> Cluster:
     jobs = cluster.jobs.update({job.id: _moved(job, moves, remembers=cluster.machine_version >= 2) for job in placed})
     kept = Map({name: node.with_(index=new_index[name]) for name, node in cluster.nodes.items() if name in new_index})
     rebooting = Map({name: value for name, value in cluster.rebooting.items() if name in new_index})
-    return cluster.with_(jobs=jobs, nodes=kept, node_order=order, rebooting=rebooting)
+    planned = Map({job_id: 0 for job_id in cluster.planned if jobs[job_id].planned_nodes})
+    return cluster.with_(jobs=jobs, nodes=kept, node_order=order, rebooting=rebooting, planned=planned)
 
 
 def _moved(job: Job, moves: Mapping[int, int], *, remembers: bool) -> Job:

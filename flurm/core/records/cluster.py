@@ -165,6 +165,8 @@ class Cluster(Record, frozen=True):
     """Ids of waiting jobs that have dependencies (value: how many)."""
     conditions: Index[int] = 0
     """How many all of them have."""
+    planned: Index[Map[int, int]] = Map()
+    """Ids of waiting jobs that have `planned_nodes`."""
     awaited: Index[Map[Awaited, Map[int, int]]] = Map()
     """Ids of those jobs by what they wait for (flurm.core.records.awaiting)."""
     namesakes: Index[Namesakes] = Map()

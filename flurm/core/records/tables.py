@@ -29,7 +29,7 @@ _NEVER_S = 1 << 62
 _RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
 _PENDING, _NO_FLAG, _BEGIN_TIME = JobState.PENDING, JobFlag.NONE, Reason.BEGIN_TIME
 """Asking an enum for its member takes as long as all else that is asked of a job here."""
-INDEXES = ("pending", "active", "ended", "timed", "dependent")
+INDEXES = ("pending", "active", "ended", "timed", "dependent", "planned")
 _ID = attrgetter("id")
 _INDEXED = attrgetter(
     "state", "flags", "spec", "script", "array", "dependencies", "submit_s", "end_s", "completing"
@@ -39,7 +39,7 @@ _INDEXED = attrgetter(
 def put(cluster: Cluster, job: Job) -> Cluster:
     """Store a job under its id."""
     before = cluster.jobs.get(job.id)
-    pending, active, ended, timed, dependent = _places(job)
+    pending, active, ended, timed, dependent, planned = _places(job)
     stirred, were_active = cluster.stirred, len(cluster.active)
     for key in stirred_by(cluster.awaited, before, job):
         stirred = stirred.set(key, 1)
@@ -50,6 +50,7 @@ def put(cluster: Cluster, job: Job) -> Cluster:
         ended=_member(cluster.ended, job.id, ended),
         timed=_member(cluster.timed, job.id, timed),
         dependent=_member(cluster.dependent, job.id, dependent),
+        planned=_member(cluster.planned, job.id, planned),
         conditions=cluster.conditions + (dependent or 0) - cluster.dependent.get(job.id, 0),
         bulky=cluster.bulky if before is not None and _has_texts_of(before, job) else _bulky(cluster.bulky, job),
         awaited=with_job(cluster.awaited, before, job),
@@ -105,10 +106,10 @@ def reindexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
 
 def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
     """The cluster with jobs in its indexes that none of them has."""
-    pending, active, ended, timed, dependent = places = [dict[int, int]() for _ in INDEXES]
+    pending, active, ended, timed, dependent, planned = places = [dict[int, int]() for _ in INDEXES]
     arrays, awaited, more = cluster.arrays, cluster.awaited, 0
     for job in jobs:
-        waits, holds, over, clock, conditions = _places(job)
+        waits, holds, over, clock, conditions, promised = _places(job)
         if waits is not None:
             pending[job.id] = waits
         if holds is not None:
@@ -117,6 +118,8 @@ def _indexed(cluster: Cluster, jobs: list[Job]) -> Cluster:
             ended[job.id] = over
         if clock is not None:
             timed[job.id] = clock
+        if promised is not None:
+            planned[job.id] = promised
         if conditions is not None:
             dependent[job.id] = conditions
             awaited = with_job(awaited, None, job)
@@ -168,6 +171,7 @@ def drop(cluster: Cluster, job: Job) -> Cluster:
         ended=_member(cluster.ended, job.id, None),
         timed=_member(cluster.timed, job.id, None),
         dependent=_member(cluster.dependent, job.id, None),
+        planned=_member(cluster.planned, job.id, None),
         conditions=cluster.conditions - cluster.dependent.get(job.id, 0),
         bulky=_member(cluster.bulky, job.id, None),
         awaited=with_job(cluster.awaited, job, None),
@@ -226,6 +230,7 @@ def _is_indexed(cluster: Cluster, before: Job, job: Job) -> bool:
     wait for."""
     return (
         _INDEXED(before) == _INDEXED(job)
+        and bool(before.planned_nodes) is bool(job.planned_nodes)
         and _waits_for_the_clock(before) is _waits_for_the_clock(job)
         and (before.start_s == job.start_s or (job.state is JobState.PENDING and not cluster.awaited))
     )
@@ -271,6 +276,7 @@ def _places(job: Job) -> tuple[int | None, ...]:
         None if waits or holds else job.end_s,
         0 if waits and _waits_for_the_clock(job) else None,
         len(job.dependencies) if pending and job.dependencies else None,
+        0 if waits and job.planned_nodes else None,
     )
 
 

@@ -55,7 +55,7 @@ def unclaimed(cluster: Cluster, going: list[Node]) -> list[Node]:
     """But for nodes of a job that others have been preempted for. While one of them powers down it could not start,
     they would have the rest again, and be preempted once more."""
     claimed = 0
-    for job in map(cluster.jobs.__getitem__, cluster.pending if going else ()):
+    for job in map(cluster.jobs.__getitem__, cluster.planned if going else ()):
         claimed |= job.planned_nodes if job.is_heir else 0
     return [node for node in going if not claimed >> node.index & 1]
 
@@ -68,7 +68,7 @@ def _kept_places(cluster: Cluster, kept: Kept) -> int:
     for each in cluster.reservations.values():
         if each.has_begun and ("RESERVED" in states or ("MAINTENANCE" in states and each.has("MAINT"))):
             mask |= cluster.mask_of([name for name in each.nodes if name in cluster.nodes])
-    for job_id in cluster.pending if "PLANNED" in states else ():
+    for job_id in cluster.planned if "PLANNED" in states else ():
         mask |= cluster.jobs[job_id].planned_nodes
     return mask
 
