@@ -117,10 +117,19 @@ class _UnixConnection(http.client.HTTPConnection):
 
 
 def ask(
-    config: Config, path: str, *, method: str = "GET", body: dict[str, Any] | None = None, timeout_s: float = 10.0
+    config: Config,
+    path: str,
+    *,
+    method: str = "GET",
+    body: dict[str, Any] | None = None,
+    timeout_s: float = 10.0,
+    door: Path | None = None,
 ) -> Any:
-    """Ask the running controller; a body goes as JSON. Raises NotRunning, NotYours: errors for the terminal."""
-    connection = _UnixConnection(Path(config.state_dir) / CONTROL_SOCKET, timeout_s)
+    """Ask the running controller, on the control socket unless `door` is another; a body goes as JSON.
+
+    Raises NotRunning, NotYours: errors for the terminal.
+    """
+    connection = _UnixConnection(door or Path(config.state_dir) / CONTROL_SOCKET, timeout_s)
     try:
         connection.request(method, path, json.dumps(body) if body is not None else None)
         answer = connection.getresponse()

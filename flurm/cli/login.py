@@ -6,18 +6,22 @@ every user of the machine could read it in the list of processes.
 
 from __future__ import annotations
 
+import contextlib
 from pathlib import Path
 
 import click
 
 from flurm.cli import everyday
+from flurm.cli.common import NotRunning, NotYours, ask
 from flurm.cli.main import config_option
+from flurm.cli.status import page_of
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.login import NoToken, lifespan_s, login_token
 from flurm.client.texts import span
 from flurm.config.addresses import is_loopback
-from flurm.config.records import bracketed
+from flurm.config.nearby import USERS_SOCKET
+from flurm.config.records import Config, bracketed
 from protocol.constants import MessageType
 from protocol.messages import TokenResponse
 
@@ -30,8 +34,7 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
     """Print a link that opens the web page in your name, to submit, follow and cancel jobs there."""
     with everyday.cluster(config_path) as controller:
         config, seconds = controller.config, 60 * (minutes or 0) or lifespan_s(controller.config)
-        if not (url or config.http_port):
-            raise click.ClickException("this cluster serves no page: its http_port is 0")
+        page = url or (_page_of(controller) if config.http_port else _page_nearby(config))
         try:
             token = login_token(
                 lambda asked: controller.fetch(TokenResponse, MessageType.REQUEST_AUTH_TOKEN, asked), config, seconds
@@ -40,10 +43,10 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
             raise click.ClickException(str(error)) from error
         except Refused as error:
             raise click.ClickException(f"no token: {error}") from error
-    click.echo(f"{(url or _page_of(controller)).rstrip('/')}/login#{token}")
+    click.echo(f"{page.rstrip('/')}/login#{token}")
     everyday.say(f"open this in a browser; whoever has it acts in your name for {span(seconds)}")
     host = controller.addresses[0][0]
-    if not (url or config.http_host or host == "localhost" or is_loopback(host)):
+    if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
         everyday.say(f"the page is served to its own host; from another: ssh -L {port}:localhost:{port} {host}")
 
@@ -52,3 +55,19 @@ def _page_of(controller: Controller) -> str:
     config, own = controller.config, controller.addresses[0][0]
     known = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": own, "::": own}  # noqa: S104 a key
     return f"http://{bracketed(known.get(config.http_host, config.http_host))}:{config.http_port}"
+
+
+def _page_nearby(config: Config) -> str:
+    """No slurm.conf tells of the page, but a controller that has left one for clients does, on the socket beside it.
+    The token goes where that socket says, so it must be of the file's owner. Raises ClickException."""
+    if config.source is not None or config.slurm_conf is None:
+        raise click.ClickException("this cluster serves no page: its http_port is 0")
+    file = Path(config.slurm_conf).resolve()
+    door = file.with_name(USERS_SOCKET)
+    with contextlib.suppress(OSError, NotRunning, NotYours):
+        if door.lstat().st_uid == file.stat().st_uid:
+            status = ask(config, "/api/status", door=door)
+            if page := page_of(status):
+                return page
+            raise click.ClickException("this cluster serves no page: its http_port is 0, or another program has it")
+    raise click.ClickException(f"{config.slurm_conf} does not say whether there is a page, and where: give --url")

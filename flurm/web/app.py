@@ -77,7 +77,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "address": f"{bracketed(host)}:{port}",
             "pid": system.env.control.pid,
             "uptime_s": round(system.env.uptime_s, 1),
-            **(own if viewer.is_administrator else {}),
+            **(own if viewer.is_administrator else {"page": None if page.failure else page.address}),
             **viewer.health(system.env.published.health),
         }
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import pwd
 import re
+import shutil
 import socket
 import time
 from unittest.mock import Mock
@@ -14,6 +15,7 @@ import pytest
 
 from actors.net.peers import PeerTimeout
 from actors.net.sockets import bound
+from actors.published import Page
 from flurm.cli.main import main
 from flurm.core import logins
 from flurm.core.apply import apply
@@ -93,6 +95,24 @@ def test_flurm_login_takes_a_time_and_another_address(visitor, login, monkeypatc
     assert link.startswith("https://hpc.example.org/login#")
     cookie = visitor.post("/login", {"token": link}).headers["Set-Cookie"]
     assert 0 < int(cookie.partition("Max-Age=")[2].partition(";")[0]) <= 301
+
+
+def test_flurm_login_finds_the_page_of_a_cluster_that_no_file_of_flurms_names(controller, visitor, login, monkeypatch):
+    monkeypatch.setenv("FLURM_CONF", f"{controller.config.state_dir}/slurm.conf")
+    assert login()[1].startswith(f"http://localhost:{visitor.port}/login#")
+
+
+def test_flurm_login_sends_no_token_to_a_port_that_another_program_has(controller, login, monkeypatch):
+    monkeypatch.setenv("FLURM_CONF", f"{controller.config.state_dir}/slurm.conf")
+    monkeypatch.setattr(controller.system.env.published, "page", Page("127.0.0.1:9090", "Address already in use"))
+    assert login()[:2] == (1, "")
+
+
+def test_flurm_login_asks_for_the_address_where_a_slurm_conf_is_all_there_is(controller, login, monkeypatch, tmp_path):
+    monkeypatch.setenv("FLURM_CONF", shutil.copy(f"{controller.config.state_dir}/slurm.conf", tmp_path))
+    status, _, said = login()
+    assert status == 1 and "--url" in said
+    assert login("--url", "http://localhost:8000")[1].startswith("http://localhost:8000/login#")
 
 
 def test_a_cluster_without_tokens_says_what_it_lacks(controller, visitor, login, monkeypatch):
