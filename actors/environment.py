@@ -22,6 +22,7 @@ from actors.net.serving import Service
 from actors.programs.runner import Keeper, Programs
 from actors.surroundings import Surroundings
 from actors.tracing.export import Export
+from flurm import __version__
 from flurm.core import machine
 from flurm.otp.runtime.system import SystemCore
 from flurm.otp.upgrade import Upgrader
@@ -64,6 +65,11 @@ class ControllerEnvironment(Surroundings):
     """Somebody has set another log level than the configuration's."""
     console: Any = None
     """The console's sessions (flurm.web.console): they outlive the HTTP servers."""
+
+    @property
+    def release(self) -> str:
+        """The version that runs; after an upgrade, as the manifest calls it."""
+        return self.upgrader.current.version if self.upgrader else __version__
 
     @cached_property
     def completions(self) -> Completions:

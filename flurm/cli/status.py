@@ -22,7 +22,7 @@ INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices":
 def command(config_path: Path | None, as_json: bool) -> None:
     """Show how the controller and its cluster are. Exit status 1 where it is not healthy."""
     config = read_config(config_path)
-    status = ask(config, "/api/status")
+    status = ask(config, "/api/status?now")
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:

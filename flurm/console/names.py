@@ -20,7 +20,7 @@ from actors.environment import ControllerSystem
 from actors.names import SCHEDULER
 from actors.net import agent, proposals
 from actors.sched_plugin import policies_of
-from flurm import __version__, nesting
+from flurm import nesting
 from flurm.console.accounting import Accounting
 from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
@@ -121,7 +121,7 @@ class ClusterCalls(_Part):
         return {
             "cluster": config.cluster_name,
             "status": health["status"],
-            "version": __version__,
+            "version": self.version(),
             "pid": os.getpid(),
             "consensus": health["consensus"],
             "takes_jobs": "yes" if self._cluster.closed is None else f"no: {self._cluster.closed}",
@@ -144,8 +144,8 @@ class ClusterCalls(_Part):
         return "new jobs are taken"
 
     def version(self) -> str:
-        """FLURM's version."""
-        return __version__
+        """The version of the release that runs."""
+        return self._system.env.release
 
     def state(self) -> Cluster:
         """The published cluster state, an immutable value."""

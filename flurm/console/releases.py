@@ -14,7 +14,7 @@ import flurm
 from actors import messages as m
 from actors.environment import ControllerSystem
 from actors.names import SCHEDULER
-from flurm import __version__, nesting
+from flurm import nesting
 from flurm.otp import OtpError
 from flurm.otp.code import CodeError
 from flurm.otp.release import MANIFEST, read
@@ -52,9 +52,9 @@ class Releases:
             for number, each in enumerate(self._upgrader.generations)
         ]
         known = {row["version"] for row in rows}
-        if __version__ not in known:
+        if (installed := self._upgrader.installed) not in known:
             rows.append(
-                {"version": __version__, "state": "installed", "since": "", "from": "a restart of the daemon runs this"}
+                {"version": installed, "state": "installed", "since": "", "from": "a restart of the daemon runs this"}
             )
         for path in sorted(self._home.glob("*/release.toml")):
             try:

@@ -9,6 +9,7 @@ site keeps private (`flurm.web.viewer`).
 
 from __future__ import annotations
 
+import contextlib
 from typing import Any
 
 from prometheus_client import CONTENT_TYPE_LATEST, generate_latest
@@ -20,7 +21,6 @@ from starlette.routing import Route
 
 from actors.environment import ControllerSystem
 from actors.tracer import TRACER, Recent
-from flurm import __version__
 from flurm.config.records import bracketed
 from flurm.otp import OtpError
 from flurm.web import console, control, page, rest
@@ -71,7 +71,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "waits_for": system.env.published.waits_for(config.member_name),
         }
         return {
-            "version": __version__,
+            "version": system.env.release,
             "cluster": config.cluster_name,
             "controller": config.controller_name,
             "address": f"{bracketed(host)}:{port}",
@@ -82,6 +82,9 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
         }
 
     def api_status(request: Request) -> Response:
+        if "now" in request.query_params:  # else as at the health checker's last look, which costs nothing
+            with contextlib.suppress(OtpError):
+                system.call("flurm_health_checker", "health", 2.0)
         return JSONResponse(status())
 
     def api_tree(request: Request) -> Response:

@@ -13,7 +13,6 @@ from prometheus_client.registry import Collector
 from actors.environment import ControllerEnvironment, ControllerSystem
 from actors.net.munge_service import MungeService
 from actors.published import Published
-from flurm import __version__
 from flurm.bridge import rights
 from flurm.bridge.context import Context
 from flurm.core.outcome import is_operator
@@ -142,7 +141,7 @@ def _resources(nodes: list[Node]) -> Iterator[Metric]:
 
 def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
     info = GaugeMetricFamily("flurm_build_info", "Always 1", labels=("version",))
-    info.add_metric((__version__,), 1)
+    info.add_metric((env.release,), 1)
     yield info
     yield GaugeMetricFamily("flurm_failing", "Kinds of work that fail time and again", len(env.failures.lasting()))
     if env.peers is not None:

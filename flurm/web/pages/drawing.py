@@ -13,7 +13,7 @@ import jinja2
 from markupsafe import Markup, escape
 from starlette.responses import HTMLResponse, Response
 
-from flurm import __version__, web
+from flurm import web
 from flurm.console.visible import visible
 from flurm.web.pages import words
 from flurm.web.pages.visit import Trouble, Visit
@@ -90,7 +90,7 @@ def _common(visit: Visit, name: str) -> dict[str, Any]:
         "config": env.config,
         "health": visit.viewer.health(env.published.health),
         "closed": visit.context.cluster.closed,
-        "version": __version__,
+        "version": env.release,
     }
 
 
