@@ -221,6 +221,10 @@ def test_nodes_that_are_alike_share_a_line_and_read_back_the_same(tmp_path, line
     assert site(tmp_path, text).nodes == config.nodes
 
 
+def test_clients_are_told_the_priority_type_as_sprio_of_22_05_takes_it_for_basic_otherwise():
+    assert "\nPriorityType=priority/multifactor\n" in render_slurm_conf(load(None, machine=HOST))
+
+
 def test_clients_are_not_told_the_servers_paths(tmp_path):
     assert "StateSaveLocation" not in render_slurm_conf(site(tmp_path))
 

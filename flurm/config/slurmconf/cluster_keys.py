@@ -193,7 +193,7 @@ ACTED_ON = (
         Key("PriorityFavorSmall", YES_NO, "priority_favor_small", "NO", sets="priority_favor_small"),
         Key("PriorityFlags", PRIORITY_FLAGS, "priority_flags", "", sets="priority_flags"),
         Key("PriorityMaxAge", MINUTES, "priority_max_age", "7-0", sets="priority_max_age"),
-        Key("PriorityType", TEXT, "priority_type", sets="priority_type"),
+        Key("PriorityType", TEXT, "priority_type", sets="priority_type", told=ALWAYS),
         Key("PriorityUsageResetPeriod", RESET, "priority_reset_period", "NONE", sets="priority_usage_reset_period"),
         Key("PriorityWeightAge", U32, "priority_weight_age", 0, sets="priority_weight_age"),
         Key("PriorityWeightAssoc", U32, "priority_weight_assoc", 0, sets="priority_weight_assoc"),
