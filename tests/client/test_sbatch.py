@@ -30,6 +30,7 @@ from protocol.messages import (
     SelectedStep,
     StepId,
     SubmitResponse,
+    WillRunResponse,
 )
 from protocol.schema import Record
 
@@ -104,6 +105,13 @@ def test_a_script_with_arguments_is_submitted(
     assert isinstance(job, JobDescription)
     assert (job.name, job.num_tasks, job.argv) == ("lines", 2, [str(tmp_path / "job.sh"), "a", "-n"])
     assert capsys.readouterr().out == "Submitted batch job 7\n"
+
+
+def test_what_the_site_says_to_a_test_of_a_submission_is_told(monkeypatch, capsys):
+    controller = Submissions()
+    monkeypatch.setattr(controller, "ask", lambda *_, **__: WillRunResponse(job_id=7, job_submit_user_msg="a\nb"))
+    assert sbatch.run(["--test-only", "--wrap", "true"], lambda: controller) == 0
+    assert capsys.readouterr().err.startswith("sbatch: a\nsbatch: b\nsbatch: Job 7 to start at ")
 
 
 def test_a_refusal_is_told_with_the_controllers_words(capsys: pytest.CaptureFixture[str]):

@@ -216,6 +216,8 @@ def foretell(job: JobDescription, controller: Controller, program: str = "sbatch
     """--test-only: say when and where the job would start. Raises CommandError."""
     answer = _ask(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
     if isinstance(answer, WillRunResponse):
+        for line in (answer.job_submit_user_msg or "").splitlines():
+            print(f"{program}: {line}", file=sys.stderr)
         print(
             f"{program}: Job {answer.job_id} to start at {moment(answer.start_time)} using {answer.proc_cnt} "
             f"processors on nodes {answer.node_list} in partition {answer.part_name}",
