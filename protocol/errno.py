@@ -468,6 +468,7 @@ class Errno(IntEnum):
 _TEXTS = {int(member): member.text for member in Errno if member.text}
 
 
-def errno_text(number: int) -> str:
-    """The text that a Slurm client prints for `number`; the system's own for its numbers."""
-    return _TEXTS.get(number) or (os.strerror(number) if 0 < number < 1000 else f"Unknown error {number}")
+def errno_text(number: int, otherwise: str = "") -> str:
+    """The text that a Slurm client prints for `number`; the system's own for its numbers, and `otherwise`, if
+    given, for those that have none."""
+    return _TEXTS.get(number) or (os.strerror(number) if 0 < number < 1000 else otherwise or f"Unknown error {number}")

@@ -71,7 +71,7 @@ _ERROR = Shape(
     "openapi_error",
     Row("description", TEXT),
     Row("error_number", U32, "number"),
-    Row("error", TEXT, lambda remark: errno_text(remark.number) or remark.description),
+    Row("error", TEXT, lambda remark: errno_text(remark.number, remark.description)),
     Row("source", TEXT),
 )
 _WARNING = Shape("openapi_warning", Row("description", TEXT), Row("source", TEXT))

@@ -89,7 +89,7 @@ def _status_of(number: int, method: str) -> int:
 def _refusal(refusal: TurnedDown) -> Response:
     """Of a request that has not come as far as an operation."""
     said, status = str(refusal), _status_of(refusal.number, "")
-    error = {"description": said, "error_number": refusal.number, "error": errno_text(refusal.number) or said}
+    error = {"description": said, "error_number": refusal.number, "error": errno_text(refusal.number, said)}
     headers = {"WWW-Authenticate": "Bearer"} if status == 401 else {}
     return JSONResponse({"errors": [error | {"source": ""}], "warnings": []}, status, headers)
 

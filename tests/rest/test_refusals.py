@@ -38,6 +38,13 @@ def test_no_operation_is_served_without_a_token_that_holds(served):
     assert Door(port).ask("POST", SUBMIT, submission(), cookie).status == 401
 
 
+def test_an_error_whose_number_has_no_text_is_not_called_unknown(served):
+    tokenless = Door(served.config.http_port).ask("GET", f"{SLURM}/ping")
+    for answer in (tokenless, served.door().ask("GET", f"{SLURM}/nowhere")):
+        (error,) = answer.json["errors"]
+        assert error["error"] == error["description"]
+
+
 def test_a_page_of_another_origin_changes_nothing_even_with_a_token(served):
     before = served.job_count()
     for origin in ("http://elsewhere.example", "null"):
