@@ -7,6 +7,7 @@ only the daemon needs. Exit status: 0 done, 1 failed, 2 wrong usage.
 from __future__ import annotations
 
 import importlib
+import os
 import sys
 from keyword import iskeyword
 from pathlib import Path
@@ -132,7 +133,18 @@ def main(argv: list[str] | None = None) -> int:
     if argv is None:
         speak_utf8()
     spare_the_collector()
-    return to_the_end(lambda: _dispatch(_in_order(sys.argv[1:] if argv is None else argv)))
+    words = sys.argv[1:] if argv is None else argv
+    status = to_the_end(lambda: _dispatch(_in_order(words)))
+    if argv is None and words[:1] == ["sbatch"] and not status:
+        _end_before_the_job_begins()
+    return status
+
+
+def _end_before_the_job_begins() -> None:
+    """Python takes as long to clear up as a job to start, and programs that call sbatch lose what their job tells them
+    before sbatch has ended. SPANK plugins are owed an ordinary end: they may have printed into C's buffers."""
+    if "flurm.client.spank" not in sys.modules:
+        os._exit(0)
 
 
 def _dispatch(arguments: list[str]) -> int:
