@@ -9,6 +9,10 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.cli import main as cli
+from flurm.client.sacct import command as sacct
+from flurm.client.sacct.fields import job_name
+from protocol.constants import NO_VAL
+from protocol.messages import DbJob
 
 
 @pytest.mark.parametrize(
@@ -28,3 +32,17 @@ def test_sbatch_has_ended_before_its_job_begins(monkeypatch, command, status, wi
     assert cli.main([command]) == status and not ends
     assert cli.main() == status
     assert ends == ([0] if at_once else [])
+
+
+def test_of_the_jobs_of_one_second_sacct_lists_arrays_last():
+    jobs = [
+        DbJob(jobid=number, submit=submit, array_job_id=array, array_task_id=task)
+        for number, submit, array, task in (
+            (6, 9, 0, NO_VAL),
+            (5, 8, 0, NO_VAL),
+            (4, 8, 0, NO_VAL),
+            (2, 8, 2, 1),
+            (3, 8, 2, 0),
+        )
+    ]
+    assert [job_name(job) for job in sorted(jobs, key=sacct.place_in_list)] == ["4", "5", "2_0", "2_1", "6"]

@@ -120,7 +120,12 @@ def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
     for job in jobs if "use_local_uid" in options else ():
         if job.user and (uid := users.uid_of(job.user)) is not None:
             job.uid = uid
-    return sorted(jobs, key=lambda job: (job.submit, job.array_job_id or job.jobid, job.array_task_id))
+    return sorted(jobs, key=place_in_list)
+
+
+def place_in_list(job: wire.DbJob) -> tuple[int, ...]:
+    """By the second of submission, and within it arrays last."""
+    return job.submit, job.array_job_id, job.array_task_id, job.jobid
 
 
 def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
