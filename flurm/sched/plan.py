@@ -173,7 +173,7 @@ class Pass:
         claimed = None
         while waiting:
             if allowed <= 0:
-                return Verdict(Reason.JOB_ARRAY_TASK_LIMIT)
+                return claimed or Verdict(Reason.JOB_ARRAY_TASK_LIMIT)
             lowest = waiting & -waiting
             verdict = self.try_to_start(job, lowest.bit_length() - 1)
             if verdict is not None and not verdict.leaving:
