@@ -186,13 +186,29 @@ class Pass:
         return claimed
 
     def _start_parts(self, parts: list[Job]) -> Verdict | None:
-        """Start all parts of a heterogeneous job, each in the first partition that it can run in, or none."""
-        prepared = []
+        """Start all parts of a heterogeneous job or none: in a reservation that draws them, else in the first, the
+        second and so on of those that each names."""
         self._admitted = self._admitted or set(self._order)
         for job in parts:
             if job.id not in self._admitted or not is_ready(job, self.now_s):
                 return Verdict(Reason.RESOURCES, f"Part {job.parts[0]}+{job.parts.index(job.id)} is not ready")
-            reservation, names = next(iter(names_in(job.spec)), None), partitions_to_try(self.cluster, job)
+        named, first = [names_in(job.spec) for job in parts], None
+        for drawing in () if all(named) else self._calendar.magnetic:
+            if self._start_parts_in(parts, [its[0] if its else drawing.name for its in named]) is None:
+                return None
+        for turn in range(max(1, *map(len, named))):
+            verdict = self._start_parts_in(parts, [its[min(turn, len(its) - 1)] if its else None for its in named])
+            if verdict is None:
+                return None
+            if first is None or (verdict.blocks and not first.blocks):
+                first = verdict
+        return first
+
+    def _start_parts_in(self, parts: list[Job], reservations: list[str | None]) -> Verdict | None:
+        """Each in its one of these, and in the first partition that it can run in."""
+        prepared = []
+        for job, reservation in zip(parts, reservations, strict=True):
+            names = partitions_to_try(self.cluster, job)
             tries = [
                 self._screen.prepare(job, self._partitions[n], reservation) for n in names if n in self._partitions
             ]
@@ -207,7 +223,8 @@ class Pass:
             return Verdict(Reason.LICENSES)
         places = together.places(every, [*map(self._candidates, every)], self.timeline.free_for(longest_s), self.now_s)
         if places is None:
-            return self._waiting.verdict_together(parts[0], every)
+            is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
+            return BEHIND if is_drawn else self._waiting.verdict_together(parts[0], every)
         if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
             return TOO_MANY_POWERED
         placed = [(*each, place) for each, place in zip(prepared, places, strict=True)]

@@ -22,3 +22,26 @@ def test_a_throttled_array_is_the_heir_of_those_that_give_way_to_it():
     array = site.run(2, partition="high", array=parse_array("1-3%1"))
     (outlook,) = site.plan.outlooks
     assert (outlook.job_id, outlook.reason.name, outlook.is_heir) == (array, "RESOURCES", True)
+
+
+def test_a_magnetic_reservation_draws_a_heterogeneous_job():
+    site = Site()
+    site.reserve(flags="MAGNETIC", nodes="n[1-2]")
+    parts = submit_parts(site)
+    assert [(site.states(each), site.job(each).spec.reservation) for each in parts] == [("RUNNING", "r")] * 2
+
+
+def test_one_that_does_not_fit_there_runs_outside():
+    site = Site(nodes=3)
+    site.reserve(flags="MAGNETIC", nodes="n1")
+    parts = submit_parts(site, cpus=2)
+    assert [(site.states(each), site.job(each).spec.reservation) for each in parts] == [("RUNNING", None)] * 2
+
+
+def test_a_heterogeneous_job_is_tried_in_each_of_its_reservations():
+    site = Site(nodes=4)
+    site.reserve("a", nodes="n[1-2]")
+    site.reserve("b", nodes="n[3-4]")
+    site.run(4, reservation="a")
+    parts = submit_parts(site, reservation="a,b")
+    assert [(site.states(each), site.job(each).spec.reservation) for each in parts] == [("RUNNING", "b")] * 2
