@@ -1,8 +1,9 @@
 """What holds for a plain job holds for arrays, their tasks, and heterogeneous jobs."""
 
+import pytest
 
 from flurm.core import commands as c
-from flurm.core.jobs.targets import parse_array
+from flurm.core.jobs.targets import Target, parse_array
 from tests.scheduling.site import Site, spec_of
 
 
@@ -45,3 +46,21 @@ def test_a_heterogeneous_job_is_tried_in_each_of_its_reservations():
     site.run(4, reservation="a")
     parts = submit_parts(site, reservation="a,b")
     assert [(site.states(each), site.job(each).spec.reservation) for each in parts] == [("RUNNING", "b")] * 2
+
+
+@pytest.mark.parametrize("after_its_end", [False, True])
+def test_a_part_that_has_ended_early_is_kept_for_the_next_run(after_its_end):
+    site = Site()
+    site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(min_job_age_s=60))
+    leader, follower = submit_parts(site)
+    site.cancel(follower)
+    site.wait(100)
+    site.do(c.PurgeJobs((follower,), now_s=site.now_s))
+    if after_its_end:
+        site.cancel(leader)
+    site.do(c.RequeueJob(0, Target(leader), now_s=site.now_s))
+    site.wait(130)
+    assert site.states(leader, follower) == "RUNNING RUNNING"
+    site.cancel(leader)
+    site.wait(60)
+    assert not site.cluster.jobs

@@ -110,7 +110,7 @@ def _stands_still(job: Job, now_s: int) -> bool:
 
 
 def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
-    """Jobs that are over for long enough; the tasks of an array are kept until all of them are."""
+    """Jobs that are over for long enough; the tasks of an array, and the parts of a job, are kept until all are."""
     age_s = cluster.settings.min_job_age_s
     if not age_s:
         return
@@ -120,7 +120,7 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
             continue
         job = cluster.jobs[job_id]
         if (array := job.array) is None:
-            if not job.recurs:
+            if not job.recurs and not (job.parts and _has_a_recent_part(cluster, job, now_s - age_s)):
                 yield job_id
             continue
         if array.job_id not in alive:
@@ -129,3 +129,9 @@ def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:
             )
         if not alive[array.job_id]:
             yield job_id
+
+
+def _has_a_recent_part(cluster: Cluster, job: Job, since_s: int) -> bool:
+    """While one of them is known it may be requeued, and needs the others."""
+    ids = [part.id for part in cluster.parts_of(job)]
+    return any(i not in cluster.ended or cluster.ended[i] > since_s or i in cluster.buffers for i in ids)

@@ -436,7 +436,7 @@ def is_woken(cluster: Cluster, job: Job, now_s: int) -> bool:
 
 
 def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
-    """Forget ended jobs; an array goes as a whole, when all of it has ended."""
+    """Forget ended jobs; an array or a heterogeneous job goes as a whole, when all of it has ended."""
     named = filter(None, map(cluster.jobs.get, dict.fromkeys(command.ids)))
     over = [job for job in named if job.state.is_finished and not job.completing and not job.recurs]
     over = [job for job in over if job.id not in cluster.buffers] if cluster.buffers else over
@@ -444,5 +444,6 @@ def purge(cluster: Cluster, command: PurgeJobs) -> Outcome:
         of_arrays = {job.array.job_id for job in over if job.array}
         requeued = {each for each in of_arrays if cluster.arrays[each].unfinished}
         over = [job for job in over if job.array is None or job.array.job_id not in requeued]
+        over = [job for job in over if not job.parts or all(e.state.is_finished for e in cluster.parts_of(job))]
         cluster = before_forgetting(cluster, over, command.now_s)
     return Outcome(drop_all(cluster, over).with_(jobs_changed_s=command.now_s))
