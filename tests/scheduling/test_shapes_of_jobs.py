@@ -3,7 +3,8 @@
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.jobs.targets import Target, parse_array
+from flurm.core.jobs.targets import Target, parse_array, parse_target
+from flurm.sched.queue import queue_order
 from tests.scheduling.site import Site, spec_of
 
 
@@ -64,3 +65,50 @@ def test_a_part_that_has_ended_early_is_kept_for_the_next_run(after_its_end):
     site.cancel(leader)
     site.wait(60)
     assert not site.cluster.jobs
+
+
+@pytest.mark.parametrize(("before", "after", "state"), [("", 1, "PENDING"), ("%1", 2, "RUNNING")])
+def test_a_new_throttle_holds_for_an_ended_task_that_is_requeued(before, after, state):
+    site = Site(nodes=1)
+    array = site.run(array=parse_array(f"1-2{before}"))
+    site.cancel(array + 1)
+    site.do(c.UpdateJob(0, Target(array), array_limit=after, now_s=site.now_s))
+    site.do(c.RequeueJob(0, Target(array + 1), now_s=site.now_s))
+    site.wait(130)
+    assert site.states(array, array + 1) == f"RUNNING {state}"
+
+
+class TestTop:
+    def busy(self):
+        site = Site()
+        site.run(4)
+        site.submit()
+        return site
+
+    def order_after_top(self, site, name):
+        assert site.do(c.TopJobs(0, (parse_target(name),), now_s=site.now_s))
+        return list(queue_order(site.cluster, site.now_s))
+
+    def test_a_task_with_a_record_of_its_own_goes_first(self):
+        site = self.busy()
+        site.submit(array=parse_array("1-3"))
+        site.do(c.UpdateJob(0, parse_target("3_2"), {"comment": "apart"}, now_s=site.now_s))
+        assert self.order_after_top(site, "3_2")[0] == 4
+
+    def test_also_when_the_last_task_runs(self):
+        site = Site()
+        site.run(4, array=parse_array("1-2"))
+        site.do(c.RequeueJob(0, parse_target("1_1"), now_s=site.now_s))
+        site.wait(130)
+        site.submit(nice=-5)
+        assert self.order_after_top(site, "1_1")[0] == 2
+
+    def test_a_job_that_has_little_to_gain_passes_the_first_too(self):
+        site = self.busy()
+        second, third = site.submit(), site.submit()
+        assert self.order_after_top(site, str(second)) == [second, 2, third]
+
+    def test_all_parts_go_first(self):
+        site = self.busy()
+        parts = submit_parts(site)
+        assert tuple(self.order_after_top(site, "3")[:2]) == parts

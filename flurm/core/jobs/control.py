@@ -11,6 +11,7 @@ from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.following import followed
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
+from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, may_act_as, rejected
 from flurm.core.places import licenses
 from flurm.core.places.features import check as check_features
@@ -58,9 +59,18 @@ def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     changed = outcome.cluster is not cluster
     if not changed:
         return outcome
-    return outcome._replace(
-        cluster=outcome.cluster.with_(jobs_changed_s=command.now_s), effects=(*outcome.effects, ScheduleSoon())
-    )
+    cluster = _throttle_ended_tasks(outcome.cluster, command).with_(jobs_changed_s=command.now_s)
+    return outcome._replace(cluster=cluster, effects=(*outcome.effects, ScheduleSoon()))
+
+
+def _throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
+    """Those of an array whose limit is changed have it too: they may be requeued."""
+    if command.array_limit is None or cluster.machine_version < 2:
+        return cluster
+    for job in arrays.records_named(cluster, command.target):
+        if job.array is not None and job.state.is_finished:
+            cluster = put(cluster, job.with_(array=job.array.with_(max_running=command.array_limit)))
+    return cluster
 
 
 def _check_dependencies(cluster: Cluster, command: UpdateJob) -> Rejected | None:
@@ -423,18 +433,14 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
     given away."""
     if not is_operator(cluster, command.user_id) and not cluster.settings.user_may_top:
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    wanted = []
-    for target in command.targets:
-        job = cluster.jobs.get(target.job_id)
-        if job is None:
-            return rejected(cluster, Refusal.INVALID_JOB_ID)
-        if not may_touch(cluster, job, command.user_id):
-            return rejected(cluster, Refusal.ACCESS_DENIED)
-        if job.state is not JobState.PENDING:
-            return rejected(cluster, Refusal.JOB_NOT_PENDING)
-        if job.priority == 0:
-            return rejected(cluster, Refusal.JOB_HELD)
-        wanted.append(job)
+    wanted: list[Job] = []
+    steps: list[int] = []
+    for step, target in enumerate(command.targets):
+        found = _to_top(cluster, target, command.user_id)
+        if isinstance(found, Refusal):
+            return rejected(cluster, found)
+        wanted += found
+        steps += [step if cluster.machine_version >= 2 else 0] * len(found)
     if not wanted:
         return Outcome(cluster)
     owner = wanted[0].spec.user_id
@@ -443,14 +449,30 @@ def top(cluster: Cluster, command: TopJobs) -> Outcome:
     chosen = {job.id for job in wanted}
     others = [job for job in peers if job.id not in chosen]
     highest = max((job.priority for job in (*peers, *(wanted if cluster.machine_version >= 2 else ()))), default=0)
-    steps = range(len(wanted)) if cluster.machine_version >= 2 else (0,) * len(wanted)
     shifts = [highest - step - job.priority for step, job in zip(steps, wanted, strict=True)]
     for job, shift in zip(wanted, shifts, strict=True):
         cluster = put(cluster, _shifted(cluster, job, shift))
-    raised = sum(shifts)
+    lowered = sum(shifts) // max(1, len(others))
+    if others and cluster.machine_version >= 2:  # a share that is rounded down may leave one level with them
+        lowered = max(lowered, max(job.priority for job in others) - (highest - steps[-1]) + 1)
     for job in others:
-        cluster = put(cluster, _shifted(cluster, job, -(raised // max(1, len(others)))))
+        cluster = put(cluster, _shifted(cluster, job, -lowered))
     return Outcome(cluster.with_(jobs_changed_s=command.now_s), effects=(ScheduleSoon(),))
+
+
+def _to_top(cluster: Cluster, target: Target, user_id: int) -> list[Job] | Refusal:
+    """The records that move up for a name: those of an array's tasks that wait, and all parts of a job."""
+    if cluster.machine_version >= 2:
+        jobs = arrays.records_named(cluster, target)
+        jobs = cluster.parts_of(jobs[0]) if jobs and jobs[0].parts else jobs
+    else:
+        jobs = [cluster.jobs[target.job_id]] if target.job_id in cluster.jobs else []
+    if not jobs:
+        return Refusal.INVALID_JOB_ID
+    if not all(may_touch(cluster, job, user_id) for job in jobs):
+        return Refusal.ACCESS_DENIED
+    waiting = [job for job in jobs if job.state is JobState.PENDING]
+    return [job for job in waiting if job.priority] or (Refusal.JOB_HELD if waiting else Refusal.JOB_NOT_PENDING)
 
 
 def _shifted(cluster: Cluster, job: Job, by: int) -> Job:
