@@ -98,6 +98,9 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - an id that a job waits for is not given again (`flurm.core.records.tables`);
 - a job that runs or is requeued no longer names partitions that are gone (`flurm.core.jobs.lifecycle`);
 - `scontrol top` lowers no job that is still COMPLETING, and keeps nice values in range (`flurm.core.jobs.control`);
+- `scontrol top` moves the records of the tasks that it names, and all parts of a job, past all others (the same);
+- a new throttle is also that of an array's ended tasks (the same);
+- the mail about an array tells of tasks that were out of time, or preempted (`flurm.core.around.mail`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).

@@ -11,6 +11,7 @@ from flurm.core.around.mail import MailType as M
 from flurm.core.around.mail import words_for
 from flurm.core.around.programs import MAIL, MOST_MAILS_OF_ONE_USER, TRIGGER, decide, forget
 from flurm.core.jobs.deadlines import due
+from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.jobs import Job
 from tests.core.test_many_jobs import calls_of
@@ -203,6 +204,46 @@ def test_an_array_begins_and_ends_as_a_whole():
     assert ends_of_array([0, 256]) == "Failed, Mixed, ExitCode [0-1]"
     assert ends_of_array([256, 512, 768]) == "Failed, FAILED, ExitCode [1-3]"
     assert ends_of_array([1, 2]) == "Ended, Mixed, MaxSignal [2]"
+
+
+def test_an_array_whose_tasks_were_out_of_time_has_not_completed():
+    w = world()
+    submit(w, array="1-2")
+    w.schedule()
+    w.do(c.ExpireJobs(tuple(w.cluster.active), now_s=w.now_s))
+    assert sent(w)[-1].endswith(" Ended, Mixed, MaxSignal [9]")
+
+
+def suspended_for_an_hour(w, mail_type):
+    job_id = start(w, mail_type=int(mail_type), time_limit_min=10)
+    w.now_s += 60
+    assert w.do(c.SuspendJob(0, Target(job_id), now_s=w.now_s))
+    w.now_s += 3600
+    return job_id
+
+
+def test_a_job_that_ends_while_it_is_suspended_has_not_run_meanwhile():
+    w = world()
+    w.kill(suspended_for_an_hour(w, M.END))
+    assert "Run time 00:01:00" in sent(w)[0]
+
+
+def test_a_job_comes_no_nearer_to_its_limit_while_it_is_suspended():
+    w = world()
+    job_id = suspended_for_an_hour(w, M.TIME_50)
+    w.do(c.SuspendJob(0, Target(job_id), resumes=True, now_s=w.now_s))
+    assert [due(w.cluster, w.now_s + each).reminders for each in (239, 240)] == [(), (job_id,)]
+    w.do(c.RemindJobs(ids=(job_id,), now_s=w.now_s + 240))
+    assert sent(w)[0].endswith("50% of time limit, Run time 00:05:00")
+
+
+def test_of_a_heterogeneous_job_only_the_first_part_is_told():
+    w = world()
+    part = c.SubmitJob(w.job(submit(w, mail_type=0)).spec, now_s=w.now_s)
+    leader = w.do(part.with_(followers=(part,))).job_id
+    w.update(leader, mail_type=int(M.END))
+    w.kill(leader)
+    assert len(sent(w)) == 1
 
 
 def test_tasks_are_told_of_one_by_one_where_that_is_asked_for():

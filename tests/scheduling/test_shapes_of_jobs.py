@@ -5,6 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target, parse_array, parse_target
 from flurm.sched.queue import queue_order
+from flurm.web.pages.rows import used_s
 from tests.scheduling.site import Site, spec_of
 
 
@@ -76,6 +77,16 @@ def test_a_new_throttle_holds_for_an_ended_task_that_is_requeued(before, after, 
     site.do(c.RequeueJob(0, Target(array + 1), now_s=site.now_s))
     site.wait(130)
     assert site.states(array, array + 1) == f"RUNNING {state}"
+
+
+def test_a_job_that_ends_while_it_is_suspended_is_shown_with_the_time_that_it_has_run():
+    site = Site()
+    job_id = site.run()
+    site.wait(60)
+    site.do(c.SuspendJob(0, Target(job_id), now_s=site.now_s))
+    site.wait(3600)
+    site.cancel(job_id)
+    assert used_s(site.job(job_id), site.now_s) == 60
 
 
 class TestTop:

@@ -64,6 +64,8 @@ _WORDS = {
 
 _SHARES = ((MailType.TIME_50, 50), (MailType.TIME_80, 80), (MailType.TIME_90, 90))
 REMINDERS = MailType.TIME_50 | MailType.TIME_80 | MailType.TIME_90
+_CUT_SHORT = (JobState.CANCELLED, JobState.TIMEOUT, JobState.PREEMPTED)
+"""A task that ends so has no status yet, and counts as killed."""
 
 
 def words_for(arguments: tuple[str, ...]) -> tuple[str, ...] | None:
@@ -126,8 +128,9 @@ def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     tasks = [*_others(cluster, job), job]
     parts = [exit_parts(task.exit_status) for task in tasks]
     codes = [code for code, _ in parts]
-    cancelled = any(task.state is JobState.CANCELLED for task in tasks)
-    signal_number = max(9 if cancelled else 0, *(number for _, number in parts))
+    cut_short = _CUT_SHORT if cluster.machine_version >= 2 else (JobState.CANCELLED,)
+    is_cut_short = any(task.state in cut_short for task in tasks)
+    signal_number = max(9 if is_cut_short else 0, *(number for _, number in parts))
     kind = _last(cluster, job, has_failed=max(codes) > 0)
     found: Variables = (("SLURM_JOB_TERM_SIGNAL_MAX", str(signal_number)),)
     text = f", Mixed, MaxSignal [{signal_number}]"
@@ -163,9 +166,9 @@ def reminders_due(job: Job, now_s: int) -> MailType:
     due = MailType(0)
     if job.state is not JobState.RUNNING or job.time_limit_min in (None, UNLIMITED):
         return due
-    span_s = job.end_s - job.start_s
+    ran_s, span_s = _ran_s(job, now_s), _ran_s(job, job.end_s)
     for kind, share in _SHARES:
-        if now_s - job.start_s >= span_s * share / 100:
+        if ran_s >= span_s * share / 100:
             due |= kind
     return due & MailType(job.spec.mail_type & REMINDERS & ~job.mails_sent)
 
@@ -197,7 +200,7 @@ def _send(
     cluster: Cluster, job: Job, kind: MailType, text: str, variables: Variables, now_s: int,
     state: JobState | None = None,
 ) -> Cluster:  # fmt: skip
-    if not job.spec.mail_type & kind or not cluster.settings.mail_program:
+    if not job.spec.mail_type & kind or not cluster.settings.mail_program or job.is_follower:
         return cluster
     recipient = job.spec.mail_user or job.spec.user_name or str(job.spec.user_id)
     if recipient.startswith("-"):
@@ -236,7 +239,13 @@ def _others(cluster: Cluster, job: Job) -> Iterator[Job]:
 
 def _run_time(job: Job, now_s: int) -> str:
     end_s = job.end_s if job.state.is_finished else now_s
-    return _span(end_s - job.start_s if job.start_s else 0)
+    return _span(_ran_s(job, end_s) if job.start_s else 0)
+
+
+def _ran_s(job: Job, until_s: int) -> int:
+    """How long it has run by then, without the time for which it was suspended."""
+    stands = job.state is JobState.SUSPENDED
+    return job.pause.ran_s + (0 if stands else until_s - (job.pause.since_s or job.start_s))
 
 
 def _span(seconds: int) -> str:

@@ -228,6 +228,7 @@ def finish(
         reason=reason,
         reason_text=text,
         end_s=now_s,
+        pause=job.pause.with_(since_s=now_s) if job.state is JobState.SUSPENDED else job.pause,  # it ran no further
         launch=None,
         preparing=0,
         completing=mask,
