@@ -123,3 +123,14 @@ class TestTop:
         site = self.busy()
         parts = submit_parts(site)
         assert tuple(self.order_after_top(site, "3")[:2]) == parts
+
+
+@pytest.mark.parametrize("name", ["{0}+1", "{1}"])
+def test_a_later_part_that_waits_is_not_cancelled_by_either_of_its_names(name):
+    site = Site()
+    parts = submit_parts(site, begin_s=site.now_s + 600)
+    cancel = c.KillJob(now_s=site.now_s, user_id=0, target=parse_target(name.format(*parts)))
+    assert site.do(cancel).code.name == "NOT_WHOLE_HET_JOB"
+    assert [site.states(each) for each in parts] == ["PENDING"] * 2
+    site.do(cancel.with_(target=Target(parts[0])))
+    assert [site.states(each) for each in parts] == ["CANCELLED"] * 2

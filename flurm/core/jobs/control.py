@@ -348,7 +348,7 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
     if job.state is JobState.PENDING:
         if command.signal != SIGKILL:
             return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-        if job.is_follower and command.target.part is not None:
+        if job.is_follower and (command.target.part is not None or command.target.job_id == job.id):
             return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
         if job.flags & JobFlag.COMPLETING:
             job = lifecycle.without_hold_flags(cluster, job)
