@@ -182,7 +182,7 @@ def scripted(monkeypatch, *script):
 
 def allocated(controller, patience_s=None, heard=None):
     inbox = SimpleNamespace(port=1, catch=lambda *signals: None, next=lambda until_s: heard)
-    return allocation.obtain(JobDescription(), controller, inbox, Voice("srun"), patience_s, print)
+    return allocation.obtain([JobDescription()], controller, inbox, Voice("srun"), patience_s, print)[0]
 
 
 @pytest.mark.parametrize("number", [errno.EAGAIN, Errno.SLURMCTLD_COMMUNICATIONS_BACKOFF])

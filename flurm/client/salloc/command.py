@@ -14,10 +14,10 @@ from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.options import flag, maybe, parse
-from flurm.client.sbatch.options import from_environment, settled
+from flurm.client.options import Given, flag, maybe, parse
+from flurm.client.sbatch.options import from_environment, handed_on, settled
 from flurm.client.sbatch.request import Options
-from flurm.client.steps import allocation
+from flurm.client.steps import allocation, groups
 from flurm.client.steps.asking import described, number, options_with, with_enough_tasks
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.inbox import Inbox
@@ -41,53 +41,71 @@ OPTIONS = options_with(
 )
 _FOR_NODES = ("SLURM_RLIMIT_", "SLURM_UMASK", "SLURM_PRIO_PROCESS")
 """What each srun says for itself."""
+_OF_TASKS = ("SLURM_NTASKS", "SLURM_NPROCS")
 _NOT_FOUND = 1 << 8
 
 
 @with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the command."""
-    given, command = parse("salloc", OPTIONS + plugins.present().options, argv, operands_end=True)
+    typed, command = [], [":", *argv]
+    while command[:1] == [":"]:
+        given, command = parse("salloc", OPTIONS + plugins.present().options, command[1:], operands_end=True)
+        typed.append(given)
+    given = [each for part in typed for each in part]
     plugins.present().settle(given)
     voice = Voice("salloc", "quiet" in dict(given), "verbose" in dict(given))
-    if command[:1] == [":"]:
-        raise voice.failure("heterogeneous jobs are not supported by this salloc: use Slurm's own")
-    said = settled(dict(from_environment(os.environ, OPTIONS)), dict(given), "salloc")
-    options = with_enough_tasks(with_hostfiles(said, "salloc", os.environ.get(VARIABLE)), voice)
-    voice.tell_options(options)
-    job = described(options, "no-shell" if "no_shell" in options else "interactive", argv, voice)
+    every = _options_by_part(typed, voice)
+    options = {name: value for part in every[::-1] for name, value in part.items()}
+    jobs = [described(each, "no-shell" if "no_shell" in options else "interactive", argv, voice) for each in every]
     at_end = _signal_at_end(options, voice)
-    asked = clusters.choose("salloc", clusters.named("salloc", options, controller), [job], controller)
+    asked = clusters.choose("salloc", clusters.named("salloc", options, controller), jobs, controller)
     inbox = Inbox(asked)
-    job.other_port = 0 if "no_shell" in options else inbox.port
+    for job in jobs:
+        job.other_port = 0 if "no_shell" in options else inbox.port
     try:
         got = allocation.obtain(
-            job, asked, inbox, voice, number(options, "immediate", voice),
+            jobs, asked, inbox, voice, number(options, "immediate", voice),
             lambda job_id: voice.tell(f"Pending job allocation {job_id}"),
         )  # fmt: skip
     except Refused as error:
         voice.complain(error.message)
         raise voice.failure(f"Job submit/allocate failed: {error}") from error
-    voice.tell(f"Granted job allocation {got.job_id}")
+    voice.tell(f"Granted job allocation {got[0].job_id}")
     if "bell" in options and "no_bell" not in options and sys.stdout.isatty():
         print("\a", end="", flush=True)
     if "no_shell" in options:
         return 0
-    return _Stay(got, asked, inbox, voice, at_end).run(command or _shell(asked.config), job)
+    return _Stay(got, asked, inbox, voice, at_end).run(command or _shell(asked.config), jobs)
+
+
+def _options_by_part(typed: list[Given], voice: Voice) -> list[Options]:
+    """Those of each part of a heterogeneous job; any other job is one part."""
+    found: list[Options] = []
+    told = dict(from_environment(os.environ, OPTIONS))
+    for own in map(dict, typed):
+        kept = handed_on(found[-1], told | own) if found else {}
+        said = with_hostfiles(settled(kept | told, own, "salloc"), "salloc", os.environ.get(VARIABLE))
+        found.append(with_enough_tasks(said, voice))
+        voice.tell_options(found[-1])
+    return found
 
 
 class _Stay:
     """The time in an allocation; `at_end` is what the command is sent when that is taken away."""
 
-    def __init__(self, got: wire.Allocation, controller: Controller, inbox: Inbox, voice: Voice, at_end: int) -> None:
+    def __init__(
+        self, got: list[wire.Allocation], controller: Controller, inbox: Inbox, voice: Voice, at_end: int
+    ) -> None:
         self._got, self._controller, self._inbox, self._voice, self._at_end = got, controller, inbox, voice, at_end
+        self._job_id = got[0].job_id
         self._is_held = True
         self._time_is_up_s = float("inf")
 
-    def run(self, command: list[str], job: wire.JobDescription) -> int:
+    def run(self, command: list[str], jobs: list[wire.JobDescription]) -> int:
         """Run the command, and give the allocation back."""
         try:
-            child = subprocess.Popen(command, env=self._environment(job), cwd=job.work_dir, close_fds=False)
+            child = subprocess.Popen(command, env=self._environment(jobs), cwd=jobs[0].work_dir, close_fds=False)
         except OSError as error:
             is_missing = isinstance(error, FileNotFoundError) and error.filename == command[0]
             self._voice.complain(
@@ -100,7 +118,7 @@ class _Stay:
         return self._give_back(-child.returncode if child.returncode < 0 else child.returncode << 8)
 
     def _hear(self, heard: object, child: subprocess.Popen[bytes]) -> None:
-        job_id = self._got.job_id
+        job_id = self._job_id
         match heard:
             case signal.Signals() if heard in (signal.SIGHUP, signal.SIGTERM):  # those of the keyboard it has had
                 self._give_back(0)
@@ -121,18 +139,23 @@ class _Stay:
     def _give_back(self, wait_status: int) -> int:
         if self._is_held:
             self._is_held = False
-            self._voice.tell(f"Relinquishing job allocation {self._got.job_id}")
-            allocation.give_back(self._got.job_id, wait_status, self._controller, self._voice)
+            self._voice.tell(f"Relinquishing job allocation {self._job_id}")
+            allocation.give_back(self._job_id, wait_status, self._controller, self._voice)
         return exit_status(wait_status)
 
-    def _environment(self, job: wire.JobDescription) -> dict[str, str]:
+    def _environment(self, jobs: list[wire.JobDescription]) -> dict[str, str]:
+        found = groups.of_groups([self._variables(job, got) for job, got in zip(jobs, self._got, strict=True)])
+        tasks = [job.num_tasks for job in jobs]
+        return found | dict.fromkeys(() if NO_VAL in tasks else _OF_TASKS, str(sum(tasks)))
+
+    def _variables(self, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
         asked = dict(each.split("=", 1) for each in job.environment if each and not each.startswith(_FOR_NODES))
         per_task = 1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task
-        tasks = tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(self._got))
+        tasks = tasks_per_node(job.num_tasks, per_task, allocation.cpus_of(got))
         own = {"SLURM_TASKS_PER_NODE": compress_counts(tasks), "SLURM_NODE_ALIASES": "(null)"}
-        own |= dict.fromkeys(("SLURM_NTASKS", "SLURM_NPROCS") if job.num_tasks != NO_VAL else (), str(job.num_tasks))
+        own |= dict.fromkeys(_OF_TASKS if job.num_tasks != NO_VAL else (), str(job.num_tasks))
         own |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
-        return asked | allocation.variables_of(self._got, self._controller) | own
+        return asked | allocation.variables_of(got, self._controller) | own
 
 
 def _signal_at_end(options: Options, voice: Voice) -> int:

@@ -137,8 +137,8 @@ class _Srun:
         """Run the step in a job of its own; its wait status."""
         self._job.argv, self._job.other_port = list(self._command[:1]), self._inbox.port
         try:
-            got = allocation.obtain(
-                self._job, self._controller, self._inbox, self._voice, self._patience_s,
+            (got,) = allocation.obtain(
+                [self._job], self._controller, self._inbox, self._voice, self._patience_s,
                 lambda job_id: self._heir.leave(step_id(job_id)),
             )  # fmt: skip
         except Refused as error:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import contextlib
 import signal
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import msgspec
@@ -21,7 +21,7 @@ from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit
 from protocol.errno import Errno, errno_text
 
-__all__ = ["AWAY_S", "ENDING", "confirm", "cpus_of", "give_back", "look_up", "obtain", "variables_of"]
+__all__ = ["AWAY_S", "ENDING", "confirm", "cpus_of", "give_back", "look_up", "obtain", "parts_of", "variables_of"]
 
 ENDING = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 LOOK_AGAIN_S = 10.0
@@ -32,25 +32,26 @@ _READY = ReadyBit.JOB_STATE | ReadyBit.NODE_STATE | ReadyBit.PROLOG_STATE
 
 
 def obtain(
-    job: wire.JobDescription,
+    jobs: Sequence[wire.JobDescription],
     controller: Controller,
     inbox: Inbox,
     voice: Voice,
     patience_s: int | None,
     waits: Callable[[int], None],
-) -> wire.Allocation:
-    """Ask for a job and wait until its nodes are ready, for so long at most; `waits` is told its id where it has to.
+) -> list[wire.Allocation]:
+    """Ask for a job of these parts and wait until its nodes are ready, for so long at most; `waits` is told its id
+    where it has to.
 
     Raises Refused, and CommandError at a signal: then there is no job any more.
     """
     inbox.catch(*ENDING)
-    inbox.display = partial(x11.connect, job) if job.x11 else None
-    asked = msgspec.structs.replace(job, environment=[], alloc_resp_port=inbox.port, immediate=int(patience_s == 1))
-    asked.origin_cluster = controller.config.cluster_name.lower()
+    inbox.display = next((partial(x11.connect, job) for job in jobs if job.x11), None)
+    own = {"alloc_resp_port": inbox.port, "origin_cluster": controller.config.cluster_name.lower()}
+    asked = [msgspec.structs.replace(job, environment=[], immediate=int(patience_s == 1), **own) for job in jobs]
     got = busy.insisting(
-        partial(controller.fetch, wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, asked),
+        partial(_ask_for, asked, controller),
         voice.complain,
-        0 if asked.immediate else min(patience_s or busy.PATIENCE_S, busy.PATIENCE_S),
+        0 if patience_s == 1 else min(patience_s or busy.PATIENCE_S, busy.PATIENCE_S),
         partial(_pause, inbox),
     )
     voice.tell(got.job_submit_user_msg)
@@ -62,18 +63,25 @@ def obtain(
             got = _granted(got.job_id, controller, inbox, voice, time.monotonic() + (patience_s or float("inf")))
             voice.tell(f"job {got.job_id} has been allocated resources")
         _follow(got, controller)
-        while not _is_ready(got.job_id, controller):
+        parts = parts_of(got.job_id, controller) if jobs[1:] else [got]
+        while not all(_is_ready(each.job_id, controller) for each in parts):
             _wait(got.job_id, inbox, voice, time.monotonic() + 0.2)
     except (Refused, CommandError):
         give_back(got.job_id, NO_VAL, controller, voice)
         raise
-    return got
+    return parts
 
 
 def look_up(job_id: int, controller: Controller) -> wire.Allocation:
     """What a running job has; `controller` is then that of the cluster where it runs. Raises Refused."""
     asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
     return _follow(controller.fetch(wire.Allocation, MessageType.REQUEST_JOB_ALLOCATION_INFO, asked), controller)
+
+
+def parts_of(job_id: int, controller: Controller) -> list[wire.Allocation]:
+    """What each part of a running job has, whichever is named; a plain job is one part. Raises Refused."""
+    asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
+    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
 
 
 def confirm(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:
@@ -125,6 +133,14 @@ def variables_of(got: wire.Allocation, controller: Controller) -> dict[str, str]
         told["WORKING_CLUSTER"] = clusters.working_cluster(controller)
     given = dict(each.split("=", 1) for each in got.environment if each and "=" in each)
     return given | {f"SLURM_{name}": str(value) for name, value in told.items() if value}
+
+
+def _ask_for(jobs: list[wire.JobDescription], controller: Controller) -> wire.Allocation:
+    """What the first part has got."""
+    if len(jobs) == 1:
+        return controller.fetch(wire.Allocation, MessageType.REQUEST_RESOURCE_ALLOCATION, jobs[0])
+    asked = wire.JobDescriptionList(jobs)
+    return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOCATION, asked).msg[0]
 
 
 def _follow(got: wire.Allocation, controller: Controller) -> wire.Allocation:

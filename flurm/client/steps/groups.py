@@ -1,0 +1,36 @@
+"""The variables of a heterogeneous job: what a plain job has as SLURM_X, its part n has as SLURM_X_HET_GROUP_n."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+
+__all__ = ["SIZE", "of_groups", "seen_by"]
+
+SIZE = "SLURM_HET_SIZE"
+_MARK = "_HET_GROUP_"
+_OF_A_PART = tuple(
+    f"SLURM_{begin}"
+    for begin in (
+        "CPUS_PER_", "DIST", "GPU", "JOB", "MEM_", "NNODES", "NODE_ALIASES", "NODELIST", "NPROCS", "NTASKS",
+        "OVERCOMMIT", "TASKS_PER_NODE", "THREADS_PER_CORE",
+    )
+)  # fmt: skip
+
+
+def of_groups(each: Sequence[Mapping[str, str]]) -> dict[str, str]:
+    """The variables of a job whose parts would have these as jobs of their own."""
+    if len(each) == 1:
+        return dict(each[0])
+    found = {name: value for name, value in each[0].items() if not name.startswith(_OF_A_PART)}
+    for group, told in enumerate(each):
+        own = (name for name in told if name.startswith(_OF_A_PART) and _MARK not in name)
+        found |= {f"{name}{_MARK}{group}": told[name] for name in own}
+    return found | {SIZE: str(len(each)), "SLURM_JOB_ID": each[0]["SLURM_JOB_ID"]}
+
+
+def seen_by(group: int, variables: Mapping[str, str]) -> dict[str, str]:
+    """The other way. What is told part by part does not hold for a part of which it is not told."""
+    by_part = {name.partition(_MARK)[0] for name in variables if _MARK in name}
+    own = f"{_MARK}{group}"
+    found = {name: value for name, value in variables.items() if name not in by_part}
+    return found | {name.removesuffix(own): value for name, value in variables.items() if name.endswith(own)}
