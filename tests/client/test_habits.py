@@ -5,8 +5,8 @@ import pytest
 from flurm.client.errors import CommandError, Refused
 from flurm.client.sbatch import command as sbatch
 from flurm.client.srun import command as srun
-from flurm.client.srun import step
-from flurm.client.srun.watch import Manners, Watch
+from flurm.client.srun import parts, step
+from flurm.client.srun.watch import Manners, Tasks, Watch
 from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
@@ -54,9 +54,9 @@ def test_variables_choose_the_exit_status_of_a_refusal(monkeypatch, number, stat
 
 
 def test_srun_joins_a_task_of_an_array_by_the_name_that_squeue_shows():
-    assert srun._job_id({"jobid": "7_1"}, Listing(), Voice("srun")) == 8
+    assert parts.job_id_of({"jobid": "7_1"}, Listing(), Voice("srun")) == 8
     with pytest.raises(CommandError, match="7_2 does not run"):
-        srun._job_id({"jobid": "7_2"}, Listing(), Voice("srun"))
+        parts.job_id_of({"jobid": "7_2"}, Listing(), Voice("srun"))
 
 
 def test_the_number_of_a_step_is_padded_in_file_names():
@@ -129,9 +129,10 @@ def test_a_packed_step_need_not_have_all_nodes(distribution, least):
 
 def test_the_status_of_a_step_tells_failed_tasks_from_those_that_ended_well(capfd):
     layout = wire.StepLayout(node_list="n1", tids=[[0, 1, 2]])
-    watch = Watch(wire.StepId(job_id=7, step_id=0), layout, None, Voice("srun"), Manners(False, 0, False, "tell"))
-    watch._exited([1], 5 << 8)
-    watch._exited([2], 0)
+    tasks = Tasks(wire.StepId(job_id=7, step_id=0), layout, set())
+    watch = Watch([tasks], None, Voice("srun"), Manners(False, 0, False, "tell"))
+    watch._exited(tasks, [1], 5 << 8)
+    watch._exited(tasks, [2], 0)
     watch._tell_of_tasks()
     states = [line.partition(" task ")[2] for line in capfd.readouterr().err.splitlines()[1:]]
     assert states == ["0: running", "1: exited abnormally", "2: exited"]

@@ -85,7 +85,7 @@ def test_our_srun_makes_the_folder_of_its_output(site):
         ("srun -o /dev/full seq 100000", 1, "No space left on device"),
         ("srun --multi-prog nothing", 1, "No such file"),
         ("srun -i no.%t true", 181, "task 0 launch failed"),
-        ("srun true : true", 1, "heterogeneous"),
+        ("srun --pty true : true", 1, "several parts"),
         ("salloc -Kodd true", 255, "Invalid --kill-command"),
         ("sattach 7", 1, "JOB.STEP"),
         ("sbcast a b", 1, "Need a job id"),
@@ -107,8 +107,10 @@ def test_our_commands_on_nodes_with_slurms_slurmd(release):
         flurm salloc -Q -N2 sh -c 'echo sent > a; flurm sbcast -f a b; flurm srun --mpi=pmi2 -l cat b | sort
             flurm srun -n1 sh -c "echo early; touch up; until [ -s seen ]; do sleep 0.1; done; sleep 1" > /dev/null &
             until [ -e up ]; do sleep 0.1; done; flurm sattach $SLURM_JOB_ID.1 > seen; cat seen; wait'
+        flurm srun -Q -l --mpi=pmi2 -w n2 printenv PMI_RANK : -w n1 printenv PMI_RANK PMI_SIZE | sort
+        flurm salloc -Q -N2 flurm srun -l -N1 printenv SLURM_PROCID : -N1 printenv SLURM_PROCID | sort
     """
     with FlurmCluster(release, slurmd=True) as cluster:
         assert cluster.sandbox.run(
             f"export FLURM_CONF=/mnt/cluster/flurm.toml PATH={PROGRAMS}:$PATH; {script}"
-        ) == Outcome("batch\n0: sent\n1: sent\nearly\n", "", 0)
+        ) == Outcome("batch\n0: sent\n1: sent\nearly\n0: 0\n1: 1\n1: 2\n0: 0\n1: 1\n", "", 0)

@@ -16,7 +16,7 @@ from flurm.client.steps.asking import number
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import step_named
 from flurm.client.steps.nodes import Nodes
-from flurm.client.steps.streams import End, Streams, Unwritable
+from flurm.client.steps.streams import End, Streams, Unwritable, feed
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
@@ -83,7 +83,7 @@ class _Attached:
                 self._running.update(answer.gtids)
             else:
                 voice.tell(f"Node {name}: no tasks running")
-        self._streams.feed(source, self._nodes)
+        feed([(source, self._streams, self._nodes)])
 
     def follow(self) -> int:
         """Until all have ended."""

@@ -1,6 +1,7 @@
 """srun: run tasks as a step of the job that this is in, or of a job that is made for them.
 
-the job (`steps.allocation`) -> the step (`step`) -> its launch on each node (`launch`) -> its end (`watch`)
+its parts (`parts`) -> the job (`steps.allocation`) -> the step (`step`, `whole`)
+-> its launch on each node (`launch`, `ready`) -> its end (`watch`)
 """
 
 from __future__ import annotations
@@ -8,44 +9,38 @@ from __future__ import annotations
 import os
 import resource
 import signal
-import subprocess
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
-from flurm.client import clusters, federation, plugins
+import msgspec
+
+from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
-from flurm.client.options import parse
 from flurm.client.sbatch.command import foretell
-from flurm.client.sbatch.request import Options
-from flurm.client.sbcast.command import Copy
-from flurm.client.srun import launch, mpi, step
-from flurm.client.srun.files import Stream, streams_of
+from flurm.client.srun import launch, mpi, parts, step, whole
 from flurm.client.srun.heir import Heir
 from flurm.client.srun.options import OPTIONS, in_force
-from flurm.client.srun.watch import PASSED_ON, Manners, NotLaunched, Watch
-from flurm.client.steps import allocation, ends, terminal
-from flurm.client.steps.asking import described, number, with_enough_tasks
+from flurm.client.srun.parts import Part
+from flurm.client.srun.ready import Ready
+from flurm.client.srun.watch import PASSED_ON, Manners, Tasks, Watch
+from flurm.client.steps import allocation, ends, groups, terminal
+from flurm.client.steps.asking import described, number
 from flurm.client.steps.inbox import Inbox
-from flurm.client.steps.names import name_of, step_id
+from flurm.client.steps.names import step_id
 from flurm.client.steps.nodes import Nodes
-from flurm.client.steps.streams import Streams
+from flurm.client.steps.streams import feed
 from flurm.client.steps.voice import Voice
-from flurm.client.texts import user_name
-from flurm.node.filenames import names_in
 from flurm.node.launch_tasks import step_variables
 from flurm.threads import helper
 from protocol import messages as wire
-from protocol.constants import MessageType, OpenMode, ShowFlag
-from protocol.credential import io_key
-from protocol.errno import Errno
+from protocol.constants import NO_VAL, MessageType, OpenMode
 from protocol.hostlist import expand
 from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
-LAUNCH_S = 3600.0
-"""A node answers when the job's prolog is over."""
 _OF_THE_JOB = ("SLURM_SUBMIT_DIR", "SLURM_SUBMIT_HOST", "SLURM_JOB_NAME")
 _OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_NPROCS")
 
@@ -53,78 +48,53 @@ _OF_SBATCH = ("SLURM_GET_USER_ENV", "SLURM_EXPORT_ENV", "SLURM_NTASKS", "SLURM_N
 @with_exit_variables()
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the tasks."""
-    given, command = parse("srun", OPTIONS + plugins.present().options, argv, operands_end=True)
+    written = parts.read(argv)
+    given = [each for part in written for each in part.given]
     plugins.present().settle(given)
-    options, voice = in_force(given), Voice("srun", "quiet" in dict(given), "verbose" in dict(given))
+    voice = Voice("srun", "quiet" in dict(given), "verbose" in dict(given))
+    written = parts.agreed(written, voice)
+    options = in_force(written[0].given)
     if options.get("mpi") == "list":
         print("MPI plugin types are...", *mpi.PLUGINS, sep="\n\t")
         return 0
-    if not command:
+    if not written[-1].command:
         raise CommandError("srun: fatal: No command given to execute.")
-    if ":" in command:
-        raise voice.failure("heterogeneous jobs and steps are not supported by this srun: use Slurm's own")
-    if "pty" in options and not os.isatty(0):
-        voice.complain("Not using a pseudo-terminal, disregarding --pty option")
-        options = {name: value for name, value in options.items() if name != "pty"}
-    got = asked = None
+    asked, job_id, got = None, 0, []
     if "jobid" in options:
         asked = clusters.of_the_allocation(dict(given), controller)
-        got = _job(_job_id(options, asked, voice), asked, voice)
-        options = step.within(got, options, dict(given), voice)
-    options = with_enough_tasks(launch.with_tasks_of_programs(command, options, voice), voice)
-    voice.tell_options(options)
-    name = (got is None and os.environ.get("SLURM_JOB_NAME")) or Path(command[0]).name
-    job = described(options, name, argv, voice)
-    asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), [job], controller)
+        job_id = parts.job_id_of(options, asked, voice)
+        got = parts.job_of(job_id, written, asked, voice)
+    every = parts.within(written, got, job_id, voice) if got else parts.alone(written, voice)
+    jobs = []
+    for part in every:
+        voice.tell_options(part.options)
+        name = Path(part.command[0]).name if got else os.environ.get("SLURM_JOB_NAME") or Path(every[0].command[0]).name
+        jobs.append(job := described(part.options, name, argv, voice))
+        if every[1:] and not job.open_mode:  # they may share a file
+            job.open_mode = OpenMode.APPEND
+    asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), jobs, controller)
     if "test_only" in options:
-        return foretell(job, asked, "srun")
-    srun = _Srun(job, command, options, asked, voice)
-    return ends.exit_status(srun.alone() if got is None else srun.within(got))
-
-
-def _job_id(options: Options, controller: Controller, voice: Voice) -> int:
-    """That of --jobid; `12_3` is the task of an array, as squeue shows it."""
-    array, _, task = (options["jobid"] or "").partition("_")
-    if not (array.isdecimal() and task.isdecimal()):
-        return number(options, "jobid", voice) or 0
-    try:
-        found = federation.job(int(array), controller, ShowFlag.ALL)
-        return next(job.job_id for job in found if job.array_task_id == int(task))
-    except (Refused, StopIteration):
-        raise voice.failure(f"Job {array}_{task} does not run") from None
-
-
-def _job(job_id: int, controller: Controller, voice: Voice) -> wire.Allocation:
-    try:
-        return allocation.confirm(job_id, controller, voice)
-    except Refused as error:
-        is_over = error.number == Errno.ESLURM_ALREADY_DONE
-        what = (
-            f"Slurm job {job_id} has expired" if is_over else f"Unable to confirm allocation for job {job_id}: {error}"
-        )
-        raise voice.failure(
-            f"{what}\nsrun: Check SLURM_JOB_ID environment variable. Expired or invalid job {job_id}"
-        ) from error
+        return max(foretell(job, asked, "srun") for job in jobs)
+    srun = _Srun(every, jobs, asked, voice)
+    return ends.exit_status(srun.within(got, job_id) if got else srun.alone())
 
 
 class _Srun:
     """One run. All options are read first: nobody is to wait for his job to hear of a typing error."""
 
     def __init__(
-        self, job: wire.JobDescription, command: list[str], options: Options, controller: Controller, voice: Voice
+        self, every: list[Part], jobs: list[wire.JobDescription], controller: Controller, voice: Voice
     ) -> None:
-        self._job, self._command, self._options, self._controller, self._voice = (
-            job,
-            command,
-            options,
-            controller,
-            voice,
-        )
+        self._parts, self._jobs, self._controller, self._voice = every, jobs, controller, voice
+        self._options = options = every[0].options
+        """Those that hold for all parts are read here."""
         self._config = config = controller.config
         self._mpi = (options.get("mpi") or config.mpi_default or "none").partition("_v")[0]
         if self._mpi not in mpi.PLUGINS:
             raise voice.failure(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
-        self._cpu_bind, self._patience_s = launch.cpu_bind_of(options, voice), number(options, "immediate", voice)
+        for part in every:
+            launch.cpu_bind_of(part.options, voice)
+        self._patience_s = number(options, "immediate", voice)
         site = {"kill_on_bad_exit": str(int(config.kill_on_bad_exit)), "wait": str(config.wait_time), **options}
         self._manners = Manners(
             bool(number(site, "kill_on_bad_exit", voice)), number(site, "wait", voice) or 0, "no_kill" in options,
@@ -135,124 +105,132 @@ class _Srun:
 
     def alone(self) -> int:
         """Run the step in a job of its own; its wait status."""
-        self._job.argv, self._job.other_port = list(self._command[:1]), self._inbox.port
+        for part, job in zip(self._parts, self._jobs, strict=True):
+            job.argv, job.other_port = list(part.command[:1]), self._inbox.port
         try:
-            (got,) = allocation.obtain(
-                [self._job], self._controller, self._inbox, self._voice, self._patience_s,
+            got = allocation.obtain(
+                self._jobs, self._controller, self._inbox, self._voice, self._patience_s,
                 lambda job_id: self._heir.leave(step_id(job_id)),
             )  # fmt: skip
         except Refused as error:
             self._voice.complain(error.message)
             raise self._voice.failure(f"Unable to allocate resources: {error}") from error
-        self._heir.leave(step_id(got.job_id))
+        self._heir.leave(step_id(job_id := got[0].job_id))
         wait_status = 1 << 8
         try:
-            wait_status = self._run(got)
+            wait_status = self._run(got, job_id)
         finally:
-            allocation.give_back(got.job_id, wait_status, self._controller, self._voice)
-            self._heir.leave(None)
+            allocation.give_back(job_id, wait_status, self._controller, self._voice)
+            self._heir.leave()
         return wait_status
 
-    def within(self, got: wire.Allocation) -> int:
+    def within(self, got: list[wire.Allocation], job_id: int) -> int:
         """Run the step in a job that is there."""
-        wait_status = self._run(got)
-        self._heir.leave(None)
+        wait_status = self._run(got, job_id)
+        self._heir.leave()
         return wait_status
 
-    def _run(self, got: wire.Allocation) -> int:
+    def _run(self, got: list[wire.Allocation], job_id: int) -> int:
+        """`got` is what each part of the job has, and `job_id` what the tasks are to call it."""
         self._inbox.catch(*allocation.ENDING, *PASSED_ON, signal.SIGWINCH)
-        asked = step.request_for(self._job, got, self._options, self._voice)
-        program = launch.program_of(self._command, self._options, asked.num_tasks, self._voice)
-        nodes = Nodes(self._controller, expand(got.node_list))
-        if self._job.oom_kill_step == 1 and nodes.version < Version.V24_11:
+        asked, programs = [], []
+        for part, job in zip(self._parts, self._jobs, strict=True):
+            own = got[part.group]
+            asked.append(step.request_for(job, own, part.options, self._voice))
+            programs.append(launch.program_of(part.command, part.options, asked[-1].num_tasks, self._voice))
+            self._voice.tell_more(f"jobid {own.job_id}: nodes({own.node_cnt}):`{own.node_list}'")
+        nodes = Nodes(self._controller, [name for part in self._parts for name in expand(got[part.group].node_list)])
+        if any(job.oom_kill_step == 1 for job in self._jobs) and nodes.version < Version.V24_11:
             raise self._voice.failure("--oom-kill-step needs nodes with flurmd, or with slurmd 24.11 or newer")
-        self._voice.tell_more(f"jobid {got.job_id}: nodes({got.node_cnt}):`{got.node_list}'")
-        made = step.create(asked, nodes.version, self._controller, self._inbox, self._voice, self._patience_s)
-        own, layout = step_id(got.job_id, made.job_step_id), made.step_layout
-        nodes.names = expand(layout.node_list)
-        if "jobid" in self._options:
-            self._heir.leave(own)
-        request = launch.launch_request(own, made, self._job, self._options)
-        environment = self._environment(got)
-        environment |= step_variables(own.step_id, layout, self._inbox.port, "preserve_env" in self._options)
+        requests: list[wire.LaunchTasks] = []
         try:
-            request.argv = list(self._sent(program, own) if "bcast" in self._options else program)
-            environment = _changed(environment, plugins.present().before_launch(request, program))
-            files = self._files(own, layout.task_cnt, environment)
+            layouts = self._create(asked, programs, nodes.version, requests)
+            layout = whole.layout_of(layouts)
+            mpi.check(self._mpi, layout, self._voice)
+            ready = self._ready(requests, layouts, got, job_id)
         except CommandError:  # no node knows of the step, so none will say that it is over
-            self._controller.ask(MessageType.REQUEST_STEP_COMPLETE, wire.StepComplete(own, 0, layout.node_cnt - 1, 256))
+            for each in requests:
+                over = wire.StepComplete(each.step_id, 0, each.nnodes - 1, 256)
+                self._controller.ask(MessageType.REQUEST_STEP_COMPLETE, over)
             raise
-        for name, tasks in zip(nodes.names, layout.tids, strict=True):
-            self._voice.tell_more(f"launching StepId={name_of(own)} on host {name}, {len(tasks)} tasks: {[*tasks]}")
-        self._around("prolog", environment)
-        wait_status = self._launch(request, layout, nodes, environment, files)
-        self._around("epilog", environment)
+        if requests[1:]:
+            whole.tell_places(requests, layout, got[0].job_id if got[1:] else NO_VAL)
+        for part_ready in ready:
+            part_ready.around("prolog")
+        wait_status = self._launch(ready, layouts, nodes.among(expand(layout.node_list)))
+        for part_ready in ready:
+            part_ready.around("epilog")
         return wait_status
 
-    def _launch(
+    def _create(
         self,
-        request: wire.LaunchTasks,
-        layout: wire.StepLayout,
-        nodes: Nodes,
-        environment: dict[str, str],
-        files: tuple[Stream, Stream, Stream],
-    ) -> int:
-        source, out, err = files
-        _make_room(layout.node_cnt)
-        watch = Watch(request.step_id, layout, self._controller, self._voice, self._manners)
-        told = environment | mpi.prepare(self._mpi, request.step_id, layout, nodes, self._config)
-        if "pty" in self._options:
-            watch.window = terminal.Window(self._config)
-            told |= watch.window.variables
-        key, labels = io_key(request.cred) or "", "label" in self._options
-        streams = Streams(self._config, self._inbox, key, layout.tids, out.end, err.end, labels=labels)
-        request.env = [f"{name}={value}" for name, value in told.items()]
-        request.resp_port, request.io_port = [self._inbox.port], [streams.port]
-        request.ifname, request.ofname, request.efname = (each.told for each in files)
-        request.cred_version, request.mpi_plugin_id = nodes.version, mpi.plugin_id(self._mpi, nodes.version)
-        request.oom_kill_step = {0: False, 1: True}.get(self._job.oom_kill_step, self._config.oom_kill_step)
-        request.cpu_bind_type, request.cpu_bind = self._cpu_bind
-        with terminal.raw("pty" in self._options):
-            helper("launches tasks", lambda: self._ask_nodes(request, nodes)).start()
-            if source.is_here:
-                streams.feed(source.end, set(range(layout.node_cnt)))
-            return watch.follow(self._inbox, streams)
+        asked: list[wire.StepCreateRequest],
+        programs: list[list[str]],
+        version: int,
+        requests: list[wire.LaunchTasks],
+    ) -> list[wire.StepLayout]:
+        """Have the parts made, one after the other; `requests` gets the launch of each as soon as it is there."""
+        made: list[wire.StepCreateResponse] = []
+        for part, job, program in zip(self._parts, self._jobs, programs, strict=True):
+            wanted = step.join(asked, made)
+            made.append(step.create(wanted, version, self._controller, self._inbox, self._voice, self._patience_s))
+            own = step_id(wanted.step_id.job_id, made[-1].job_step_id, wanted.step_id.step_het_comp)
+            requests.append(request := launch.launch_request(own, made[-1], job, part.options))
+            request.argv = list(program)
+            request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)
+            if "jobid" in self._options:
+                self._heir.leave(*(each.step_id for each in requests))
+        return [each.step_layout for each in made]
 
-    def _ask_nodes(self, request: wire.LaunchTasks, nodes: Nodes) -> None:
-        for name, answer in nodes.ask_all(MessageType.REQUEST_LAUNCH_TASKS, request, LAUNCH_S).items():
-            if isinstance(answer, Refused):
-                self._inbox.put(NotLaunched(name, answer))
+    def _ready(
+        self, requests: list[wire.LaunchTasks], layouts: list[wire.StepLayout], got: list[wire.Allocation], job_id: int
+    ) -> list[Ready]:
+        changes: dict[str, str | None] = {}
+        for request in requests:
+            changes |= plugins.present().before_launch(request, [word or "" for word in request.argv])
+        told = dict.fromkeys(("SLURM_JOB_ID", "SLURM_JOBID"), str(job_id))
+        if layouts[1:]:
+            told |= whole.job_variables(layouts, [got[part.group] for part in self._parts])
+        if got[1:] and "jobid" not in self._options:
+            told = groups.of_groups([allocation.variables_of(each, self._controller) for each in got]) | told
+        ready, layout = [], whole.layout_of(layouts)
+        for part, job, request in zip(self._parts, self._jobs, requests, strict=True):
+            own = msgspec.structs.replace(layout, task_dist=request.task_dist)
+            environment = self._environment(part, job, got[part.group]) | told
+            environment |= step_variables(
+                request.step_id.step_id, own, self._inbox.port, "preserve_env" in part.options
+            )
+            ready.append(Ready(part, job, request, _changed(environment, changes), self._controller, self._voice))
+        return ready
 
-    def _environment(self, got: wire.Allocation) -> dict[str, str]:
+    def _environment(self, part: Part, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
         """What --export lets through, and what tells of the job."""
-        asked = dict(each.split("=", 1) for each in self._job.environment if each)
+        asked = dict(each.split("=", 1) for each in job.environment if each)
         found = {name: value for name, value in asked.items() if name not in _OF_SBATCH}
         found |= allocation.variables_of(got, self._controller)
-        if "jobid" in self._options:
-            found |= {name: os.environ[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in os.environ}
-        return found | ({"SLURM_JOB_NAME": name} if (name := self._options.get("job_name")) else {})
+        if "jobid" in part.options:
+            found |= {name: part.variables[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in part.variables}
+        return found | ({"SLURM_JOB_NAME": name} if (name := part.options.get("job_name")) else {})
 
-    def _files(self, own: wire.StepId, tasks: int, environment: dict[str, str]) -> tuple[Stream, Stream, Stream]:
-        names = names_in(own.job_id, own.step_id, user_name(os.getuid()), environment)
-        appends = self._job.open_mode == OpenMode.APPEND or (self._config.job_file_append and not self._job.open_mode)
-        return streams_of(self._options, names, tasks, appends, self._voice)
-
-    def _sent(self, program: list[str], own: wire.StepId) -> list[str]:
-        """Copy the program to the nodes; one that goes into a folder is named by each of them."""
-        given = self._options["bcast"] or ""
-        target = given if given.startswith("/") else f"{self._job.work_dir}/{given}"
-        Copy(own, self._controller, self._voice).send(program[0], target, replaces=True, keeps_times=True)
-        return [target, *program[1:]]
-
-    def _around(self, which: str, environment: dict[str, str]) -> None:
-        """Run --prolog or --epilog here, else the site's, with the tasks' command line."""
-        of_site = self._config.srun_prolog if which == "prolog" else self._config.srun_epilog
-        path = self._options.get(which) or of_site or "none"
-        try:
-            if path.lower() != "none":
-                subprocess.run([path, *self._command], env=os.environ | environment, check=False)
-        except OSError as error:
-            self._voice.complain(f"{which} {path}: {error.strerror}")
+    def _launch(self, ready: list[Ready], layouts: list[wire.StepLayout], nodes: Nodes) -> int:
+        _make_room(len(nodes.names))
+        first = ready[0].request
+        known_as = first.step_id if first.het_job_id == NO_VAL else step_id(first.het_job_id, first.step_id.step_id)
+        told = mpi.prepare(self._mpi, known_as, whole.layout_of(layouts), nodes, self._config)
+        window = terminal.Window(self._config) if "pty" in self._options else None
+        told |= window.variables if window else {}
+        tasks, takers = [], []
+        for each, layout, first_task in zip(ready, layouts, whole.first_tasks(layouts), strict=True):
+            streams = each.listen(self._inbox, first_task, told)
+            tasks.append(Tasks(each.request.step_id, layout, streams.drained))
+            takers += [(each.source.end, streams, set(range(layout.node_cnt)))] if each.source.is_here else []
+        watch = Watch(tasks, self._controller, self._voice, self._manners)
+        watch.window = window
+        with terminal.raw(window is not None):
+            for each in ready:
+                helper("launches tasks", partial(each.launch, nodes, self._inbox)).start()
+            feed(takers)
+            return watch.follow(self._inbox)
 
 
 def _changed(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:

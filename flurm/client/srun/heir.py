@@ -7,6 +7,7 @@ import os
 import signal
 
 from flurm.client.connection import Controller
+from flurm.client.errors import Refused
 from flurm.client.steps.names import name_of, step_named
 from protocol.constants import MessageType
 from protocol.messages import KillStep, StepId
@@ -25,14 +26,16 @@ class Heir:
                 os.dup2(hear, 0)
                 os.closerange(1, max(self._tell + 1, 256))
                 with open(0) as told:
-                    left = step_named(["", *told.read().splitlines()][-1])
-                if left is not None:
-                    controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, KillStep(left, signal=int(signal.SIGKILL)))
+                    last = ["", *told.read().splitlines()][-1]
+                for left in filter(None, map(step_named, last.split())):
+                    with contextlib.suppress(Refused):
+                        kill = KillStep(left, signal=int(signal.SIGKILL))
+                        controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, kill)
             finally:
                 os._exit(0)
         os.close(hear)
 
-    def leave(self, what: StepId | None) -> None:
-        """This is to be ended if srun ends now; None: nothing."""
+    def leave(self, *what: StepId) -> None:
+        """These, and no others, are to be ended if srun ends now."""
         with contextlib.suppress(OSError):
-            os.write(self._tell, f"{'' if what is None else name_of(what)}\n".encode())
+            os.write(self._tell, f"{' '.join(map(name_of, what))}\n".encode())

@@ -11,14 +11,16 @@ from itertools import groupby
 
 from flurm.client.steps.nodes import Nodes
 from flurm.client.steps.ports import listen
+from flurm.client.steps.voice import Voice
 from flurm.config import Config
 from flurm.net.rpc import receive
 from flurm.node.pmi import MOST_BYTES
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
+from protocol.hostlist import expand
 from protocol.versions import Version
 
-__all__ = ["PLUGINS", "plugin_id", "prepare"]
+__all__ = ["PLUGINS", "check", "plugin_id", "prepare"]
 
 PLUGINS = {"none": 101, "pmi2": 102, "pmix": 106}
 _BEFORE_NAME = struct.Struct(">HII")
@@ -27,6 +29,12 @@ _BEFORE_NAME = struct.Struct(">HII")
 def plugin_id(kind: str, version: int) -> int:
     """By which Slurm's slurmd knows it; later releases have no plugin for none."""
     return NO_VAL if kind == "none" and version >= Version.V23_11 else PLUGINS[kind]
+
+
+def check(kind: str, layout: wire.StepLayout, voice: Voice) -> None:
+    """A node knows one server for each step. Raises CommandError."""
+    if kind != "none" and len(set(expand(layout.node_list))) < layout.node_cnt:
+        raise voice.failure(f"--mpi={kind} needs the parts of a step on different nodes: use --mpi=none, or --nodelist")
 
 
 def prepare(kind: str, step: wire.StepId, layout: wire.StepLayout, nodes: Nodes, config: Config) -> dict[str, str]:

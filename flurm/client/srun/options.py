@@ -3,14 +3,15 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.options import Given, flag, maybe, takes
-from flurm.client.sbatch.options import from_environment, settled
+from flurm.client.sbatch.options import from_environment, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import options_with
 
-__all__ = ["OPTIONS", "in_force"]
+__all__ = ["OF_ALL_PARTS", "OPTIONS", "in_force"]
 
 _OF_SRUN = (
     maybe("bcast", variable="SLURM_BCAST"),
@@ -25,6 +26,7 @@ _OF_SRUN = (
     flag("exact", variable="SLURM_EXACT"),
     takes("export", variable="SRUN_EXPORT_ENV SLURM_EXPORT_ENV"),
     takes("gres", variable="SLURM_STEP_GRES SLURM_GRES"),
+    takes("het_group", "", "het-group", "pack-group"),
     takes("input", "i", variable="SRUN_INPUT SLURM_STDINMODE"),
     flag("interactive"),
     takes("job_name", "J"),
@@ -53,11 +55,25 @@ _OF_SRUN = (
     takes("wait", "W", variable="SLURM_WAIT"),
 )
 OPTIONS = options_with(_OF_SRUN, "SLURM")
+OF_ALL_PARTS = {
+    "clusters", "disable_status", "immediate", "jobid", "kill_on_bad_exit", "mpi", "quit_on_interrupt", "test_only",
+    "wait",
+}  # fmt: skip
+_HANDED_ON = {
+    "epilog", "exact", "export", "label", "preserve_env", "prolog", "propagate", "task_epilog", "task_prolog",
+    "unbuffered",
+}  # fmt: skip
+"""From one part to the next, beside those that sbatch hands on."""
 
 
-def in_force(given: Given) -> Options:
-    """What was typed, and what variables say of the rest. Raises CommandError."""
-    told = dict(from_environment(os.environ, OPTIONS))
+def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Sequence[Given] = ()) -> Options:
+    """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
+    Raises CommandError."""
+    told = dict(from_environment(variables, OPTIONS))
     if told.get("distribution") == "plane":
-        told["distribution"] = f"plane={os.environ.get('SLURM_DIST_PLANESIZE', '')}"
-    return with_hostfiles(settled(told, dict(given), "srun"), "srun", os.environ.get(VARIABLE))
+        told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
+    kept: dict[str, str | None] = {}
+    for own in (*map(dict, before), told | dict(given)):
+        handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}
+        kept = handed | own
+    return with_hostfiles(settled(handed | told, dict(given), "srun"), "srun", variables.get(VARIABLE))

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -19,9 +19,9 @@ from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag, TaskDistribution
 from protocol.errno import Errno
-from protocol.hostlist import difference, expand
+from protocol.hostlist import difference, expand, fold
 
-__all__ = ["create", "request_for", "within"]
+__all__ = ["create", "join", "request_for", "within"]
 
 ASK_AGAIN_S = 60.0
 _PASSING = (Errno.ESLURM_NODES_BUSY, Errno.ESLURM_PROLOG_RUNNING, Errno.ESLURM_DISABLED)
@@ -119,6 +119,19 @@ def _flags(options: Options) -> int:
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= StepFlag.EXCLUSIVE if shares_job and "overlap" not in options else 0
     return int(flags | (0 if is_exact or (shares_job and "exclusive" in options) else StepFlag.WHOLE))
+
+
+def join(asked: Sequence[wire.StepCreateRequest], made: Sequence[wire.StepCreateResponse]) -> wire.StepCreateRequest:
+    """The request for the next part of a step, of which some are `made`: it has their number. Parts that share a job
+    are told apart by their place, and keep off each other's nodes."""
+    request = asked[len(made)]
+    if made:
+        request.step_id.step_id = made[0].job_step_id
+    if asked[1:] and asked[0].step_id.job_id == asked[1].step_id.job_id:
+        request.step_id.step_het_comp, request.step_het_comp_cnt = len(made), len(asked)
+        taken = (*(each.step_layout.node_list for each in made), *(each.node_list for each in asked[len(made) + 1 :]))
+        request.exc_nodes = fold({name: None for each in (request.exc_nodes, *taken) for name in expand(each)}) or None
+    return request
 
 
 def create(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import copy
 import time
 from collections.abc import Sequence
 from functools import cached_property
@@ -46,6 +47,12 @@ class Nodes:
             spoken = (each for each in Version if any(text.startswith(versions.name(each)) for text in told))
             return min(min(spoken, default=VERSION), NEWEST)
         return VERSION
+
+    def among(self, names: Sequence[str]) -> Nodes:
+        """Some of them, spoken to in the same release."""
+        some = copy.copy(self)
+        some.names, some.version = list(names), self.version
+        return some
 
     def ask(self, name: str, msg_type: int, record: Record, timeout_s: float = 0) -> Record | Refused:
         """A node's answer, or why there is none; one that is too busy is asked again."""

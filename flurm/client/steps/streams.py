@@ -11,7 +11,8 @@ import select
 import signal
 import socket
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import groupby
 from typing import NamedTuple
 
@@ -21,7 +22,10 @@ from flurm.config import Config
 from flurm.threads import helper
 from protocol.stdio import ALL_TASKS, Output, PacketType, SrunStreams
 
-__all__ = ["End", "Streams", "Unwritable"]
+__all__ = ["End", "Streams", "Unwritable", "feed"]
+
+_WRITING = threading.Lock()
+"""The parts of a step may write to one pipe."""
 
 
 class End(NamedTuple):
@@ -38,7 +42,8 @@ class Unwritable(NamedTuple):
 
 
 class Streams:
-    """Takes the connections of a step's nodes at `port`; `tasks` are those of each. The inbox hears of their ends."""
+    """Takes the connections of a step's nodes at `port`; `tasks` are those of each. The inbox hears of their ends.
+    Labels count from `first_task`."""
 
     def __init__(
         self,
@@ -50,37 +55,30 @@ class Streams:
         err: End,
         *,
         labels: bool,
+        first_task: int = 0,
     ) -> None:
         self.drained: set[int] = set()
         """Nodes, by their place, of which nothing more comes."""
-        self._inbox, self._key = inbox, key
+        self._inbox, self._key, self._first_task = inbox, key, first_task
         self._tasks = {node: tuple(ids) for node, ids in enumerate(tasks)}
         self._ends = {PacketType.STDOUT: out, PacketType.STDERR: err}
         self._width = len(str(sum(map(len, tasks)) - 1)) if labels else 0
         self._nodes: dict[int, tuple[socket.socket, SrunStreams]] = {}
-        self._arrived, self._writing = threading.Condition(), threading.Lock()
+        self._arrived = threading.Condition()
         self.port = listen(config, self._read, lasting=len(tasks))
 
-    def feed(self, source: End, nodes: set[int]) -> None:
-        """Send what can be read there to the tasks on these nodes, once all of them listen."""
-        meant = {node for node in nodes if source.task in (ALL_TASKS, *self._tasks[node])}
-        helper("sends input", lambda: self._feed(source, meant)).start()
-
-    def _feed(self, source: End, nodes: set[int]) -> None:
+    def input_of(self, task: int, nodes: set[int]) -> Callable[[bytes], None]:
+        """What sends input, or with none its end, to a task or all on these nodes. Waits until all of them listen."""
+        meant = {node for node in nodes if task in (ALL_TASKS, *self._tasks[node])}
         with self._arrived:
-            self._arrived.wait_for(lambda: nodes <= self._nodes.keys())
-        while True:
-            data = b""
-            with contextlib.suppress(OSError):
-                select.select([source.handle], [], [])
-                data = os.read(source.handle, 1 << 16)
-            for connection, streams in (self._nodes[node] for node in nodes):
+            self._arrived.wait_for(lambda: meant <= self._nodes.keys())
+
+        def send(data: bytes) -> None:
+            for connection, streams in (self._nodes[node] for node in meant):
                 with contextlib.suppress(OSError):
-                    connection.sendall(
-                        streams.send_input(data, source.task) if data else streams.end_input(source.task)
-                    )
-            if not data:
-                return
+                    connection.sendall(streams.send_input(data, task) if data else streams.end_input(task))
+
+        return send
 
     def _read(self, connection: socket.socket) -> None:
         streams = SrunStreams(self._key, self._tasks)
@@ -109,7 +107,7 @@ class Streams:
         self._inbox.put("drained")
 
     def _show(self, said: list[Output]) -> None:
-        with self._writing:
+        with _WRITING:
             for stream, pieces in groupby(said, lambda each: each.stream):
                 if (end := self._ends.get(stream)) is None:
                     continue
@@ -128,7 +126,26 @@ class Streams:
         if not self._width:
             return piece.data
         lines = piece.data.removesuffix(b"\n").split(b"\n")
-        return b"".join(b"%*d: %s\n" % (self._width, piece.gtaskid, line) for line in lines)
+        return b"".join(b"%*d: %s\n" % (self._width, self._first_task + piece.gtaskid, line) for line in lines)
+
+
+def feed(takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
+    """Send what can be read at each end to its tasks on those nodes; all who share a file get all of it."""
+    for handle in {source.handle for source, _, _ in takers}:
+        helper("sends input", partial(_feed, handle, takers)).start()
+
+
+def _feed(handle: int, takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
+    sends = [streams.input_of(source.task, nodes) for source, streams, nodes in takers if source.handle == handle]
+    while True:
+        data = b""
+        with contextlib.suppress(OSError):
+            select.select([handle], [], [])
+            data = os.read(handle, 1 << 16)
+        for send in sends:
+            send(data)
+        if not data:
+            return
 
 
 def _write(handle: int, data: bytes) -> None:

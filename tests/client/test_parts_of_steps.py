@@ -1,0 +1,111 @@
+"""`A : B` at FLURM's own srun and salloc, up to what is sent. The values are those of Slurm's srun 22.05."""
+
+import os
+
+import pytest
+
+from flurm.client.errors import CommandError
+from flurm.client.srun import mpi, parts, step, whole
+from flurm.client.steps import groups
+from flurm.client.steps.names import step_id
+from flurm.client.steps.voice import Voice
+from flurm.node.launch_tasks import launch_tasks
+from protocol import messages as wire
+from protocol.constants import NO_VAL
+
+VOICE = Voice("srun", is_quiet=True)
+PLAIN = [wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3)]
+OF_TWO = [
+    wire.Allocation(job_id=7, node_list="n1", node_cnt=1),
+    wire.Allocation(job_id=8, node_list="n[2-3]", node_cnt=2),
+]
+
+
+@pytest.fixture(autouse=True)
+def _outside_of_jobs(monkeypatch):
+    for name in [each for each in os.environ if each.startswith(("SLURM_", "SRUN_"))]:
+        monkeypatch.delenv(name)
+
+
+def parts_of(line, got=None):
+    written = parts.agreed(parts.read(line.split()), VOICE)
+    return parts.within(written, got, 7, VOICE) if got else parts.alone(written, VOICE)
+
+
+def layout(nodes, *tids):
+    return wire.StepLayout(node_list=nodes, node_cnt=len(tids), task_cnt=sum(map(len, tids)), tids=list(tids))
+
+
+@pytest.mark.parametrize(
+    ("line", "got", "placed"),
+    [
+        ("a -x : b", None, [(0, "a -x"), (1, "b")]),
+        ("-n1 : -n2 b", None, [(0, "b"), (1, "b")]),
+        ("a", OF_TWO, [(0, "a")]),
+        ("--het-group=1 a", OF_TWO, [(1, "a")]),
+        ("--het-group=0-1 a", OF_TWO, [(0, "a"), (1, "a")]),
+        ("--het-group=1 a : --het-group=0 b", OF_TWO, [(0, "b"), (1, "a")]),
+        ("-N1 a : -N2 b", PLAIN, [(0, "a"), (0, "b")]),
+    ],
+)
+def test_each_command_finds_its_part_of_the_job(line, got, placed):
+    assert [(each.group, " ".join(each.command)) for each in parts_of(line, got)] == placed
+
+
+@pytest.mark.parametrize(
+    ("line", "got", "said"),
+    [
+        ("a : -n1", None, "No command given"),
+        ("--het-group=0 a", None, "within a heterogeneous job"),
+        ("--het-group=0 a", PLAIN, "within a heterogeneous job"),
+        ("--het-group=x a", OF_TWO, "Invalid --het-group"),
+        ("--het-group=0-999999999 a", OF_TWO, "no part 999999999"),
+        ("a : b : c", OF_TWO, "no part 2"),
+        ("--het-group=1 a : b", OF_TWO, "named twice"),
+        ("a : b", PLAIN, "6 nodes of their own, and the job has 3"),
+        ("--pty a : b", None, "--pty is not supported"),
+        ("a : --multi-prog b", None, "--multi-prog is not supported"),
+        ("--mpi=pmi2 a : --mpi=none b", None, "--mpi must be the same"),
+    ],
+)
+def test_what_cannot_be_is_refused(line, got, said):
+    with pytest.raises(CommandError, match=said):
+        parts_of(line, got)
+
+
+def test_files_and_manners_are_handed_on_and_sizes_are_not():
+    first, _, last = parts_of("-n2 -c2 -p long -l -o out --mem=9 -D /tmp a : -o own -t5 b : -K --mem-per-cpu=1 c")
+    kept = {"label": None, "output": "own", "chdir": "/tmp", "time": "5"}
+    assert last.options == kept | {"kill_on_bad_exit": None, "mem_per_cpu": "1"}
+    assert "kill_on_bad_exit" in first.options and "time" not in first.options
+
+
+def test_a_part_goes_by_its_own_variables_and_not_by_those_of_the_first(monkeypatch):
+    told = groups.of_groups([{"SLURM_JOB_ID": "7", "SLURM_NTASKS": "4"}, {"SLURM_MEM_PER_NODE": "50"}])
+    assert told.items() >= {"SLURM_HET_SIZE": "2", "SLURM_JOB_ID": "7", "SLURM_NTASKS_HET_GROUP_0": "4"}.items()
+    for name, value in (told | {"SLURM_NTASKS": "4"}).items():
+        monkeypatch.setenv(name, value)
+    assert [each.options for each in parts_of("a : b", OF_TWO)] == [
+        {"jobid": "7", "nodes": "1", "ntasks": "4"},
+        {"jobid": "7", "nodes": "2", "mem": "50"},
+    ]
+
+
+@pytest.mark.parametrize(("second", "part", "excluded"), [(7, 1, "n1"), (8, NO_VAL, None)])
+def test_a_further_part_has_the_number_of_the_first_and_in_one_job_other_nodes(second, part, excluded):
+    asked = [wire.StepCreateRequest(step_id=step_id(job)) for job in (7, second)]
+    joined = step.join(asked, [wire.StepCreateResponse(job_step_id=3, step_layout=layout("n1", [0]))])
+    assert (joined.step_id, joined.exc_nodes) == (step_id(second, 3, part), excluded)
+
+
+def test_tasks_and_nodes_are_counted_through():
+    layouts = [layout("n3", [0, 1]), layout("n[1-2]", [0, 2], [1])]
+    requests = [launch_tasks(step_id(7, 0), each) for each in layouts]
+    whole.tell_places(requests, whole.layout_of(layouts), 7)
+    assert [(each.het_job_task_offset, each.het_job_node_offset) for each in requests] == [(0, 0), (2, 1)]
+    assert (requests[1].het_job_node_list, requests[1].het_job_tids) == ("n[3,1-2]", [[0, 1], [2, 4], [3]])
+
+
+def test_mpi_is_refused_where_two_parts_share_a_node():
+    with pytest.raises(CommandError, match="different nodes"):
+        mpi.check("pmi2", whole.layout_of([layout("n1", [0]), layout("n1", [0])]), VOICE)
