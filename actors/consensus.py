@@ -290,7 +290,7 @@ class Consensus(GenServer[ControllerEnvironment]):
             self.ensure_alive()
             self._stop_writer()
             newest = state.store.snapshots.newest().snapshot
-            index = newest.index if newest else 0
+            index, term = (newest.index, newest.term) if newest else (0, 0)
             entries = tuple(state.store.segments.read(index + 1, state.server.commit_index))
             state.writer = self._start_writer(state.store, state.writer.refused_epoch)
         state.asking, state.subscriber = None, sender.pid
@@ -298,7 +298,7 @@ class Consensus(GenServer[ControllerEnvironment]):
         if configuration is None and len(state.first.voters) > 1:
             configuration = state.first  # else nobody needs to know, and a controller of its own may be renamed
         leading_term = state.server.term if state.server.role is Role.LEADER else 0
-        self.reply(sender, m.Recovered(content, index, entries, configuration, leading_term))
+        self.reply(sender, m.Recovered(content, index, entries, configuration, leading_term, term))
 
     def terminate(self, reason: Any, state: State) -> None:
         with state.store.use:

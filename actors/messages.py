@@ -63,7 +63,8 @@ class Confirm(msgspec.Struct, frozen=True):
 class Recovered(msgspec.Struct, frozen=True):
     """Answer of consensus to `Recover`: the newest snapshot, the index where it ends, and what was committed since.
 
-    `configuration` is the one at the snapshot; `leading_term` the term in which this member leads, 0 where it does not.
+    `configuration` and `term` are those at the snapshot; `leading_term` is the term in which this member leads, 0 where
+    it does not.
     """
 
     snapshot: bytes | None
@@ -71,6 +72,7 @@ class Recovered(msgspec.Struct, frozen=True):
     entries: Sequence[Entry] = ()
     configuration: Configuration | None = None
     leading_term: int = 0
+    term: int = 0
 
 
 class Recover(msgspec.Struct, frozen=True):

@@ -98,6 +98,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         state = State(
             cluster=cluster,
             index=recovered.index,
+            term=recovered.term,
             began_index=recovered.index,
             snapshot_index=recovered.index,
             configuration=recovered.configuration,

@@ -18,11 +18,13 @@ from flurm.config import load
 from flurm.console.log_levels import LEVELS
 from flurm.core.effects import Done, Rejected
 from flurm.net import rpc
+from flurm.raft.effects import TakeSnapshot
 from flurm.storage.errors import StateDirHeld
 from protocol.constants import MessageType
 from protocol.versions import Version
 from tests.application.controllers import running, until, write_config
 from tests.faults import tree
+from tests.thorough import thorough_only
 
 ROOT = Path(__file__).parents[2]
 
@@ -133,6 +135,19 @@ def test_counters_never_fall_whatever_is_restarted(tmp_path):
                 key: (value, after.get(key)) for key, value in before.items() if not after.get(key, 0) >= value
             } == {}
         assert after['flurm_process_restarts_total{process="flurm_job_manager"}'] >= 1
+
+
+@thorough_only
+def test_a_state_manager_that_ends_right_after_a_snapshot_leaves_its_controller_in_charge(tmp_path):
+    with running(tmp_path) as application:
+        system, published = application.system, application.system.env.published
+        system.cast("flurm_state_manager", TakeSnapshot(0))
+        until(lambda: published.snapshots.taken)
+        old = system.whereis("flurm_state_manager")
+        system.kill(old)
+        until(lambda: system.whereis("flurm_state_manager") not in (None, old))
+        until(lambda: all(map(system.whereis, tree.WORKERS)))
+        assert published.in_charge
 
 
 def test_health_is_the_documented_json(tmp_path):

@@ -222,6 +222,18 @@ def test_a_controller_that_lost_the_lead_while_its_state_manager_was_dead_is_no_
     assert not system.env.published.in_charge
 
 
+@pytest.mark.parametrize(("term", "in_charge"), [(4, True), (3, False)])
+def test_a_leader_whose_new_state_manager_finds_no_entry_behind_the_snapshot_goes_by_its_term(term, in_charge):
+    class Leading(Silent):
+        def handle_call(self, request, sender, told):
+            return Reply(Recovered(dump(World(nodes=1).cluster), 3, leading_term=4, term=term), told)
+
+    system = Simulation(surroundings({"members": Configuration(voters=("c1",))}, config=SimpleNamespace()))
+    system.spawn(Leading, name="flurm_consensus")
+    system.spawn(StateManager, name="flurm_state_manager")
+    assert system.env.published.in_charge is in_charge
+
+
 class Losing:
     """A store whose disk dropped scripts that it failed to sync."""
 
