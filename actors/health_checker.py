@@ -63,7 +63,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         missing = [name for name in NEEDED if self.system.whereis(name) is None]
         consensus = self.system.env.published.consensus
         role = consensus.role.value if consensus is not None else "unknown"
-        healthy = not missing and consensus is not None and consensus.leader is not None
+        serves = role != "leader" or self.system.env.published.in_charge
+        healthy = not missing and consensus is not None and consensus.leader is not None and serves
         state: dict[str, Any] = {"status": "healthy" if healthy else "unhealthy", "consensus": role}
         state |= NO_FIGURES
         with self.system.env.failures.of("figures of nodes and jobs"):

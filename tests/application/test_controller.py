@@ -155,6 +155,9 @@ def test_health_is_the_documented_json(tmp_path):
         _, text = until(lambda: (found := get(application, "/health"))[0] == 200 and found)
         health = json.loads(text)
         assert (health["status"], health["consensus"]) == ("healthy", "leader")
+        application.system.env.published.in_charge = False
+        assert get(application, "/health")[0] == 503, "a leader that answers nobody"
+        application.system.env.published.in_charge = True
         assert set(health["nodes"]) == {"total", "up", "down"}
         assert set(health["jobs"]) == {"running", "pending"}
 
