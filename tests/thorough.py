@@ -160,7 +160,9 @@ def main(name: str = "", *words: str) -> None:
     if name and name not in PARTS:
         print(f"no part is called {name!r}; there are\n{listed()}", file=sys.stderr)
         sys.exit(2)
-    pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", "-m", "not goldens", *words]
+    whole_differences = ["-o", "verbosity_assertions=2"]  # a story may fail once in many runs
+    pytest_words = [sys.executable, "-m", "pytest", "-o", f"timeout={TIMEOUT_S}", "-m", "not goldens"]
+    pytest_words += [*whole_differences, *words]
     os.execve(sys.executable, [*pytest_words, *(files_of(name) if name else [])], os.environ | {VARIABLE: "1"})
 
 
