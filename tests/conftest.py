@@ -19,7 +19,7 @@ from tests.thorough import THOROUGH, part_of
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))
 settings.load_profile("flurm")
 # past `capsys`: what a thread of an earlier test logs at its end is not what a command under test has printed
-structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stderr__))
+structlog.configure(logger_factory=structlog.PrintLoggerFactory(sys.__stdout__))
 
 
 def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
