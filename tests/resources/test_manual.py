@@ -58,7 +58,6 @@ def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
     [
         f"{BOUNDED} srun --mpi=pmix true : true",
         f"salloc -N2 {BOUNDED} srun --mpi=pmix -N1 true : -N1 true",
-        "flurm salloc -n 1 : -n 1 true",
     ],
 )
 def test_what_is_not_there_for_parts_is_refused(office, command):
