@@ -48,7 +48,7 @@ def test_an_exporter_that_raises_serves_again(when, tmp_path):
 
     with handlers(choose), running(tmp_path) as controller:
         system = controller.system
-        until(lambda: system.whereis("flurm_sched_fifo") and answers(controller))
+        until(lambda: all(pids(controller).values()) and answers(controller))
         ways = {way for way, _ in taken(PrometheusExporter)} - {"cast", "continue"}
         assert ways == {"call", "info"}
         for way in ways:
