@@ -145,6 +145,8 @@ class Office(Sandbox):
             settings = f'accounting_url = "{url}"\n' if cast.keeper == "embedded" and cast.database != "sqlite" else ""
             start_flurm(self, "", nodes=nodes if cast.nodes == "flurmd" else (), settings=settings)
         self.until("sacctmgr -nP list cluster format=controlport | grep -q 6817")
+        if cast.controller == "flurm" and cast.keeper != "embedded":  # it registers first, and then copies the accounts
+            self.until("scontrol show assoc_mgr flags=assoc | grep -q Account=root")
         for node in nodes if cast.nodes == "slurmd" else ():
             start_real_slurmd(self, node, self.read("/etc/slurm/slurm.conf"), self.foreign)
         for node in nodes:
