@@ -11,12 +11,17 @@ from pathlib import Path
 import pytest
 import structlog
 
-from flurm.cli.daemons import logs
+from flurm.cli.daemons import log_relay, logs
 from flurm.config import Config
 from tests.application.controllers import until, write_config
 from tests.application.test_commands import flurm
 from tests.deploy.images import DEPLOY
 from tests.thorough import thorough_only
+
+
+@pytest.fixture(autouse=True)
+def _every_line_is_waited_for(monkeypatch):
+    monkeypatch.setattr(log_relay, "PATIENCE_S", 30)
 
 
 class Aside(logs.Streams):
@@ -25,7 +30,7 @@ class Aside(logs.Streams):
     def __init__(self, path: Path, **keys: int) -> None:
         super().__init__(path, Config(**keys))
         self.handle = logs.LogFile(path).handle
-        logs.configure("info", self)
+        logs.configure("info", logs.Relayed(self))
 
     _use = logs.LogFile._use
 

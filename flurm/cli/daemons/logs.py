@@ -82,11 +82,10 @@ class Streams(LogFile):
         return None
 
     def write(self, text: str, /) -> None:
-        """Append. Where no new file can be had, the old one grows. Loggers take turns."""
+        """Append a line. Where no new file can be had, the old one grows."""
         data = text.encode(errors="replace")
-        if data != b"\n":  # the end of a line comes by itself, and belongs where the line is
-            with contextlib.suppress(OSError):
-                self._make_room(len(data) + 1)
+        with contextlib.suppress(OSError):
+            self._make_room(len(data))
         os.write(self.handle, data)
 
     def _make_room(self, size: int) -> None:
