@@ -40,7 +40,6 @@ def test_the_first_configuration_works():
 
 class WithPrivateFolders(Site):
     def start(self, text, flurm, nodes) -> None:
-        self.say("mount -t tmpfs own /dev/shm")
         self.sandbox.write("/etc/slurm/job_container.conf", "BasePath=/mnt/private\nAutoBasePath=true\nDirs=/dev/shm\n")
         super().start(text, flurm, nodes)
 

@@ -7,6 +7,7 @@ needs root. A message that kills the process, or holds it up, is that message's 
 
 from __future__ import annotations
 
+import atexit
 import select
 import shutil
 import subprocess
@@ -141,6 +142,7 @@ def _library(release: str) -> list[Path]:
 @cache
 def _program() -> Path:
     place = Path(mkdtemp(prefix="flurm-libslurm-"))
+    atexit.register(shutil.rmtree, place)
     program = place / "libslurm"
     source = Path(__file__).with_suffix(".c")
     subprocess.run(["gcc", "-O1", "-rdynamic", "-o", str(program), str(source)], check=True)

@@ -11,8 +11,8 @@ pytestmark = pytest.mark.slurm
 PAGE = (Path(__file__).parents[2] / "docs" / "resources.md").read_text()
 CONF = (
     "GresTypes=gpu", "AccountingStorageTRES=gres/gpu", "gres.conf: Name=gpu File=/mnt/dev/card[0-1]",
-    "JobContainerType=job_container/tmpfs", "job_container.conf: Dirs=/dev/shm,/var/tmp", "Prolog=/mnt/root/prolog",
-    "PrologFlags=Contain",
+    "JobContainerType=job_container/tmpfs", "job_container.conf: Dirs=/dev/shm,/mnt/scratch",
+    "Prolog=/mnt/root/prolog", "PrologFlags=Contain",
 )  # fmt: skip
 BOUNDED = "timeout -s KILL 20"
 """When two parts fail at once, srun 22.05 now and then waits for ever for a thread of its own PMIx plugin."""
@@ -24,6 +24,7 @@ def office():
         pytest.skip(reason)
     with Office(Cast("embedded", controller="flurm"), conf=CONF) as site:
         site.write("/mnt/root/prolog", "#!/bin/sh\necho $SLURM_JOB_GPUS > /mnt/root/told\n", mode=0o755)
+        site.does("mkdir -m 1777 /mnt/scratch")
         yield site
 
 
@@ -43,9 +44,9 @@ def test_a_prolog_is_told_the_cards(office):
 
 @pytest.mark.keys("JobContainerType")
 def test_a_jobs_steps_have_folders_in_common_that_go_with_the_job(office):
-    steps = "srun mkdir -m 0 /var/tmp/hers; srun ls /var/tmp; test ! -e /var/tmp/hers"
-    assert office.does(f"salloc -Q sh -c '{steps}' && srun ls /var/tmp", "alice") == "hers\n"
-    office.until("! ls -d /var/tmp/flurm-job*")
+    steps = "srun mkdir -m 0 /mnt/scratch/hers; srun ls /mnt/scratch; test ! -e /mnt/scratch/hers"
+    assert office.does(f"salloc -Q sh -c '{steps}' && srun ls /mnt/scratch", "alice") == "hers\n"
+    office.until('[ -z "$(find /mnt/scratch /dev/shm -mindepth 1)" ]')
 
 
 def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
@@ -53,14 +54,9 @@ def test_flurms_sbatch_takes_parts_from_its_line_and_from_the_script(office):
     assert office.does(f"printf '{script}' > het; flurm sbatch -QW -w n2 : -w n1 het; cat out", "alice") == "n1\nn1\n"
 
 
-@pytest.mark.parametrize(
-    "command",
-    [
-        f"{BOUNDED} srun --mpi=pmix true : true",
-        f"salloc -N2 {BOUNDED} srun --mpi=pmix -N1 true : -N1 true",
-    ],
-)
-def test_what_is_not_there_for_parts_is_refused(office, command):
-    done = office.tries(command, "alice")
+@pytest.mark.parametrize("around", ["", "salloc -N2"])
+def test_what_is_not_there_for_parts_is_refused(office, around):
+    srun = f"{around} {BOUNDED} srun --mpi=pmix -N1 touch ran : -N1 touch ran"
+    told = office.does(f"grep -m1 'Application launch failed' <({srun} 2>&1)", "alice")
     office.does("scancel -u alice")
-    assert done.exit and "not supported" in done.stderr, done
+    assert "not supported" in told and office.tries("test -e ran", "alice").exit == 1

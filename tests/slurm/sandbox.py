@@ -3,9 +3,10 @@
 A `Sandbox` is a tree of processes with its own mounts, host name, network and process ids (the network is loopback and
 one address on a veth pair: Slurm's daemons do not start on loopback alone). Inside it the host is always called `ctl`,
 the users alice (1001) and bob (1002) exist, their homes are `/mnt/alice` and `/mnt/bob`, the files of the cluster lie
-in `/mnt/cluster`, `/etc/slurm` and `/run` are private, and a munged serves `/run/munge`. So several clusters can live
-side by side on one host, always at the same paths and ports, and what programs print hardly needs any normalisation.
-Everything in it dies with `close()`, or with the process that made it.
+in `/mnt/cluster`, `/etc/slurm`, `/run` and `/dev/shm` are private, and a munged serves `/run/munge`. So several
+clusters can live side by side on one host, always at the same paths and ports, and what programs print hardly needs any
+normalisation. Everything in it dies with `close()`, or with the process that made it. `/tmp` and `/var/tmp` are the
+host's: the checkout may lie there.
 
 A Debian root of another release can be attached as `foreign_root`: programs then run in it by chroot, on the same
 files. Needs root, util-linux, iproute2 and munge.
@@ -38,6 +39,7 @@ passwd=$(grep -vE "$others" /etc/passwd
 group=$(grep -vE "$others" /etc/group; echo alice:x:1001:; echo bob:x:1002:)
 mount -t tmpfs -o mode=755 tmpfs /mnt
 mount -t tmpfs -o mode=755 tmpfs /run
+mount -t tmpfs tmpfs /dev/shm
 mkdir -p /run/munge /etc/slurm /mnt/etc /mnt/cluster /mnt/alice /mnt/bob /mnt/root
 mount -t tmpfs -o mode=755 tmpfs /etc/slurm
 chown 1001:1001 /mnt/alice; chown 1002:1002 /mnt/bob

@@ -62,9 +62,9 @@ class GoneOn(Controllers):
 
     def _prepare(self) -> None:
         super()._prepare()
-        self.sandbox.write("/tmp/left", base64.b64encode(self.archive.read_bytes()).decode())
+        self.sandbox.write("/mnt/root/left", base64.b64encode(self.archive.read_bytes()).decode())
         untouched = f"touch -d 2020-01-01 {CLUSTER_DIR}/*.toml"  # as a site's files are since before the upgrade
-        done = self.sandbox.run(f"{untouched} && base64 -d /tmp/left | tar xJ -C {CLUSTER_DIR}")
+        done = self.sandbox.run(f"{untouched} && base64 -d /mnt/root/left | tar xJ -C {CLUSTER_DIR}")
         assert done.exit == 0, done.stderr
 
 
