@@ -21,6 +21,7 @@ from flurm.core.records.cluster import Cluster
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from tests.accounting.ledger import Ledger
+from tests.thorough import THOROUGH
 
 MARCH_30 = 1711756800
 
@@ -47,7 +48,7 @@ def live(ledger, chance, commands):
                 ledger.schedule()
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(8 if THOROUGH else 2))
 def test_a_controller_that_crashes_or_copies_has_the_history_of_one_that_does_not(ledger, tmp_path, seed):
     chance, other = random.Random(seed), Ledger(tmp_path / "other")
     live(ledger, chance, 120)

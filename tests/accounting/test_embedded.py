@@ -28,6 +28,7 @@ def office():
         yield made
 
 
+@thorough_only
 def test_the_first_ten_minutes_go_as_written(office):
     page = (REPO / "docs/accounting.md").read_text()
     commands = "".join(re.findall(r"```sh\n(.*?)```", page, re.DOTALL))

@@ -63,6 +63,7 @@ def test_nobody_else_reads_the_logs_or_writes_what_the_daemons_make_whatever_the
         flurm("stop", config=config)
 
 
+@thorough_only
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root's daemons serve others")
 def test_roots_cluster_is_open_to_its_users_under_a_umask_of_077(tmp_path):
     config = write_config(tmp_path, embedded_node=True)
@@ -83,6 +84,7 @@ def test_a_controller_that_may_open_too_few_files_says_so_and_does_not_start(tmp
     assert (done.returncode, "raise `ulimit -Hn`" in done.stderr) == (1, True)
 
 
+@thorough_only
 def test_a_second_start_says_who_runs(started):
     pid = json.loads(flurm("status", "--json", config=started).stdout)["pid"]
     again = flurm("start", config=started)
@@ -106,6 +108,7 @@ def test_a_start_fails_where_another_program_has_a_port_that_jobs_need(tmp_path,
     assert flurm("status", config=config).returncode == 1
 
 
+@thorough_only
 def test_a_start_says_that_there_is_no_page_where_another_program_has_its_port(tmp_path):
     with socket.create_server(("127.0.0.1", 0)) as other:
         port = other.getsockname()[1]

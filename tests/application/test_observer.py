@@ -14,6 +14,7 @@ import pytest
 
 from tests.application.controllers import until, write_config
 from tests.application.test_commands import flurm
+from tests.thorough import thorough_only
 
 PATIENCE_S = 30.0
 
@@ -68,6 +69,7 @@ class Terminal:
         subprocess.run([*self._tmux, "kill-server"], capture_output=True, check=False)
 
 
+@thorough_only
 @pytest.mark.skipif(shutil.which("tmux") is None, reason="needs tmux (`make slurm` installs it)")
 def test_the_observer_shows_tree_process_jobs_nodes_and_load(config, tmp_path):
     job_id = flurm("sbatch", "--parsable", "--hold", "-J", "watched", "--wrap", "true", config=config).stdout.strip()

@@ -12,6 +12,7 @@ from flurm.cli import demo
 from flurm.cli.main import main
 from tests.application.controllers import write_config
 from tests.application.test_commands import flurm
+from tests.thorough import thorough_only
 
 FAILED, WRONG_USAGE = 1, 2
 REFUSED = [
@@ -135,6 +136,7 @@ def test_the_demonstration_says_what_is_in_its_way(place):
     assert Path(".demo").read_text() == "somebody's"
 
 
+@thorough_only
 def test_the_demonstration_stops_its_cluster_where_nobody_reads_on(place):
     typed = f"{sys.executable} -m flurm.cli.demo | head -n 1"
     done = subprocess.run(["sh", "-c", typed], capture_output=True, text=True, timeout=100, check=False)

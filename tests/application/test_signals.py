@@ -13,6 +13,7 @@ import pytest
 
 from tests.application.controllers import until, write_config
 from tests.application.test_commands import flurm
+from tests.thorough import thorough_only
 
 
 @pytest.fixture
@@ -53,6 +54,7 @@ def test_logs_that_were_moved_away_are_opened_anew_at_sigusr2(cluster, tmp_path)
     assert is_alive(node)
 
 
+@thorough_only
 def test_signals_that_slurms_daemons_do_nothing_about_end_nobody(cluster, tmp_path):
     config, controller, node = cluster
     for number in (signal.SIGUSR1, signal.SIGALRM, signal.SIGXCPU, signal.SIGHUP):
@@ -64,6 +66,7 @@ def test_signals_that_slurms_daemons_do_nothing_about_end_nobody(cluster, tmp_pa
     assert is_alive(node)
 
 
+@thorough_only
 def test_a_log_directory_that_was_removed_is_made_anew_and_nobody_ends(cluster, tmp_path):
     config, controller, node = cluster
     shutil.rmtree(tmp_path / "log")

@@ -94,6 +94,7 @@ def test_a_profile_adds_up_what_functions_cost_alone_and_with_what_they_call():
     assert "100.0 %  outer (f.py)" in called
 
 
+@thorough_only
 def test_a_short_run_of_the_wire_measures_every_message_and_listing(capsys):
     assert bench.main(["--wire", "--quick", "--json", "-"]) == 0
     rows = json.loads(capsys.readouterr().out)

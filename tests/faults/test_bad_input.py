@@ -20,6 +20,7 @@ from protocol.exchange import make_request
 from protocol.frame import AuthSection, Frame, FrameReader, decode_frame, encode_frame
 from protocol.versions import NEWEST, Version
 from tests.faults.daemons import Client, Daemons, Refused, description
+from tests.thorough import thorough_only
 
 LIMIT = 100_000
 TIMEOUT_S = 2
@@ -357,6 +358,7 @@ def is_open(connection: socket.socket) -> bool:
         return False
 
 
+@thorough_only
 def test_idle_connections_leave_descriptors_for_everything_else():
     with Daemons(wrap=("prlimit", "--nofile=700:700")) as cluster, contextlib.ExitStack() as idle:
         cluster.await_node()
@@ -369,6 +371,7 @@ def test_idle_connections_leave_descriptors_for_everything_else():
         assert "accept failed" not in cluster.log.read_text()
 
 
+@thorough_only
 def test_jobs_keep_the_descriptor_limit_that_the_controller_was_started_with():
     with Daemons(wrap=("prlimit", "--nofile=700:5000")) as cluster:
         cluster.await_node()

@@ -74,6 +74,7 @@ def test_leadership_goes_where_it_is_told_to_go(cluster):
     assert submit(cluster)
 
 
+@thorough_only
 def test_a_wish_that_makes_no_sense_is_refused_and_changes_nothing(cluster):
     before = cluster.status(cluster.await_leader())["members"]
     wishes = {

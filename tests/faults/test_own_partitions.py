@@ -14,6 +14,7 @@ from protocol.constants import MessageType
 from protocol.hostlist import expand
 from protocol.messages import PartitionInfoRequest
 from tests.faults.daemons import Daemons, free_ports
+from tests.thorough import thorough_only
 
 PARTITIONS = "".join(f'[[flurm.partitions]]\nname = "{name}"\nnodes = []\n' for name in ("near", "far", "other"))
 
@@ -52,6 +53,7 @@ def nodes_of(cluster: Daemons) -> dict[str, list[str]]:
     return {each.name: expand(each.nodes) for each in found}
 
 
+@thorough_only
 def test_nodes_are_in_the_partitions_that_they_name_and_both_sides_say_which_one_is_unknown(cluster):
     assert nodes_of(cluster) == {"near": ["own"], "far": [], "other": []}
     with guest(cluster, ["far", "fra"]) as log:

@@ -7,6 +7,7 @@ import pytest
 
 from flurm import preparing
 from tests.faults.daemons import Daemons
+from tests.thorough import thorough_only
 
 DISPATCHED = "sorted({type(each.module).__name__ for each in system.processes() if each.cpu_s is not None})"
 
@@ -38,6 +39,7 @@ def test_a_handler_that_is_killed_while_it_waits_for_a_commit_lets_its_client_an
         assert cluster.client.submit("true", priority=0)
 
 
+@thorough_only
 def test_a_job_runs_where_every_process_has_a_thread(monkeypatch):
     monkeypatch.setenv("FLURM_RUNTIME", "threads")
     with Daemons() as cluster:

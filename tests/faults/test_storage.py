@@ -23,6 +23,7 @@ from tests.thorough import thorough_only
 TMPFS = "4m"
 
 
+@thorough_only
 def test_a_second_controller_on_the_same_state_directory_says_who_holds_it():
     with Daemons() as cluster:
         holder = str(cluster.controller.pid)
@@ -117,7 +118,7 @@ def limited_room() -> Iterator[Room]:
         yield LimitedRoom(cluster)
 
 
-@pytest.mark.parametrize("make_room", [tmpfs_room, limited_room])
+@pytest.mark.parametrize("make_room", [tmpfs_room, pytest.param(limited_room, marks=thorough_only)])
 def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is_room(make_room):
     with make_room() as room:
         cluster: Daemons = room.cluster
@@ -154,6 +155,7 @@ def test_a_full_disk_refuses_submissions_loses_nothing_and_is_over_when_there_is
         assert cluster.client.jobs().keys() == held | {running, later}
 
 
+@thorough_only
 def test_a_start_that_could_not_be_written_down_is_tried_again_when_there_is_room():
     with tmpfs_room() as room:
         cluster: Daemons = room.cluster

@@ -16,6 +16,7 @@ from protocol.messages.replies import ReturnCode
 from protocol.versions import Version
 from tests.node_daemon.conftest import Cluster
 from tests.node_daemon.controller import PATIENCE_S, FakeController, Node, kill
+from tests.thorough import thorough_only
 
 
 def test_a_job_survives_the_daemon_and_the_next_one_reports_its_real_exit_status(cluster):
@@ -88,6 +89,7 @@ def test_another_controller_is_asked_when_the_first_is_gone():
         second.close()
 
 
+@thorough_only
 @pytest.mark.parametrize("told", ["by a signal", "by a controller"])
 def test_the_end_of_a_job_reaches_controllers_that_took_the_place_of_all_others(stopped_cluster, told):
     cluster = stopped_cluster
@@ -110,6 +112,7 @@ def test_the_end_of_a_job_reaches_controllers_that_took_the_place_of_all_others(
     new.close()
 
 
+@thorough_only
 def test_an_old_controller_is_spoken_to_in_its_own_version():
     cluster = Cluster(newest=Version.V22_05)
     cluster.start()
@@ -145,6 +148,7 @@ def test_a_second_daemon_on_the_same_spool_says_who_has_it(cluster):
     assert f"served by another flurmd (process {cluster.process.pid})" in done.stderr
 
 
+@thorough_only
 def test_a_daemon_that_replaces_another_takes_over_its_jobs(cluster):
     up, go = cluster.fifo("up"), cluster.fifo("go")
     cluster.launch(7, "echo ready > up; cat go; exit 9")
@@ -165,6 +169,7 @@ def test_a_shutdown_request_ends_the_daemon(cluster):
     assert cluster.process.wait(PATIENCE_S) == 0
 
 
+@thorough_only
 def test_the_help_explains_what_a_stop_does_to_jobs(stopped_cluster):
     done = subprocess.run([*stopped_cluster.command()[:3], "-h"], capture_output=True, text=True, check=True)
     assert "leaves its jobs running" in done.stdout

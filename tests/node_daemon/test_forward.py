@@ -17,6 +17,7 @@ from protocol.frame import Forward, Frame
 from protocol.messages.nodes import NodeAliasAddrs
 from protocol.wire import Address
 from tests.node_daemon.conftest import Cluster, free_port
+from tests.thorough import thorough_only
 
 
 @pytest.fixture
@@ -56,6 +57,7 @@ def test_the_answers_of_further_nodes_come_back_with_ours(cluster_pair):
     assert others == {"n2": MessageType.RESPONSE_PING_SLURMD}
 
 
+@thorough_only
 def test_a_node_that_is_not_there_is_named_and_those_behind_it_are_asked(cluster_pair):
     first, _ = cluster_pair
     _, others = ask_all(first, "n3,n4,n2")

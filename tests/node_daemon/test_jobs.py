@@ -88,6 +88,7 @@ def test_a_launch_that_is_not_younger_than_the_end_of_the_job_is_refused(cluster
     assert not (cluster.work / "proof").exists()
 
 
+@thorough_only
 @pytest.mark.parametrize(("state", "told"), [(JobState.PENDING, 1), (JobState.FAILED, 0)])
 def test_a_job_runs_again_after_the_clocks_were_set_back_and_its_last_run_does_not(cluster, state, told):
     order = kill(7, state, ago_s=-3600)
@@ -213,6 +214,7 @@ def test_a_job_is_as_nice_as_its_submitter_and_has_only_the_limits_that_the_site
     assert (nice, seconds) == ("19", "500") and files != "77"
 
 
+@thorough_only
 @pytest.mark.keys("JobFileAppend")
 @pytest.mark.parametrize(("append", "left"), [("false", "second\n"), ("true", "first\nsecond\n")])
 def test_job_file_append_decides_where_a_job_says_nothing_of_its_open_mode(stopped_cluster, append, left):

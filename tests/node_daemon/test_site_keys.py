@@ -14,6 +14,7 @@ from flurm.node.programs import Programs
 from protocol.constants import JobStateFlag, MessageType
 from protocol.messages.nodes import RebootRequest
 from tests.application.controllers import until
+from tests.thorough import thorough_only
 
 
 @pytest.mark.keys("PrologTimeout", "SchedulerParameters.nohold_on_prolog_fail")
@@ -25,6 +26,7 @@ def test_a_prolog_that_takes_too_long_has_failed_and_the_site_says_whether_the_j
     assert site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7).record.flags == JobStateFlag.LAUNCH_FAILED
 
 
+@thorough_only
 @pytest.mark.keys("EpilogTimeout", "PrologEpilogTimeout")
 @pytest.mark.parametrize("key", ["EpilogTimeout", "PrologEpilogTimeout"])
 def test_an_epilog_that_takes_too_long_has_failed(site, key):
@@ -37,6 +39,7 @@ def test_an_epilog_that_takes_too_long_has_failed(site, key):
     assert site.epilog(7) != 0
 
 
+@thorough_only
 @pytest.mark.keys("PrologFlags.Serial")
 @pytest.mark.parametrize(("flags", "at_once"), [("Alloc", 2), ("Serial", 1)])
 def test_prologs_run_one_at_a_time_where_the_site_wants_that(site, flags, at_once):
@@ -61,6 +64,7 @@ def test_a_health_check_that_takes_too_long_holds_no_node_up(site):
     assert "health check failed" in site.log.read_text()
 
 
+@thorough_only
 @pytest.mark.keys("SlurmdParameters.shutdown_on_reboot")
 def test_a_daemon_ends_with_its_node_where_the_site_wants_that(site):
     site.sets("SlurmdParameters=shutdown_on_reboot")
@@ -70,6 +74,7 @@ def test_a_daemon_ends_with_its_node_where_the_site_wants_that(site):
     assert site.process.wait(20) == 0
 
 
+@thorough_only
 @pytest.mark.keys("KillWait")
 @pytest.mark.parametrize(("kill_wait", "killed_by"), [(60, 0), (1, signal.SIGKILL)])
 def test_a_job_has_as_long_to_end_as_the_site_gives_it(site, kill_wait, killed_by):

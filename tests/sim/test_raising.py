@@ -14,9 +14,9 @@ from flurm.otp.specs import resolve
 from flurm.simulation.tree.controller import TREE
 from tests.raising import When, taken
 from tests.sim.raised import Plant, RaisingWorld, run
-from tests.thorough import thorough_only
+from tests.thorough import THOROUGH, thorough_only
 
-SAMPLE = 8
+SAMPLE = 8 if THOROUGH else 3
 
 
 def actors(supervisor: Supervisor) -> Iterator[type[Any]]:

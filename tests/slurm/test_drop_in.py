@@ -18,7 +18,7 @@ from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.real_slurmd import await_text
 from tests.slurm.sandbox import CLUSTER_DIR, MUNGE_KEY, Outcome, Sandbox
 from tests.slurm.test_clients import why_not
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 ROUNDS = 50 if THOROUGH else 3
 SBIN = f"{CLUSTER_DIR}/sbin"
@@ -114,6 +114,7 @@ def test_a_script_that_knows_only_slurms_ways_starts_and_stops_the_controller(si
     assert ids == list(range(ids[0], ids[0] + ROUNDS))
 
 
+@thorough_only
 def test_a_daemon_serves_when_its_command_returns_and_is_what_its_name_says(site):
     succeeded(sh(site, "slurmctld && slurmd && scontrol ping"))
     for name, pid_file in (("slurmctld", "slurmctld.pid"), ("slurmd", "slurmd.n1.pid")):
@@ -132,6 +133,7 @@ def test_a_daemon_serves_when_its_command_returns_and_is_what_its_name_says(site
     succeeded(sh(site, f"({GONE.format(name='slurmctld')}) && ({GONE.format(name='slurmd')})"))
 
 
+@thorough_only
 def test_systemd_is_told_when_a_service_of_type_notify_serves(site):
     site.write("/mnt/cluster/systemd.py", SYSTEMD)
     for name in ("slurmctld", "slurmd"):
@@ -208,7 +210,16 @@ def test_it_becomes_slurm_user_once_it_has_the_key(site):
     assert "may not read" not in site.read(f"{CLUSTER_DIR}/slurmctld.log")
 
 
-@pytest.mark.parametrize("path", ["slurmctld.pid", "slurmd.n1.pid", "a/new/state/flurm", "spool.n1/flurmd.pid"])
+@pytest.mark.parametrize(
+    "path",
+    [
+        "slurmctld.pid",
+        *(
+            pytest.param(each, marks=thorough_only)
+            for each in ("slurmd.n1.pid", "a/new/state/flurm", "spool.n1/flurmd.pid")
+        ),
+    ],
+)
 def test_a_user_who_locks_what_he_can_open_keeps_no_daemon_from_starting_nor_has_it_signal_anybody(site, path):
     """The daemons were killed, and their numbers are by now those of other processes."""
     numbers = succeeded(sh(site, "slurmctld && slurmd -N n1 && pidof slurmctld slurmd")).split()
@@ -234,6 +245,7 @@ def test_a_link_that_slurm_user_puts_in_place_of_the_state_gives_him_nothing_of_
     assert refused.exit == 1 and "has put the link state there" in refused.stderr
 
 
+@thorough_only
 def test_slurmd_gets_its_files_from_a_controller_that_serves_them(site):
     site.write("/etc/slurm/slurm.conf", CONF.format(user="root") + "SlurmctldParameters=enable_configless\n")
     succeeded(site.run("mkdir -p /mnt/cluster/a/new/state && /usr/sbin/slurmctld -c"))

@@ -182,6 +182,7 @@ def test_the_next_job_gets_the_next_id(switch):
     assert int(given[1]) == int(given[0]) + 1
 
 
+@thorough_only
 def test_a_new_configuration_disturbs_none_of_fifty_running_jobs(switch):
     site = switch.site
     jobs = [site.waiting("-N1", number) for number in range(1, 51)]

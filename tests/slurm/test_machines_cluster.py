@@ -13,6 +13,7 @@ import flurm
 from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.sandbox import Outcome, Sandbox
 from tests.slurm.test_bare_machine import await_output, bare_machine, succeeded
+from tests.thorough import thorough_only
 
 FLURM = str(PROGRAMS / "flurm")
 ADMINISTRATORS = (
@@ -64,6 +65,7 @@ def test_who_may_not_administer_it_is_told_whose_it_is(machine):
         assert refused.stderr.startswith("Error: the cluster of this machine is root's (/var/lib/flurm)"), command
 
 
+@thorough_only
 def test_a_users_own_cluster_goes_first_and_a_site_keeps_its_slurm_conf(machine):
     machine.write(
         "/etc/slurm/slurm.conf", "ClusterName=site\nSlurmctldHost=ctl\nNodeName=n1\nPartitionName=p Nodes=n1\n"
@@ -95,6 +97,7 @@ def test_who_has_no_credential_is_told_what_was_looked_for_and_where(machine):
     assert "SLURM_CONF = '/mnt/alice/none'" in missing.stderr
 
 
+@thorough_only
 def test_a_refused_credential_is_told_with_the_key_that_made_it(machine):
     succeeded(run(machine, "start", "root"))
     text = succeeded(machine.run("grep -v AuthInfo /var/lib/flurm/slurm.conf"))

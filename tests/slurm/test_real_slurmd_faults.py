@@ -93,6 +93,7 @@ def test_a_prolog_that_fails_under_real_slurmd_drains_the_node_and_holds_the_job
     await_job(site.sandbox, job, "COMPLETED")
 
 
+@thorough_only
 def test_the_exit_code_arrives_after_real_slurmd_was_killed_and_restarted(site: Site) -> None:
     ended, running = (submit(site.sandbox, "-w n3", c) for c in ("sleep 1; exit 7", "sleep 4; exit 8"))
     for job in (ended, running):
@@ -105,6 +106,7 @@ def test_the_exit_code_arrives_after_real_slurmd_was_killed_and_restarted(site: 
     await_node(site.sandbox, "n3")
 
 
+@thorough_only
 def test_the_exit_code_arrives_after_the_controller_was_killed_and_restarted(site: Site) -> None:
     ended, running = (submit(site.sandbox, "-w n3", c) for c in ("sleep 1; exit 17", "sleep 6; exit 18"))
     for job in (ended, running):

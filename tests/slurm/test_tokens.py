@@ -14,6 +14,7 @@ from tests.slurm.real_slurmd import await_job
 from tests.slurm.sandbox import Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -150,6 +151,7 @@ LIMITS = pytest.mark.parametrize(
 )
 
 
+@thorough_only
 @pytest.mark.keys("AuthAltParameters.disable_token_creation", "AuthAltParameters.max_token_lifespan")
 @LIMITS
 def test_users_of_22_05_get_tokens_as_the_site_allows(option: str, told: str) -> None:

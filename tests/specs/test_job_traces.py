@@ -68,6 +68,7 @@ def rule(run: Recording) -> str | None:
     return refused.rule if refused is not None else None
 
 
+@thorough_only
 def test_what_the_tree_does_is_accepted_and_a_job_that_ends_before_it_starts_is_not(run: Recording):
     states = [job for step in run.steps for job in step.jobs.values()]
     assert {"RUNNING", "COMPLETED", "CANCELLED"} <= {job.state for job in states}

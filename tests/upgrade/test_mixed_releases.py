@@ -35,6 +35,7 @@ def end(cluster: Mixed, job_id: int, name: str) -> tuple[int, int]:
     return job.job_state & BASE_STATE, job.exit_code >> 8
 
 
+@thorough_only
 @pytest.mark.parametrize("older", ["node", pytest.param("controller", marks=thorough_only)])
 def test_the_first_releases_daemon_works_with_todays(first, older):
     controller, node = (TODAY, first) if older == "node" else (first, TODAY)
