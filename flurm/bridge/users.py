@@ -25,6 +25,7 @@ __all__ = [
     "entry_of",
     "forget",
     "group_name",
+    "group_number",
     "groups_of",
     "has_group",
     "host_of",
@@ -86,7 +87,7 @@ def uid_of(name: str) -> int | None:
     """The uid of a login name, which may be all digits, else of a number; None where there is none."""
     if entry := _named(name):
         return entry.pw_uid
-    return int(name) if name.isdecimal() and len(name) <= 10 else None
+    return _number(name)
 
 
 def entry_of(name: str) -> pwd.struct_passwd:
@@ -102,12 +103,19 @@ def gid_of(name: str) -> int | None:
     return None if found is None else found.gr_gid
 
 
-def ids_of(name: str) -> tuple[int, int] | None:
-    """uid and gid of a login name or of a number, None where there is none."""
-    if name.isdecimal():
-        entry = _entry(int(name)) if len(name) <= 10 else None
-    else:
-        entry = _named(name)
+def group_number(word: str) -> int | None:
+    """The gid of a group's name, which may be all digits, else of a number; None where there is none."""
+    if (gid := gid_of(word)) is not None:
+        return gid
+    return _number(word)
+
+
+def ids_of(user: str | int) -> tuple[int, int] | None:
+    """uid and gid of a uid, or of a login name or number as `uid_of` reads it; None where there is no such user."""
+    if isinstance(user, int):
+        entry = _entry(user)
+    elif (entry := _named(user)) is None and (uid := _number(user)) is not None:
+        entry = _entry(uid)
     return (entry.pw_uid, entry.pw_gid) if entry else None
 
 
@@ -140,6 +148,10 @@ def forget() -> None:
     """Have everything looked up anew."""
     with _lock:
         _kept.clear()
+
+
+def _number(word: str) -> int | None:
+    return int(word) if word.isdecimal() and len(word) <= 10 else None
 
 
 def _entry(uid: int) -> pwd.struct_passwd | None:

@@ -1,5 +1,6 @@
 """Names of users are looked up for whoever asks, and remembered."""
 
+import grp
 import pwd
 import threading
 from types import SimpleNamespace
@@ -7,6 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.bridge import users
+from flurm.client.accounting import asking
 from tests.application.controllers import until
 
 
@@ -65,3 +67,32 @@ def test_who_is_wanted_all_the_time_is_waited_for_once(monkeypatch):
     assert asking.count(threading.current_thread()) == 1
     clock.now_s += users.KEEP_S
     assert users.user_name(5001) == "name4"
+
+
+@pytest.fixture
+def host(monkeypatch):
+    """Gives this host other users and groups: for each name one of both, with that number."""
+
+    def having(numbers: dict[str, int], members: tuple[str, ...] = ()) -> None:
+        people = [pwd.struct_passwd((name, "x", n, n, "", "/", "/bin/sh")) for name, n in numbers.items()]
+        groups = [grp.struct_group((name, "x", n, list(members))) for name, n in numbers.items()]
+        monkeypatch.setattr(users, "_kept", {})
+        monkeypatch.setattr(pwd, "getpwnam", {each.pw_name: each for each in people}.__getitem__)
+        monkeypatch.setattr(pwd, "getpwuid", {each.pw_uid: each for each in people}.__getitem__)
+        monkeypatch.setattr(grp, "getgrnam", {each.gr_name: each for each in groups}.__getitem__)
+        monkeypatch.setattr(grp, "getgrgid", {each.gr_gid: each for each in groups}.__getitem__)
+        monkeypatch.setattr(grp, "getgrall", lambda: groups)
+
+    return having
+
+
+def test_the_token_of_a_user_whose_name_is_digits_is_his_and_not_that_uids(host):
+    host({"ann": 5001, "5001": 5002, "123456": 5003})
+    assert [users.ids_of(each) for each in ("5001", "123456", "5002", 5001, "77")] == [
+        (5002, 5002), (5003, 5003), (5002, 5002), (5001, 5001), None,
+    ]  # fmt: skip
+
+
+def test_digits_are_a_name_before_they_are_a_number_in_filters_of_groups(host):
+    host({"ann": 5001, "5001": 5002})
+    assert [asking.gid_of(each) for each in ("5001", "5002", "77")] == [5002, 5002, 77]

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import grp
 import re
 import time
 from collections.abc import Callable, Iterator
@@ -118,10 +117,9 @@ def moment(text: str | None) -> int:
 
 def gid_of(word: str) -> int:
     """Raises ValueError."""
-    try:
-        return int(word) if word.isdecimal() else grp.getgrnam(word).gr_gid
-    except KeyError:
-        raise ValueError(f"Invalid group id: {word}") from None
+    if (gid := users.group_number(word)) is None:
+        raise ValueError(f"Invalid group id: {word}")
+    return gid
 
 
 def uid_of(word: str) -> int:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from pathlib import Path
 
-from flurm.bridge.users import entry_of
+from flurm.bridge.users import entry_of, group_number
 from flurm.client import clusters, federation, plugins
 from flurm.client.busy import insisting
 from flurm.client.connection import Controller
@@ -97,7 +97,9 @@ def _become(job: JobDescription, uid: str | None, gid: str | None) -> None:
             job.user_id, job.group_id = user.pw_uid, user.pw_gid
         option = "--gid"
         if gid is not None:
-            job.group_id = (grp.getgrgid(int(gid)) if gid.isdecimal() else grp.getgrnam(gid)).gr_gid
+            if (number := group_number(gid)) is None:
+                raise KeyError(gid)
+            job.group_id = grp.getgrgid(number).gr_gid
     except KeyError:
         raise CommandError(f"sbatch: error: Invalid {option} specification", 255) from None
 

@@ -73,7 +73,7 @@ def local_user(system: ControllerSystem, request: Request) -> Asker | None:
         name in request.headers for name in _OF_PROXIES
     )
     uid = _local_uid(request) if is_direct and system.env.config.http_local_login else None
-    ids = ids_of(str(uid)) if uid is not None and not any(uid in each for each in OF_SERVICES) else None
+    ids = ids_of(uid) if uid is not None and not any(uid in each for each in OF_SERVICES) else None
     return Asker(system, Identity(*ids)) if ids else None
 
 
