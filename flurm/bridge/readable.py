@@ -19,7 +19,7 @@ from typing import Any, TypeVar
 from protocol.native import core
 from protocol.schema import Record
 
-__all__ = ["as_given", "change_texts", "give_back", "make_readable"]
+__all__ = ["as_given", "change_texts", "give_back", "make_readable", "readable"]
 
 _Text = TypeVar("_Text", str, str | None)
 
@@ -32,7 +32,14 @@ _STRAY_BYTES = {stand_in: byte for byte, stand_in in _STAND_INS.items()}
 def make_readable(record: Record) -> None:
     """Replace what is no such text in a request."""
     if core is None or not core.is_plain(record, Record):
-        change_texts(record, _text)
+        change_texts(record, readable)
+
+
+def readable(text: str) -> str:
+    """A text as the state may hold it."""
+    if "\0" in text:
+        text = text[: text.index("\0")]
+    return text if text.isascii() else text.translate(_STAND_INS)
 
 
 def as_given(text: _Text) -> _Text:
@@ -72,9 +79,3 @@ def _no_numbers(kind: type[Record]) -> tuple[str, ...]:
         name: text for each in reversed(kind.__mro__) for name, text in inspect.get_annotations(each).items()
     }
     return tuple(name for name in kind.__struct_fields__ if annotations[name] != "int" and name not in _KEPT_AS_BYTES)
-
-
-def _text(text: str) -> str:
-    if "\0" in text:
-        text = text[: text.index("\0")]
-    return text if text.isascii() else text.translate(_STAND_INS)

@@ -2,6 +2,8 @@
 
 That somebody is unknown is kept for a moment only: he may be about to be added, or the directory was away. What is
 still wanted in the second half of its time is looked up anew beside whoever wants it, so he does not wait again.
+
+Names are given and taken as `readable` has them; entries and identities have the bytes of the host.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from dataclasses import dataclass
 from ipaddress import ip_address
 from typing import Any, TypeVar
 
+from flurm.bridge.readable import as_given, readable
 from flurm.threads import APPLICATION, helper, waiting
 from protocol.messages.common import UserIdentity
 
@@ -64,13 +67,13 @@ _lock = threading.Lock()
 def user_name(uid: int) -> str | None:
     """The login name of a uid, None where there is none."""
     entry = _entry(uid)
-    return entry.pw_name if entry else None
+    return readable(entry.pw_name) if entry else None
 
 
 def group_name(gid: int) -> str | None:
     """The name of a gid, None where there is none."""
     entry = _remembered(("group", gid), lambda: _or_none(grp.getgrgid, gid))
-    return entry.gr_name if entry else None
+    return readable(entry.gr_name) if entry else None
 
 
 def groups_of(uid: int) -> frozenset[str]:
@@ -99,7 +102,7 @@ def entry_of(name: str) -> pwd.struct_passwd:
 
 def gid_of(name: str) -> int | None:
     """The number of the group of this name."""
-    found = _or_none(grp.getgrnam, name)
+    found = _or_none(grp.getgrnam, as_given(name))
     return None if found is None else found.gr_gid
 
 
@@ -161,7 +164,7 @@ def _entry(uid: int) -> pwd.struct_passwd | None:
 def _named(name: str) -> pwd.struct_passwd | None:
     if len(name) > _LONGEST_NAME:
         return None
-    return _remembered(("name", name), lambda: _or_none(pwd.getpwnam, name))
+    return _remembered(("name", name), lambda: _or_none(pwd.getpwnam, as_given(name)))
 
 
 def _gids(uid: int) -> tuple[int, ...]:
@@ -169,13 +172,19 @@ def _gids(uid: int) -> tuple[int, ...]:
 
 
 def _group_list(entry: pwd.struct_passwd | None) -> tuple[int, ...]:
-    return tuple(os.getgrouplist(entry.pw_name, entry.pw_gid)) if entry else ()
+    if entry is None:
+        return ()
+    try:
+        return tuple(os.getgrouplist(entry.pw_name, entry.pw_gid))
+    except UnicodeEncodeError:  # Python asks the C library for names in UTF-8 alone
+        listed = (each.gr_gid for each in grp.getgrall() if entry.pw_name in each.gr_mem)
+        return tuple(dict.fromkeys((entry.pw_gid, *listed)))
 
 
 def _group_names(uid: int) -> frozenset[str]:
     gids = _group_list(_entry(uid))  # not those that are kept, or they would count for twice as long
     found = (_or_none(grp.getgrgid, gid) for gid in gids)
-    return frozenset(each.gr_name for each in found if each)
+    return frozenset(readable(each.gr_name) for each in found if each)
 
 
 def _host_name(address: str) -> str:

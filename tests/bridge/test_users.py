@@ -96,3 +96,13 @@ def test_the_token_of_a_user_whose_name_is_digits_is_his_and_not_that_uids(host)
 def test_digits_are_a_name_before_they_are_a_number_in_filters_of_groups(host):
     host({"ann": 5001, "5001": 5002})
     assert [asking.gid_of(each) for each in ("5001", "5002", "77")] == [5002, 5002, 77]
+
+
+def test_names_that_are_not_utf8_fit_into_the_state_and_lead_back_to_their_numbers(host):
+    host({"ren\udce9": 5001, "lab": 5002}, members=("ren\udce9",))
+    kept = "ren\U0010fee9"
+    assert users.user_name(5001) == users.group_name(5001) == kept
+    assert users.uid_of(kept) == users.gid_of(kept) == 5001
+    assert users.groups_of(5001) == {kept, "lab"}
+    identity = users.identity_of(5001, 5001)
+    assert (identity.pw_name, identity.gids) == ("ren\udce9", [5001, 5002])
