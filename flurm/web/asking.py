@@ -73,7 +73,7 @@ class Asker:
         in `Authorization: Bearer`, else who has connected to the users' socket. Root and SlurmUser may name another
         user in slurmrestd's header for that. Raises CredentialError, whose text says what is wrong.
         """
-        authority, named = system.env.authority, request.headers.get(NAME_HEADER)
+        authority, named = system.env.authority, _named(request)
         scheme, _, borne = request.headers.get("Authorization", "").partition(" ")
         token = token or request.headers.get(TOKEN_HEADER) or (borne.strip() if scheme.lower() == "bearer" else None)
         connected = request.scope.get("state", {}).get(PEER)
@@ -198,3 +198,12 @@ def _job_by_job(data: bytes, version: int) -> Record:
 
     assert head is not None
     return msgspec.structs.replace(head, jobs=jobs(first))
+
+
+def _named(request: HTTPConnection) -> str | None:
+    """Headers are read as Latin-1, in which Python's clients send a name; curl sends UTF-8."""
+    named = request.headers.get(NAME_HEADER)
+    try:
+        return named and named.encode("latin-1").decode()
+    except UnicodeError:
+        return named

@@ -60,6 +60,12 @@ def test_only_the_privileged_speak_for_others(controller):
         asker(controller, {"X-SLURM-USER-NAME": "root"}, Credentials(1, NOBODY.pw_uid, NOBODY.pw_gid))
 
 
+def test_a_user_may_name_himself_in_utf8(controller, monkeypatch):
+    monkeypatch.setattr(pwd, "getpwnam", {"jürgen": NOBODY}.__getitem__)
+    headers = {"X-SLURM-USER-TOKEN": token_of(controller, "jürgen"), "X-SLURM-USER-NAME": "jürgen"}
+    assert asker(controller, headers).uid == NOBODY.pw_uid
+
+
 def test_the_table_of_rights_decides(controller):
     partition = PartitionUpdate(name="more")
     with pytest.raises(TurnedDown) as refusal:
