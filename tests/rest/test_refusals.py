@@ -61,6 +61,7 @@ def test_a_page_of_another_origin_changes_nothing_even_with_a_token(served):
         (b"", 422, "expected a JSON object"),
         ({"script": "#!/bin/sh"}, 422, "either job or jobs"),
         (submission() | {"script": "true"}, 422, "#!"),
+        (submission() | {"script": "#!/bin/sh\r\ntrue\r\n"}, 422, "DOS line breaks"),
         (submission(current_working_directory=None), 422, "expected current_working_directory"),
         (submission(environment=[]), 422, "Environment is missing"),
         (submission(tasks="many"), 422, "job/tasks: expected a whole number"),

@@ -109,6 +109,8 @@ def _submit(call: Call) -> Result:
         raise Failure("expected a script", source="script")
     if not parts[0].script.startswith("#!"):
         raise Failure("script: expected #! and an interpreter in its first line, such as #!/bin/sh", source="script")
+    if "\r" in parts[0].script.partition("\n")[0]:
+        raise Failure("script: expected \\n at the ends of lines, found DOS line breaks (\\r)", source="script")
     if not (parts[0].work_dir or "").startswith("/"):
         raise Failure("expected current_working_directory, as a path from /", source="job")
     if len(parts) == 1:
