@@ -66,6 +66,11 @@ def admin(ledger, tmp_path, monkeypatch):
     return made
 
 
+def test_a_name_with_an_apostrophe_is_the_same_after_a_dump(admin):
+    admin.load("""Cluster - cluster\nParent - arts\nUser - "o'hara"\nAccount - pop:Description='"new" art'\n""")
+    assert admin.load(admin.dump(), "clean") == ""
+
+
 def test_what_was_loaded_is_dumped_and_changes_nothing_when_it_comes_again(admin):
     assert admin.dump() == TREE
     assert admin.load(QOS + TREE) == admin.load(TREE, "clean") == ""

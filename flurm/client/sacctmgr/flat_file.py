@@ -209,5 +209,6 @@ def _written(value: v.Value, held: Any, asked: Accounts) -> str:
 
 
 def _quoted(text: str) -> str:
-    """Slurm's load ends a line at a bare #, and makes ` of quotes within a value."""
-    return "'" + re.sub("['\"]", "`", " ".join(text.splitlines())).replace("#", "\\#") + "'"
+    """In the kind of quotes that it does not hold. Slurm's load ends a line at a bare #."""
+    quote = '"' if "'" in text else "'"
+    return quote + " ".join(text.splitlines()).replace(quote, "`").replace("#", "\\#") + quote
