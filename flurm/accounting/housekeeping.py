@@ -9,6 +9,7 @@ from flurm.accounting.desk import Desk
 from flurm.accounting.history import purge, rollup
 from flurm.accounting.periods import HOUR_S
 from flurm.accounting.registry.draft import words
+from flurm.bridge.readable import as_given
 from flurm.config.ages import KINDS, age_text
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
@@ -99,7 +100,7 @@ def archive(cond: wire.DbArchiveCond, desk: Desk) -> str:
         given = getattr(cond, f"purge_{kind}") % NO_VAL
         if given & PURGE_BASE or kind in config.accounting_purge:
             ages[kind] = given if given & PURGE_BASE else config.accounting_purge[kind] | given & PurgeFlag.ARCHIVE
-    directory = cond.archive_dir or config.accounting_archive_dir
+    directory = as_given(cond.archive_dir) or config.accounting_archive_dir
     while desk.keeper.books.purge(ages, directory, desk.draft.now_s, words(jobs.cluster_list)):
         pass
     return _DONE
@@ -111,7 +112,7 @@ def load(request: wire.DbArchive, desk: Desk) -> str:
     if not request.archive_file:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM loads its own archives, and runs nobody's SQL")
     try:
-        purge.load(desk.keeper.books.current(), Path(request.archive_file))
+        purge.load(desk.keeper.books.current(), Path(as_given(request.archive_file)))
     except (OSError, ValueError) as error:
         raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
     return _DONE

@@ -15,6 +15,7 @@ from flurm.net.persistent import TurnedDown
 from protocol import messages as w
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import PurgeFlag
 from protocol.errno import Errno
 from protocol.versions import NEWEST
 from tests.accounting.ledger import ANN, BEN, Ledger, named
@@ -176,3 +177,14 @@ def test_what_is_said_of_an_account_that_is_added_twice_ends_its_line(ledger):
     with pytest.raises(TurnedDown) as told:
         ledger.client()(Dbd.DBD_ADD_ACCOUNTS_COND, w.DbdAddAccounts(w.DbAddAssocCond(["twice"])))
     assert re.fullmatch(r"Already existing account twice on cluster \w+\n", told.value.text)
+
+
+def test_an_archive_goes_to_and_comes_from_a_folder_whose_name_is_not_utf8(ledger, tmp_path):
+    ledger.run()
+    ledger.now_s += 100_000
+    kept, age = f"{tmp_path}/gr\U0010fefcn", 1 | PurgeFlag.HOURS | PurgeFlag.ARCHIVE
+    ledger.client()(Dbd.DBD_ARCHIVE_DUMP, w.DbArchiveCond(archive_dir=kept, job_cond=w.DbJobCond(), purge_job=age))
+    assert not ledger.sacct()
+    for file in (tmp_path / "gr\udcfcn").iterdir():
+        ledger.client()(Dbd.DBD_ARCHIVE_LOAD, w.DbArchive(archive_file=f"{kept}/{file.name}"))
+    assert len(ledger.sacct()) == 1
