@@ -329,6 +329,9 @@ class _Loader:
         ports |= {key: range(port, port + 1) for key, port in single.items() if port}
         for key in sorted(ports, key=lambda each: each not in self.file.table):
             same = next((other for other in ports if other != key and set(ports[other]) & set(ports[key])), None)
+            if same is not None and len(own := ports[key]) > 1:
+                expected = f"its ports {own[0]}-{own[-1]} include {same} ({ports[same][0]}); name another in flurm.toml"
+                raise self.file.error(expected, (key,), own.start)
             if same is not None:
                 raise self.file.error(f"expected another port than {same}", (key,), ports[key].start)
 

@@ -219,6 +219,10 @@ def test_overrides_beat_the_file_and_are_checked_alike(tmp_path):
             "3: raft_port = 6820: expected another port than slurmctld_port",
         ),
         (
+            "[flurm]\nslurmctld_port_count = 4\n",
+            "1: slurmctld_port = 6817: its ports 6817-6820 include slurmd_port (6818); name another in flurm.toml",
+        ),
+        (
             "[flurm]\nslurmctld_port = 65530\nslurmctld_port_count = 7\n",
             "3: slurmctld_port_count = 7: expected at most 6 ports from slurmctld_port on",
         ),
