@@ -6,14 +6,19 @@ status: 0 where FLURM would start on it, 1 where not.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
+from pathlib import Path
 
 import click
 from msgspec.structs import replace
 
+from flurm.cli.site_scripts import missing_for_scripts
+from flurm.config.drop_in import load_drop_in
 from flurm.config.errors import ConfigError
 from flurm.config.from_slurm import interpret
+from flurm.config.load import load
 from flurm.config.machine import this_machine
 from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config
@@ -38,6 +43,7 @@ def command(file: str, as_json: bool) -> None:
     try:
         site = interpret(conf, this_machine(), warnings)
         check_texts(replace(Config(**site.settings), nodes=site.nodes, partitions=site.partitions, slurm_conf=file))
+        warnings += _said_at_start(file)
     except ConfigError as error:
         errors += error.all
     companions = companions_of(file)
@@ -53,6 +59,25 @@ def command(file: str, as_json: bool) -> None:
     else:
         _print(file, errors, warnings, found)
     sys.exit(1 if errors else 0)
+
+
+def _said_at_start(file: str) -> list[str]:
+    """What is odd in the whole, and shows only when each line is right. Raises ConfigError."""
+    config = _as_at_start(Path(file).absolute())
+    of_lines: list[str] = []  # told already, under the name that was typed
+    interpret(read_slurm_conf(config.slurm_conf or file), this_machine(), of_lines)
+    missing = [f"{each}; until that is mended no controller starts here" for each in missing_for_scripts(config)]
+    return [each for each in config.warnings if each not in of_lines] + missing
+
+
+def _as_at_start(path: Path) -> Config:
+    """The file by itself; where that will not do, with this machine's flurm.toml, which may mend it."""
+    try:
+        return load(None, overrides={"slurm_conf": str(path), "http_port": 0})
+    except ConfigError:
+        with contextlib.suppress(ConfigError):
+            return load_drop_in(path, "SlurmctldDebug")
+        raise
 
 
 def _as_json(errors: list[ConfigError], warnings: list[str], found: list) -> dict[str, object]:

@@ -82,3 +82,36 @@ def test_a_value_that_is_no_utf8_is_named(tmp_path, line):
     assert "UTF-8" in error["expected"] and "gr\\xfcn" in error["expected"]
     with pytest.raises(ConfigError, match="UTF-8"):
         configure.read_from(Config(licenses="gr\udcfcn:1"))
+
+
+POWER = "ResumeProgram=/bin/true\nSuspendProgram=/bin/true\nSuspendTime=5\n"
+TWO_ON_A_RANGE = "SlurmctldHost=a\nSlurmctldHost=b\nSlurmctldPort=6810-6817"
+
+
+@pytest.mark.parametrize(
+    ("text", "section", "words"),
+    [
+        ("SuspendTime=5", "warnings", "power saving is off"),
+        (POWER + "SuspendExcParts=none", "warnings", "none is no configured partition"),
+        (POWER + "SuspendExcStates=idle", "errors", "expected some of CLOUD"),
+        (TWO_ON_A_RANGE, "errors", "raft_port (6816)"),
+        ("JobSubmitPlugins=lua", "warnings", "job_submit.lua: No such file"),
+        ("BurstBufferType=burst_buffer/lua", "warnings", "burst_buffer.lua: No such file"),
+    ],
+)
+def test_what_a_start_would_say_is_said_before(tmp_path, text, section, words):
+    assert words in str(told(tmp_path, "slurm.conf", text)[section])
+
+
+def test_what_the_sites_flurm_toml_mends_is_no_mistake(tmp_path, monkeypatch):
+    (tmp_path / "flurm.toml").write_text("[flurm]\nraft_port = 7000\n")
+    monkeypatch.setenv("FLURM_CONF", str(tmp_path / "flurm.toml"))
+    assert told(tmp_path, "slurm.conf", TWO_ON_A_RANGE) == {}
+
+
+def test_a_script_that_lacks_its_extra_is_told_and_not_run(tmp_path, monkeypatch):
+    monkeypatch.setattr("flurm.cli.site_scripts.find_spec", lambda name: None)
+    (tmp_path / "job_submit.lua").write_text("")
+    (tmp_path / "job_submit.py").write_text("raise SystemExit")
+    (warning,) = told(tmp_path, "slurm.conf", "JobSubmitPlugins=lua,python")["warnings"]
+    assert "JobSubmitPlugins=lua needs FLURM's extra lua" in warning
