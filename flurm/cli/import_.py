@@ -21,6 +21,7 @@ from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.cluster import Imported, cluster_of
 from flurm.cli.common import DIRECTORY, alone
 from flurm.cli.daemons.daemon import keep_files_from_others
+from flurm.cli.site_scripts import missing_for_scripts
 from flurm.client.connection import own_signer
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, tls_files
@@ -90,6 +91,8 @@ def command(
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:
             tls_files(config)  # a controller that could not start for want of certificates is not worth a shutdown
+            if missing := list(missing_for_scripts(config)):
+                raise CannotImport("\n".join(["FLURM's controller would not start:", *missing]))
             founding.check_free(directory, force)
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)

@@ -61,6 +61,12 @@ def test_a_state_that_is_there_is_told_before_anybody_is_asked(conf, nobody_ther
     assert "already holds the state of a cluster" in capsys.readouterr().err
 
 
+def test_slurmctld_is_not_ended_for_a_controller_that_would_miss_its_script(conf, nobody_there, capsys):
+    named = conf(more="JobSubmitPlugins=lua\n")
+    assert flurm(["import", "--from", f"127.0.0.1:{nobody_there}", "--shutdown", "-f", named]) == 1
+    assert "job_submit.lua: No such file" in capsys.readouterr().err
+
+
 def test_a_controller_on_the_state_is_told_before_slurmctld_is_ended_also_with_force(
     conf, nobody_there, capsys, tmp_path
 ):
