@@ -18,7 +18,7 @@ from flurm.config.records import Config, ControllerAddress, NodeConfig, Partitio
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import RecordKind, Told
 from flurm.config.slurmconf.record_keys import NODE_NAME, PARTITION_NAME
-from flurm.config.texts import text_in_force
+from flurm.config.texts import binding_told, text_in_force
 from protocol.hostlist import fold
 
 _SLURMD_DEFAULTS = {
@@ -45,7 +45,7 @@ def render_slurm_conf(config: Config, *, for_client: bool = True) -> str:
 def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
     """Key and text of what is said beside controllers, nodes and partitions."""
     addresses = [host.rpartition("(")[2].rstrip(")") for host in _hosts(config)]
-    own = _made_of_several(config) | texts_for_clients(config, addresses)
+    own = _made_of_several(config) | texts_for_clients(config, addresses) | (binding_told(config) if for_client else {})
     usual = {} if for_client else _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
     for key in SLURM_CONF.keys:
         if key.sets in ("controllers", "cluster_name") or (

@@ -16,7 +16,7 @@ from flurm.config.show_combined import combined, memory_limit, user_id
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key, Since, is_before
 from flurm.config.slurmconf.kinds import PROGRAMS
-from flurm.config.texts import text_in_force
+from flurm.config.texts import binding_told, text_in_force
 
 __all__ = ["memory_limit", "user_id", "values"]
 
@@ -35,6 +35,7 @@ def values(
     version_name: the release that asks ("22.05"); release: what SLURM_VERSION shows, version_name + ".0" by default.
     """
     own = {} if config.slurm_conf else texts_for_clients(config, [each.host for each in config.all_controllers])
+    own = own | binding_told(config)
     shown = {key.field: _field(config, key, version_name, own.get(key.name)) for key in SLURM_CONF.keys if key.field}
     shown |= combined(config, shown, version_name)
     return shown | {

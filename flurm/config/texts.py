@@ -15,7 +15,7 @@ from flurm.config.site_settings import SiteSettings
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import Key
 
-__all__ = ["text_in_force", "with_debug_flags", "with_text"]
+__all__ = ["binding_told", "text_in_force", "with_debug_flags", "with_text"]
 
 
 def text_in_force(config: Config, key: Key) -> str | None:
@@ -25,6 +25,11 @@ def text_in_force(config: Config, key: Key) -> str | None:
         return given
     value = getattr(config, key.sets)
     return given if given and value_of(key, given) == value else key.kind.text(value)
+
+
+def binding_told(config: Config) -> dict[str, str]:
+    """Without a slurm.conf flurmd binds tasks unasked; an srun that is not told so warns that nothing is bound."""
+    return {} if config.slurm_conf or config.task_plugin else {"TaskPlugin": "task/affinity"}
 
 
 def with_text(config: Config, name: str, text: str) -> Config:

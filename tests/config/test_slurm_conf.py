@@ -225,6 +225,15 @@ def test_clients_are_told_the_priority_type_as_sprio_of_22_05_takes_it_for_basic
     assert "\nPriorityType=priority/multifactor\n" in render_slurm_conf(load(None, machine=HOST))
 
 
+def test_srun_is_told_that_tasks_are_bound_where_flurmd_binds_them(tmp_path):
+    own = load(None, machine=HOST)
+    assert "\nTaskPlugin=task/affinity\n" in render_slurm_conf(own)
+    assert show.values(own, "22.05")["task_plugin"] == "task/affinity"
+    assert "TaskPlugin" not in render_slurm_conf(site(tmp_path))
+    unbound = load(None, overrides={"slurm.TaskPlugin": "task/none"}, machine=HOST)
+    assert "\nTaskPlugin=task/none\n" in render_slurm_conf(unbound)
+
+
 def test_clients_are_not_told_the_servers_paths(tmp_path):
     assert "StateSaveLocation" not in render_slurm_conf(site(tmp_path))
 
