@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.core.records.enums import Refusal
 from protocol import versions
 from protocol.constants import JobReason, JobState, JobStateFlag, MessageType, NodeState, NodeStateFlag
 from protocol.errors import Errno, errno_text
@@ -20,6 +21,10 @@ from protocol.versions import Version
 )
 def test_an_error_number_has_the_text_that_clients_print(number, text):
     assert errno_text(number) == text
+
+
+def test_no_refusal_of_ours_is_an_unknown_error_to_our_commands():
+    assert [each for each in Refusal if each in Errno.__members__ and not Errno[each].text] == []
 
 
 def test_reasons_have_the_names_that_clients_print():
