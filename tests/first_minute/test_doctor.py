@@ -165,3 +165,13 @@ def test_a_name_server_that_is_silent_is_not_waited_for(monkeypatch):
         assert names._resolved([f"n{number}" for number in range(100)]) == {}
     finally:
         over.set()
+
+
+def test_a_controller_that_was_started_as_slurmctld_is_looked_at_by_its_slurm_conf(tmp_path, monkeypatch):
+    (tmp_path / "state/flurm/raft").mkdir(parents=True)
+    (tmp_path / "state/flurm/flurm.sock").touch()
+    conf = tmp_path / "slurm.conf"
+    conf.write_text(f"ClusterName=site\nSlurmctldHost=localhost\nStateSaveLocation={tmp_path}/state\n")
+    monkeypatch.delenv("FLURM_CONF", raising=False)
+    monkeypatch.setenv("SLURM_CONF", str(conf))
+    assert place.Place(None).config.state_dir == f"{tmp_path}/state/flurm"

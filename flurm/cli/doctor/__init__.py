@@ -64,7 +64,7 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
     except ConfigError as error:
         yield "config", failure(config_error_text(error, config_path), "mend that first: all other checks go by it")
         return
-    yield "config", ok(place.config.source or "no file: one machine, with the defaults")
+    yield "config", ok(place.config.source or place.config.slurm_conf or "no file: one machine, with the defaults")
     yield from (("config", warning(each, "see docs/configuration.md")) for each in place.config.warnings)
     for area, check in AREAS.items():
         try:

@@ -14,9 +14,9 @@ import click
 from flurm.cli.common import ask
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import NotSetUp, Refused
-from flurm.config import Config, find_file, load, slurm_key_path
+from flurm.config import Config, load, slurm_key_path
 from flurm.config.addresses import is_loopback
-from flurm.config.nearby import load_nearest
+from flurm.config.nearby import load_controllers, load_nearest
 from flurm.config.records import bracketed
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -35,10 +35,10 @@ class Answer(NamedTuple):
 
 
 class Place:
-    """`config` is what `flurm start` would go by, `meant` what `flurm squeue` does. Raises ConfigError."""
+    """`config` is what `flurm status` goes by, `meant` what `flurm squeue` does. Raises ConfigError."""
 
     def __init__(self, config_path: Path | None) -> None:
-        self.config: Config = load(config_path or find_file())
+        self.config: Config = load(config_path) if config_path else load_controllers()
         self.meant: Config = self.config if self.config.source else load_nearest()
 
     @property
