@@ -40,6 +40,8 @@ def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Step
     message = allocations.told(cluster, job, HostNames(), env.config)
     address = spec.response_host or "", spec.response_port
     commands: tuple[c.AnyCommand, ...] = (c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts),)
+    if not spec.response_port:
+        return Sent(task, attempt, reached=False, done=True, commands=commands)
     told = Question(address, *message, spec.protocol_version, spec.user_id)
     if not (yield from _is_taken(told)) and job.start_s > job.submit_s + AT_ONCE_S and not (yield from _is_there(job)):
         log.warning("nobody waits for an allocation any more", job=job.id)

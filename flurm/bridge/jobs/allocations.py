@@ -53,7 +53,7 @@ def _command_of(record: wire.JobDescription, context: Context) -> SubmitJob | Re
         return Rejected(Refusal.INVALID_ARRAY)
     if record.x11 and "x11" not in context.config.prolog_flags:
         return Rejected(Refusal.X11_NOT_AVAIL)
-    spec = command.spec.with_(response_host=context.peer[0] or record.resp_host, notice_port=record.other_port)
+    spec = command.spec.with_(response_host=context.peer[0] or record.resp_host or "", notice_port=record.other_port)
     spec = spec.with_(origin_cluster=other_cluster(record.origin_cluster, context.cluster))
     x11 = X11(record.x11, record.x11_magic_cookie or "", record.x11_target or "", record.x11_target_port)
     return command.with_(spec=spec.with_(x11=x11) if record.x11 else spec)

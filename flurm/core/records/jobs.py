@@ -148,7 +148,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     site_factor: int = 0
     response_host: str | None = None
     response_port: int = 0
-    """Where somebody waits for the allocation of a job without a script."""
+    """Where somebody waits for the allocation of a job without a script; at no port with --immediate, or by REST."""
     notice_port: int = 0
     """Where he hears of its end."""
     origin_cluster: str | None = None
@@ -411,8 +411,8 @@ class Job(Record, frozen=True):
 
     @property
     def is_awaited(self) -> bool:
-        """Whether it has no script, and somebody waits for its allocation to work in it: salloc, or srun."""
-        return self.script.digest is None and self.spec.response_port > 0
+        """Whether it has no script, and somebody has asked for its allocation to work in it: salloc, or srun."""
+        return self.script.digest is None and (self.spec.response_host is not None or self.spec.response_port > 0)
 
     @property
     def is_follower(self) -> bool:
