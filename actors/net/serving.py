@@ -315,7 +315,8 @@ class Service:
         if (withdrawn := allocations.withdrawal(exchange.job_id, context)) is not None:
             with self.pool.waiting(system):
                 yield from ask(calls.JOB_MANAGER, m.Request(withdrawn), system, self._clock)
-            return self._framer.return_code(exchange.frame, Errno.ESLURM_NODES_BUSY)
+            why = allocations.why_not_at_once(context.cluster.jobs[exchange.job_id])
+            return self._framer.return_code(exchange.frame, why)
         return self._framer.reply(exchange.frame, *allocations.answer(exchange.job_id, context, exchange.message))
 
     def _leave_trace(self, order: Order, context: Context, system: SystemPort) -> None:

@@ -83,6 +83,23 @@ def test_who_would_not_wait_leaves_no_job_behind():
     assert world.state(hasty) is JobState.CANCELLED
 
 
+@pytest.mark.parametrize(
+    ("reason", "code"),
+    [
+        (Reason.RESOURCES, Errno.ESLURM_NODES_BUSY),
+        (Reason.NODE_NOT_AVAIL, Errno.ESLURM_NODE_NOT_AVAIL),
+        (Reason.PARTITION_DOWN, Errno.ESLURM_PARTITION_DOWN),
+        (Reason.PARTITION_TIME_LIMIT, Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE),
+        (Reason.LIMIT, Errno.ESLURM_ACCOUNTING_POLICY),
+        (Reason.LICENSES, Errno.ESLURM_CAN_NOT_START_IMMEDIATELY),
+    ],
+)
+def test_who_would_not_wait_is_told_of_busy_nodes_only_where_they_are_the_reason(reason, code):
+    world = World()
+    job = world.submit(immediate=True)
+    assert allocations.why_not_at_once(world.job(job).with_(reason=reason)) is code
+
+
 def test_an_allocation_is_given_up_by_its_owner_alone_before_it_has_begun_as_well():
     world = World()
     record = AllocationComplete(job_id=world.submit())

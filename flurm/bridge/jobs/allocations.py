@@ -21,7 +21,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES, MessageType
 from protocol.errno import Errno
 
-__all__ = ["allocate", "allocate_het_job", "answer", "is_decided", "told", "withdrawal"]
+__all__ = ["allocate", "allocate_het_job", "answer", "is_decided", "told", "why_not_at_once", "withdrawal"]
 
 _WHY_NOT_YET = {
     Reason.PARTITION_CONFIG: Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE,
@@ -32,6 +32,15 @@ _WHY_NOT_YET = {
     Reason.HELD_ADMIN: Errno.ESLURM_JOB_HELD,
 }
 """What whoever waits is told first; of all other reasons nothing."""
+_WHY_NOT_AT_ONCE = {
+    Reason.PARTITION_DOWN: Errno.ESLURM_PARTITION_DOWN,
+    Reason.DEPENDENCY: Errno.ESLURM_DEPENDENCY,
+    Reason.LIMIT: Errno.ESLURM_ACCOUNTING_POLICY,
+    Reason.NONE: Errno.ESLURM_NODES_BUSY,
+    Reason.PRIORITY: Errno.ESLURM_NODES_BUSY,
+    Reason.RESOURCES: Errno.ESLURM_NODES_BUSY,
+}
+"""What he is told besides who would not wait."""
 
 
 def allocate(record: wire.JobDescription, context: Context) -> Mapped:
@@ -72,6 +81,11 @@ def withdrawal(job_id: int, context: Context) -> KillJob | None:
     return KillJob(now_s=context.now_s, user_id=job.spec.user_id, target=Target(job.id))
 
 
+def why_not_at_once(job: Job) -> Errno:
+    """What a job is refused with that was not to wait: busy nodes only where they are the reason."""
+    return _why_not_yet(job) or _WHY_NOT_AT_ONCE.get(job.reason, Errno.ESLURM_CAN_NOT_START_IMMEDIATELY)
+
+
 def answer(job_id: int, context: Context, message: str | None = None) -> Answer:
     """What whoever asks gets at once: the allocation, or the number of the job that he has to wait for."""
     job = context.cluster.jobs.get(job_id)
@@ -93,13 +107,15 @@ def told(cluster: Cluster, job: Job, names: Names, config: Config, message: str 
     return MessageType.RESPONSE_RESOURCE_ALLOCATION, records[0]
 
 
+def _why_not_yet(job: Job) -> Errno | None:
+    return Errno.ESLURM_NODE_NOT_AVAIL if job.reason_text == NODES_UNAVAILABLE else _WHY_NOT_YET.get(job.reason)
+
+
 def _waiting(job: Job) -> wire.Allocation:
-    unavailable = job.reason_text == NODES_UNAVAILABLE
-    code = Errno.ESLURM_NODE_NOT_AVAIL if unavailable else _WHY_NOT_YET.get(job.reason, 0)
     return wire.Allocation(
         job_id=job.id,
         step_id=wire.StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL),
-        error_code=int(code),
+        error_code=int(_why_not_yet(job) or 0),
         partition=job.partition,
         select_jobinfo=SELECT_CONS_TRES,
         uid=job.spec.user_id,
