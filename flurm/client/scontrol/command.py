@@ -11,7 +11,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.options import flag, maybe, parse, takes
-from flurm.client.scontrol import entities, reboot
+from flurm.client.scontrol import completing, entities, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.show import Settings, ping, show
@@ -227,6 +227,7 @@ def _pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
 _SHOW = {"sho[w]": show}
 _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "can[cel_reboot]": _cancel_reboot,
+    "co[mpleting]": completing.show,
     "cr[eate]": entities.create,
     "del[ete]": entities.delete,
     "fsd[ampeningfactor] fai[rsharedampeningfactor]": _fsdampeningfactor,

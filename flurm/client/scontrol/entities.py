@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.scontrol import reservations
+from flurm.client.scontrol import reservations, resize
 from flurm.client.scontrol.jobs import change_jobs
 from flurm.client.scontrol.update import pairs_of, understand
 from flurm.client.scontrol.update_partition import partition_change
@@ -63,7 +63,8 @@ def update(words: list[str], controller: Callable[[], Controller], as_uid: int |
         raise CommandError("too few arguments for update keyword")
     change = understand(words, time.time())
     if isinstance(change.record, JobDescription):
-        return change_jobs(change, controller(), as_uid)
+        found = controller()
+        return change_jobs(change, found, as_uid) or resize.write_scripts(change.record, found)
     if isinstance(change.record, ReservationUpdate):
         try:
             controller().ask(MessageType.REQUEST_UPDATE_RESERVATION, change.record)

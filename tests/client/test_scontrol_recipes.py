@@ -1,0 +1,55 @@
+"""What recipes for shrinking a job, and for finding nodes that hang, expect of scontrol."""
+
+import subprocess
+from types import SimpleNamespace
+
+import pytest
+
+from flurm.client.errors import Refused
+from flurm.client.scontrol.command import run
+from protocol.constants import JobState, JobStateFlag
+from protocol.errno import Errno
+from protocol.messages import Allocation, JobInfo, JobInfoResponse
+
+
+def answering(answer):
+    def fetch(*_):
+        if isinstance(answer, Exception):
+            raise answer
+        return answer
+
+    return lambda: SimpleNamespace(config=SimpleNamespace(cluster_name="c"), ask=lambda *_: None, fetch=fetch)
+
+
+LEFT = Allocation(job_id=7, node_list="n[1-2]", node_cnt=2, cpus_per_node=[4], cpu_count_reps=[2])
+
+
+@pytest.fixture
+def within_a_job(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SLURM_JOB_ID", "7")
+    monkeypatch.setenv("SLURM_NTASKS", "12")
+    return tmp_path
+
+
+@pytest.mark.parametrize("change", ["NumNodes=2", "NodeList=n[1-2]"])
+def test_a_job_that_gives_nodes_back_gets_the_script_that_sets_its_variables_right(within_a_job, change):
+    assert run(["update", "JobId=7", change], answering(LEFT)) == 0
+    shown = '. ./slurm_job_7_resize.sh; echo "$SLURM_JOB_NODELIST $SLURM_NNODES $SLURM_JOB_CPUS_PER_NODE $SLURM_NTASKS"'
+    assert subprocess.check_output(["sh", "-c", shown], text=True) == "n[1-2] 2 4(x2) \n"
+    assert 'setenv SLURM_NNODES "2"\n' in (within_a_job / "slurm_job_7_resize.csh").read_text()
+
+
+def test_no_script_is_left_by_other_changes_for_a_job_that_waits_or_outside_of_a_job(within_a_job, monkeypatch):
+    assert run(["update", "JobId=7", "TimeLimit=5"], answering(LEFT)) == 0
+    assert run(["update", "JobId=8", "NumNodes=2"], answering(Refused(Errno.ESLURM_JOB_PENDING))) == 0
+    monkeypatch.delenv("SLURM_JOB_ID")
+    assert run(["update", "JobId=7", "NumNodes=2"], answering(LEFT)) == 0
+    assert not list(within_a_job.iterdir())
+
+
+def test_completing_names_the_jobs_that_nodes_have_not_let_go_of(capsys):
+    ending = JobInfo(job_id=7, job_state=JobState.CANCELLED | JobStateFlag.COMPLETING, nodes="n2")
+    running = JobInfo(job_id=8, job_state=JobState.RUNNING, nodes="n1")
+    assert run(["completing"], answering(JobInfoResponse(jobs=[ending, running]))) == 0
+    assert capsys.readouterr().out == "JobId=7 EndTime=Unknown CompletingTime=00:00:00 Nodes(COMPLETING)=n2 \n"
