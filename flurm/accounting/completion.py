@@ -36,7 +36,8 @@ _VARIABLES = {
 
 def facts_of(cluster: Cluster, job: Job) -> Facts:
     """All that any of them needs but what `with_names` adds; names of times begin with @. Waits for nothing."""
-    info, has_run = job_info(cluster, job, NEWEST, 0, lambda _: None), job.allocation is not None
+    info = job_info(cluster, job.with_(completing=0), NEWEST, 0, lambda _: None)  # with all its nodes
+    has_run = job.allocation is not None
     alike = "user_id group_id cluster partition account qos nodes work_dir std_in std_out std_err"
     facts = {name: getattr(info, name) for name in (*alike.split(), "array_job_id", "array_task_id")} | {
         "jobid": job.id,

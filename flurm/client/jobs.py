@@ -101,7 +101,8 @@ def share_word(shared: int) -> str:
 
 def reason_or_nodes(job: JobInfo) -> str:
     """The nodes of a job that has some to speak of, else the reason in parentheses."""
-    return f"({reason(job)})" if base(job) in _REASON_IN_PLACE_OF_NODES else job.nodes or ""
+    has_none = base(job) in _REASON_IN_PLACE_OF_NODES and not job.job_state & JobStateFlag.COMPLETING
+    return f"({reason(job)})" if has_none else job.nodes or ""
 
 
 def first_node(nodes: str | None) -> tuple[str, int] | None:

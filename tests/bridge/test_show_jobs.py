@@ -4,9 +4,13 @@ from __future__ import annotations
 
 import pytest
 
+from flurm.accounting.completion import facts_of
 from flurm.bridge.jobs.fields import split
 from flurm.bridge.shown.jobs import job_info, time_limit_min
+from flurm.bridge.shown.resources import node_bits
 from flurm.bridge.shown.which_jobs import in_listing_order, is_hidden
+from flurm.client.jobs import reason_or_nodes
+from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
@@ -15,6 +19,7 @@ from protocol.constants import MEM_PER_CPU, NO_VAL
 from protocol.messages import JobInfo
 from protocol.versions import Version
 from tests.bridge import recorded, twin
+from tests.core.world import World
 
 CASES = [
     (release, version, moment)
@@ -122,3 +127,26 @@ def test_all_parts_of_a_job_are_batch_jobs_where_the_first_has_a_script(digest, 
     first = first.with_(script=first.script.with_(digest=digest))
     cluster = cluster.with_(jobs=cluster.jobs.update({7: first, 8: second}))
     assert [job_info(cluster, job, 0x2600, 0, lambda uid: None).batch_flag for job in (first, second)] == flags
+
+
+def test_a_completing_job_shows_the_nodes_that_have_not_let_go_of_it():
+    world = World()
+    job_id = world.start(num_tasks=4, min_cpus=4)
+    world.kill(job_id)
+
+    def shown_with(completing):
+        info = job_info(world.cluster, world.job(job_id).with_(completing=completing), Version.V22_05, 0, str)
+        return info.nodes, info.num_nodes, info.node_inx
+
+    assert [shown_with(mask)[:2] for mask in (0b11, 0b10, 0)] == [("n[1-2]", 2), ("n2", 1), ("n[1-2]", 2)]
+    assert shown_with(0b10)[2] == node_bits(world.cluster, 0b10)
+
+
+def test_squeue_names_those_nodes_whatever_has_become_of_the_job_and_its_record_of_completion_has_all():
+    world = World()
+    job_id = world.start(num_tasks=4, min_cpus=4)
+    world.kill(job_id)
+    job = world.job(job_id).with_(completing=0b10, state=JobState.TIMEOUT)
+    assert reason_or_nodes(job_info(world.cluster, job, Version.V22_05, 0, str)) == "n2"
+    facts = facts_of(world.cluster, job)
+    assert (facts["nodes"], facts["total_nodes"]) == ("n[1-2]", 2)

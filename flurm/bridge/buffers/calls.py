@@ -82,8 +82,8 @@ def of_job(function: Function, job: Job, cluster: Cluster, read_blob: Callable[[
 
 
 def _fields(job: Job, cluster: Cluster) -> dict[str, Any]:
-    """The job as clients see it, by Slurm's names."""
-    info = job_info(cluster, job, Version.V24_11, ShowFlag.DETAIL, lambda uid: job.spec.user_name)
+    """The job as clients see it, by Slurm's names; with all its nodes, also while it completes."""
+    info = job_info(cluster, job.with_(completing=0), Version.V24_11, ShowFlag.DETAIL, lambda uid: job.spec.user_name)
     give_back(info)
     found = msgspec.structs.asdict(info) | {
         "user_name": job.spec.user_name, "min_mem_per_cpu": job.spec.memory_per_cpu_mib,

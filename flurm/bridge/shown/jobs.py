@@ -54,6 +54,7 @@ __all__ = [
     "expected_s",
     "is_blocked",
     "job_info",
+    "lingering",
     "of_place",
     "of_script",
     "reason_number",
@@ -141,15 +142,23 @@ def of_place(cluster: Cluster, job: Job, version: int, show_flags: int) -> tuple
         in_all = gres.in_all(first, allocation.gres)
     if allocation.gres and job.id in cluster.active:
         on_each = [gres.held_on(cluster.node_at(share.node), share.gres, version) for share in allocation.shares]
+    left = lingering(job)
     return (
         job.batch_host,
         None,
-        fold(cluster.names_by_share(job)),
-        node_bits(cluster, allocation.node_mask),
+        node_list(cluster, left) or fold(cluster.names_by_share(job)),
+        node_bits(cluster, left or allocation.node_mask),
         resources,
         in_all,
         on_each,
     )
+
+
+def lingering(job: Job) -> int:
+    """The mask of the nodes that have not let go of a completing job when others have: it is shown on these alone."""
+    if not job.completing or job.allocation is None or job.completing == job.allocation.node_mask:
+        return 0
+    return job.completing
 
 
 _MOST_FORMS = 1024
@@ -313,7 +322,8 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     allocation, partition = job.allocation, job.partition
     held = tres.given(cluster, job.spec, partition, allocation)
     info.partition = partition
-    info.num_cpus, info.num_nodes, info.billable_tres = held[CPU], held[NODE], held[BILLING]
+    info.num_cpus, info.billable_tres = held[CPU], held[BILLING]
+    info.num_nodes = lingering(job).bit_count() or held[NODE]
     if not job.spec.num_tasks:
         info.num_tasks = min(info.num_tasks, held[NODE])  # one for each node, and it may have given some back
     info.tres_alloc_str = tres_text(cluster, held)

@@ -34,11 +34,11 @@ MOST = 4096
 
 _IN_HOLES = {
     *("id", "array", "priority", "script", "dependencies", "allocation", "node_names", "planned_nodes"),
-    *("submit_s", "eligible_s", "ageless_s", "start_s", "end_s", "last_evaluated_s", "tie"),
+    *("submit_s", "eligible_s", "ageless_s", "start_s", "end_s", "last_evaluated_s", "tie", "completing"),
 }
 """Fields of `Job` that fill holes; what else follows from them is in the key of a mould."""
 _NOT_SHOWN = {
-    *("hold", "launch", "completing", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
+    *("hold", "launch", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
     *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "revision"),
     *("is_drawn", "is_heir"),
 }
@@ -110,6 +110,7 @@ class Moulds:
                 not job.priority, not job.dependencies, not job.node_names, not start_s, job.script.digest is None,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares + allocation.gone)),
+                job.completing and plain.lingering(job).bit_count(),
                 job.parts and job_id, job.tie and (job.tie.viable, job.tie.active, origin_of(job_id)),
             )  # fmt: skip
             mould = mould_of(key) or self._mould(cluster, job, key, user_name)
@@ -150,7 +151,7 @@ class Moulds:
 
     def _where(self, job: Job) -> object:
         """All that the place of a job with nodes is shown by; None where it takes more, and is not kept."""
-        if job.allocation is None:
+        if job.allocation is None or plain.lingering(job):
             return None
         shares = job.allocation.shares
         if any(map(_GRES, shares)):
