@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import pwd
 import socket
+from pathlib import Path
 from typing import Any
 
 import msgspec
@@ -14,7 +16,8 @@ from flurm.config import Config, SlurmdConfig
 from flurm.config.accounting import has_extern_steps
 from flurm.config.addresses import every_address
 from flurm.config.dynamic_node import DynamicNode, dynamic_node
-from flurm.config.show_cgroup import settings_beside
+from flurm.config.slurmconf import read
+from flurm.config.slurmconf.companions import CGROUP_CONF
 from flurm.config.topology import address_variables
 from flurm.core.records.gres import GPU
 from flurm.node import cgroups, inventory
@@ -142,7 +145,7 @@ def _resources(config: Config, name: str, hostname: str, gres: str | None) -> di
     folder, detects = programs_of(config).conf_dir, config.slurm_conf is None or GPU in (config.gres_types or "")
     machine = Machine(inventory.core_cpus())
     cards = cards_of(name, gres, folder, machine, detects=detects, as_slurmd=config.slurm_conf is not None)
-    said = settings_beside(f"{folder}/slurm.conf", [])
+    said = _cgroup_conf(Path(folder, CGROUP_CONF.file))
     confines = cgroups.confined(cgroups.delegated_root())
     return {
         "equipment": Equipment(cards, "devices" in confines and said.get("ConstrainDevices", "").lower() not in _NO),
@@ -150,6 +153,13 @@ def _resources(config: Config, name: str, hostname: str, gres: str | None) -> di
         **strictness(config, name, said),
         "private_dirs": private_dirs(config, folder, name, hostname),
     }
+
+
+def _cgroup_conf(path: Path) -> dict[str, str]:
+    """Key -> text. A slip there would lift a limit unseen, so it raises ConfigError."""
+    if not (path.is_file() and os.access(path, os.R_OK)):
+        return {}
+    return {key: each.value for key, each in read(str(path), CGROUP_CONF).checked().last().items()}
 
 
 def release_text(version: int) -> str:

@@ -6,6 +6,7 @@ import msgspec
 import pytest
 
 from actors.node_daemon.settings import settings_of
+from flurm.config.errors import ConfigError
 from flurm.config.load import load
 from flurm.config.machine import Machine
 from flurm.node.cgroups import allowed_mib
@@ -45,6 +46,15 @@ def test_a_sites_files_say_whether_memory_is_limited(tmp_path, lines, cgroup_con
     (tmp_path / "cgroup.conf").write_text(cgroup_conf.replace(" ", "\n"))
     config = load(None, machine=Machine(hostname="n1"), overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
     assert limits(config, asked_mib) == expected
+
+
+@pytest.mark.parametrize("slip", ["ConstrainRAMSpce=yes", "ConstrainRAMSpace=yse", "AllowedRAMSpace=all"])
+def test_a_slip_in_cgroup_conf_lifts_no_limit_unseen(tmp_path, slip):
+    (tmp_path / "slurm.conf").write_text(f"ClusterName=c\nSlurmctldHost=n1\n{CGROUP}\n")
+    (tmp_path / "cgroup.conf").write_text(slip)
+    config = load(None, machine=Machine(hostname="n1"), overrides={"slurm_conf": str(tmp_path / "slurm.conf")})
+    with pytest.raises(ConfigError, match=r"cgroup\.conf:1: "):
+        settings_of(config, own_uid=0)
 
 
 @pytest.mark.parametrize(("memory", "expected"), [("memory = 1000", (1, 0)), ("", 0)])

@@ -5,15 +5,23 @@ FLURM reads them to tell what is wrong with them before a switch. Of topology.co
 The others are for the node daemons, each of which reads its own.
 """
 
+import re
+
 from flurm.config.slurmconf.keys import Grammar, Key, RecordKind, State
-from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO
+from flurm.config.slurmconf.kinds import TEXT, U32, YES_NO, Kind
 
 _SLURMD = "of the node daemon: real slurmd reads it from its own file"
 _NOT_FLURMD = "flurmd does not go by it; a real slurmd does"
 
 
+def _amount(text: str) -> str:
+    if not re.match(r"\.?[0-9]|(unlimited|infinite)$", text, re.IGNORECASE):
+        raise ValueError("expected a number")
+    return text
+
+
 def _keys(state: State, note: str, same: tuple[str, ...] = (), **names: str) -> tuple[Key, ...]:
-    kinds = {"text": TEXT, "u32": U32, "yes_no": YES_NO}
+    kinds = {"text": TEXT, "number": Kind("number", _amount), "u32": U32, "yes_no": YES_NO}
     return tuple(
         Key(name, kinds[kind], state=state, note=note, same=same)
         for kind, every in names.items()
@@ -43,7 +51,7 @@ CGROUP_CONF = Grammar(
     _keys(
         State.ACTS,
         "",
-        text="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
+        number="AllowedRAMSpace AllowedSwapSpace MinRAMSpace",
         yes_no="ConstrainDevices ConstrainRAMSpace ConstrainSwapSpace",
     )
     + _keys(State.DIFFERS, _NOT_FLURMD, ("100",), text="MaxKmemPercent MaxRAMPercent MaxSwapPercent")
