@@ -9,10 +9,10 @@ import signal
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.steps.names import name_of, step_named
-from protocol.constants import MessageType
-from protocol.messages import KillStep, StepId
+from protocol.constants import NO_VAL, MessageType
+from protocol.messages import AllocationComplete, KillStep, StepId
 
-__all__ = ["Heir"]
+__all__ = ["Heir", "end"]
 
 
 class Heir:
@@ -29,8 +29,7 @@ class Heir:
                     last = ["", *told.read().splitlines()][-1]
                 for left in filter(None, map(step_named, last.split())):
                     with contextlib.suppress(Refused):
-                        kill = KillStep(left, signal=int(signal.SIGKILL))
-                        controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, kill)
+                        end(left, controller)
             finally:
                 os._exit(0)
         os.close(hear)
@@ -39,3 +38,12 @@ class Heir:
         """These, and no others, are to be ended if srun ends now."""
         with contextlib.suppress(OSError):
             os.write(self._tell, f"{' '.join(map(name_of, what))}\n".encode())
+
+
+def end(left: StepId, controller: Controller) -> None:
+    """A step is killed. A job is given back, as slurmctld would kill its first part alone. Raises Refused."""
+    if left.step_id == NO_VAL:
+        over = AllocationComplete(job_id=left.job_id, job_rc=NO_VAL)
+        controller.ask(MessageType.REQUEST_COMPLETE_JOB_ALLOCATION, over)
+    else:
+        controller.ask(MessageType.REQUEST_CANCEL_JOB_STEP, KillStep(left, signal=int(signal.SIGKILL)))

@@ -73,6 +73,10 @@ class Tasks:
         """Whether nothing more comes of them."""
         return not self.are_running and self.awaited <= self._drained
 
+    def is_named_by(self, ended: wire.StepId) -> bool:
+        """Whether the controller means them. slurmctld 22.05 names no job, and has its id where the step's would be."""
+        return ended == self.step or (ended.job_id, ended.step_id) == (0, self.step.job_id)
+
     def place_of(self, node: str) -> int:
         """Which of their nodes it is."""
         return list(self.on).index(node)
@@ -142,7 +146,7 @@ class Watch:
                 if error.number == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET:
                     self._voice.complain(f"{node} cannot read the request, as when its flurmd is of the first release")
                 self._not_launched(part, node, error.number)
-            case wire.StepId() if heard == part.step:
+            case wire.StepId() if part.is_named_by(heard):
                 if self._leave_at_s is None:  # else this is the echo of what was sent from here
                     self._send(signal.SIGKILL, but=part)
                 self._aborted()

@@ -10,7 +10,7 @@ from functools import partial
 
 import msgspec
 
-from flurm.client import busy, clusters
+from flurm.client import busy, clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps import x11
@@ -18,7 +18,7 @@ from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.voice import Voice
 from flurm.node.environment import compress_counts, expand_counts
 from protocol import messages as wire
-from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit
+from protocol.constants import MEM_PER_CPU, NO_VAL, MessageType, ReadyBit, ShowFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["AWAY_S", "ENDING", "confirm", "cpus_of", "give_back", "look_up", "obtain", "parts_of", "variables_of"]
@@ -81,6 +81,12 @@ def look_up(job_id: int, controller: Controller) -> wire.Allocation:
 def parts_of(job_id: int, controller: Controller) -> list[wire.Allocation]:
     """What each part of a running job has, whichever is named; a plain job is one part. Raises Refused."""
     asked = wire.AllocationInfoRequest(job_id, req_cluster=controller.config.cluster_name.lower())
+    try:
+        return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
+    except Refused as error:
+        if error.number != Errno.ESLURM_NOT_HET_JOB_LEADER:  # slurmctld wants to be asked for the first
+            raise
+    asked.job_id = federation.job(job_id, controller, ShowFlag.ALL)[0].het_job_id
     return controller.fetch(wire.AllocationList, MessageType.REQUEST_HET_JOB_ALLOC_INFO, asked).msg
 
 
