@@ -5,13 +5,14 @@ import os
 import pytest
 
 from flurm.client.errors import CommandError
-from flurm.client.srun import mpi, parts, step, whole
+from flurm.client.srun import files, mpi, parts, step, whole
 from flurm.client.steps import groups
 from flurm.client.steps.names import step_id
 from flurm.client.steps.voice import Voice
 from flurm.node.launch_tasks import launch_tasks
 from protocol import messages as wire
 from protocol.constants import NO_VAL
+from protocol.stdio import ALL_TASKS
 
 VOICE = Voice("srun", is_quiet=True)
 PLAIN = [wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3)]
@@ -60,6 +61,7 @@ def test_each_command_finds_its_part_of_the_job(line, got, placed):
         ("--het-group=0 a", PLAIN, "within a heterogeneous job"),
         ("--het-group=x a", OF_TWO, "Invalid --het-group"),
         ("--het-group=0-999999999 a", OF_TWO, "no part 999999999"),
+        ("a : b", [OF_TWO[0], wire.Allocation(job_id=8)], "Part 1 of the job has ended"),
         ("a : b : c", OF_TWO, "no part 2"),
         ("--het-group=1 a : b", OF_TWO, "named twice"),
         ("a : b", PLAIN, "6 nodes of their own, and the job has 3"),
@@ -89,6 +91,23 @@ def test_a_part_goes_by_its_own_variables_and_not_by_those_of_the_first(monkeypa
         {"jobid": "7", "nodes": "1", "ntasks": "4"},
         {"jobid": "7", "nodes": "2", "mem": "50"},
     ]
+
+
+def test_tasks_inherit_nothing_that_is_told_of_another_part():
+    here = {"SLURM_MEM_PER_CPU": "5", "SLURM_MEM_PER_CPU_HET_GROUP_0": "5", "HOME": "/"}
+    told = groups.for_tasks(here | {"HOME": "/own"}, here, groups.seen_by(1, here))
+    assert told == {"SLURM_MEM_PER_CPU_HET_GROUP_0": "5", "HOME": "/own"}
+
+
+@pytest.mark.parametrize(
+    ("own", "task", "told", "fed"),
+    [(range(2), ALL_TASKS, os.devnull, []), (range(2, 5), 1, None, [0, 1, 2]), (range(5), 3, "3", [3])],
+)
+def test_a_task_that_is_named_for_a_stream_is_counted_through(own, task, told, fed):
+    share = files.Share(own, 5)
+    source, out, _ = files.streams_of({"input": "3", "output": "3"}, None, share, False, VOICE)
+    assert out == ((1, task), told)
+    assert [(end.task, end.handle == 0) for end in files.inputs_of(source, share)] == [(n, n == task) for n in fed]
 
 
 @pytest.mark.parametrize(("second", "part", "excluded"), [(7, 1, "n1"), (8, NO_VAL, None)])

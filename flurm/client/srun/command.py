@@ -20,6 +20,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused, with_exit_variables
 from flurm.client.sbatch.command import foretell
 from flurm.client.srun import launch, mpi, parts, step, whole
+from flurm.client.srun.files import Share
 from flurm.client.srun.heir import Heir
 from flurm.client.srun.options import OPTIONS, in_force
 from flurm.client.srun.parts import Part
@@ -194,19 +195,24 @@ class _Srun:
         if got[1:] and "jobid" not in self._options:
             told = groups.of_groups([allocation.variables_of(each, self._controller) for each in got]) | told
         ready, layout = [], whole.layout_of(layouts)
-        for part, job, request in zip(self._parts, self._jobs, requests, strict=True):
+        for part, job, request, first in zip(
+            self._parts, self._jobs, requests, whole.first_tasks(layouts), strict=True
+        ):
             own = msgspec.structs.replace(layout, task_dist=request.task_dist)
             environment = self._environment(part, job, got[part.group]) | told
             environment |= step_variables(
                 request.step_id.step_id, own, self._inbox.port, "preserve_env" in part.options
             )
-            ready.append(Ready(part, job, request, _changed(environment, changes), self._controller, self._voice))
+            share = Share(range(first, first + request.ntasks), layout.task_cnt)
+            environment = _changed(environment, changes)
+            ready.append(Ready(part, job, request, share, environment, self._controller, self._voice))
         return ready
 
     def _environment(self, part: Part, job: wire.JobDescription, got: wire.Allocation) -> dict[str, str]:
         """What --export lets through, and what tells of the job."""
         asked = dict(each.split("=", 1) for each in job.environment if each)
         found = {name: value for name, value in asked.items() if name not in _OF_SBATCH}
+        found = groups.for_tasks(found, os.environ, part.variables)
         found |= allocation.variables_of(got, self._controller)
         if "jobid" in part.options:
             found |= {name: part.variables[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in part.variables}
@@ -220,10 +226,10 @@ class _Srun:
         window = terminal.Window(self._config) if "pty" in self._options else None
         told |= window.variables if window else {}
         tasks, takers = [], []
-        for each, layout, first_task in zip(ready, layouts, whole.first_tasks(layouts), strict=True):
-            streams = each.listen(self._inbox, first_task, told)
+        for each, layout in zip(ready, layouts, strict=True):
+            streams = each.listen(self._inbox, told)
             tasks.append(Tasks(each.request.step_id, layout, streams.drained))
-            takers += [(each.source.end, streams, set(range(layout.node_cnt)))] if each.source.is_here else []
+            takers += [(end, streams, set(range(layout.node_cnt))) for end in each.sources]
         watch = Watch(tasks, self._controller, self._voice, self._manners)
         watch.window = window
         with terminal.raw(window is not None):

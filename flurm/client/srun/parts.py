@@ -77,6 +77,8 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
     for place, (given, command) in enumerate(written):
         usual = place if written[1:] and got[1:] else named
         for group in _groups(dict(given), usual, len(got), voice):
+            if got[1:] and not got[group].node_cnt:
+                raise voice.failure(f"Part {group} of the job has ended")
             variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
             options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
             parts.append(Part(step.within(got[group], options, dict(given), voice), command, variables, group))

@@ -9,7 +9,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.sbcast.command import Copy
 from flurm.client.srun import launch
-from flurm.client.srun.files import streams_of
+from flurm.client.srun.files import Share, inputs_of, streams_of
 from flurm.client.srun.parts import Part
 from flurm.client.srun.watch import NotLaunched
 from flurm.client.steps.inbox import Inbox
@@ -38,6 +38,7 @@ class Ready:
         part: Part,
         job: wire.JobDescription,
         request: wire.LaunchTasks,
+        share: Share,
         environment: dict[str, str],
         controller: Controller,
         voice: Voice,
@@ -52,7 +53,8 @@ class Ready:
             request.argv[0] = target
         names = names_in(own.job_id, own.step_id, user_name(os.getuid()), environment)
         appends = job.open_mode == OpenMode.APPEND or (config.job_file_append and not job.open_mode)
-        self.source, self._out, self._err = files = streams_of(part.options, names, request.ntasks, appends, voice)
+        source, self._out, self._err = files = streams_of(part.options, names, share, appends, voice)
+        self.sources, self._first_task = inputs_of(source, share), share.own.start
         request.ifname, request.ofname, request.efname = (each.told for each in files)
         request.oom_kill_step = {0: False, 1: True}.get(job.oom_kill_step, config.oom_kill_step)
         request.cpu_bind_type, request.cpu_bind = launch.cpu_bind_of(part.options, voice)
@@ -70,11 +72,11 @@ class Ready:
         except OSError as error:
             self._voice.complain(f"{which} {path}: {error.strerror}")
 
-    def listen(self, inbox: Inbox, first_task: int, told: dict[str, str]) -> Streams:
+    def listen(self, inbox: Inbox, told: dict[str, str]) -> Streams:
         """Begin to wait for its tasks, which are `told` this as well."""
         request, labels = self.request, "label" in self._part.options
         key, out, err = io_key(request.cred) or "", self._out.end, self._err.end
-        streams = Streams(self._config, inbox, key, self._tasks, out, err, labels=labels, first_task=first_task)
+        streams = Streams(self._config, inbox, key, self._tasks, out, err, labels=labels, first_task=self._first_task)
         request.env = [f"{name}={value}" for name, value in (self._environment | told).items()]
         request.resp_port, request.io_port = [inbox.port], [streams.port]
         return streams

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
-__all__ = ["SIZE", "of_groups", "seen_by"]
+__all__ = ["SIZE", "for_tasks", "of_groups", "seen_by"]
 
 SIZE = "SLURM_HET_SIZE"
 _MARK = "_HET_GROUP_"
@@ -26,6 +26,13 @@ def of_groups(each: Sequence[Mapping[str, str]]) -> dict[str, str]:
         own = (name for name in told if name.startswith(_OF_A_PART) and _MARK not in name)
         found |= {f"{name}{_MARK}{group}": told[name] for name in own}
     return found | {SIZE: str(len(each)), "SLURM_JOB_ID": each[0]["SLURM_JOB_ID"]}
+
+
+def for_tasks(exported: Mapping[str, str], here: Mapping[str, str], seen: Mapping[str, str]) -> dict[str, str]:
+    """What srun exports, with what it has merely inherited from `here` as the tasks' own part has `seen` it."""
+    inherited = {name for name, value in exported.items() if here.get(name) == value}
+    own = {name: value for name, value in exported.items() if name not in inherited}
+    return {name: seen[name] for name in inherited if name in seen} | own
 
 
 def seen_by(group: int, variables: Mapping[str, str]) -> dict[str, str]:
