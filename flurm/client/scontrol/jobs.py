@@ -14,6 +14,7 @@ import msgspec
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.job_names import own_id
 from flurm.client.scontrol.update import Change, empty_job_change
 from flurm.client.shortened import Word
 from flurm.storage import trusted_paths
@@ -213,15 +214,17 @@ def _top(words: list[str], controller: Controller) -> int:
     return int(number != 0)
 
 
-def _job_number(word: str) -> int:
-    digits = word.rpartition("=")[2]
-    if not digits.isdecimal():
-        raise CommandError(f"Invalid job_id {word}")
-    return int(digits)
+def _job_number(word: str, controller: Controller) -> int:
+    try:
+        return own_id(word.rpartition("=")[2], controller)
+    except Refused as error:
+        raise CommandError(f"{error} for job {word}") from error
+    except ValueError:
+        raise CommandError(f"Invalid job_id {word}") from None
 
 
 def _notify(words: list[str], controller: Controller) -> int:
-    job = StepId(job_id=_job_number(words[0]), step_id=NO_VAL, step_het_comp=NO_VAL)
+    job = StepId(job_id=_job_number(words[0], controller), step_id=NO_VAL, step_het_comp=NO_VAL)
     try:
         controller.ask(MessageType.REQUEST_JOB_NOTIFY, JobNotify(job, " ".join(words[1:])))
     except Refused as error:
@@ -230,7 +233,7 @@ def _notify(words: list[str], controller: Controller) -> int:
 
 
 def _wait_job(words: list[str], controller: Controller) -> int:
-    number = _job_number(words[0])
+    number = _job_number(words[0], controller)
     record = JobIdRequest(job_id=number, step_id=StepId(job_id=number), show_flags=0)
     pauses = iter(_POLL_S)
     while True:
@@ -256,7 +259,7 @@ def _write(words: list[str], controller: Controller) -> int:
         raise CommandError(f"invalid write keyword: {words[0]}")
     if len(words) < 2:
         raise CommandError("too few arguments for keyword:write")
-    number = _job_number(words[1])
+    number = _job_number(words[1], controller)
     target = words[2] if len(words) > 2 else f"slurm-{number}.sh"
     record = JobIdRequest(job_id=number, step_id=StepId(job_id=number))
     try:

@@ -14,6 +14,7 @@ from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.job_names import own_id
 from flurm.client.layout import Field, render, short_format
 from flurm.client.options import UsageError, flag, parse, takes
 from protocol.constants import NICE_OFFSET, MessageType
@@ -55,11 +56,11 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if operands:
         raise UsageError(f"sprio: error: Unrecognized option: {operands[0]}; -j names jobs")
     options = table.options_of(given, "jobs", "partition", "user")
-    if odd := next((each for each in parts(options.get("jobs")) if not each.isdecimal()), None):
-        raise CommandError(f"sprio: error: Invalid job id: {odd}")
     if odd := next((each for each in parts(options.get("user")) if users.uid_of(each) is None), None):
         raise CommandError(f"sprio: error: Invalid user: {odd}")
     asked = clusters.one("sprio", options, controller)()
+    if "jobs" in options:
+        options["jobs"] = ",".join(_job_id(each, asked) for each in parts(options["jobs"]))
     try:
         config: Any = asked.ask(MessageType.REQUEST_BUILD_INFO, LastUpdate())
         found = _load(asked, options)
@@ -86,6 +87,14 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     for line in render(columns, rows, None, header="noheader" not in options):
         print(line)
     return 0
+
+
+def _job_id(name: str, controller: Controller) -> str:
+    try:
+        return str(own_id(name, controller))
+    except (ValueError, Refused) as error:
+        is_away = isinstance(error, Refused) and error.passes
+        raise CommandError(f"sprio: error: {error if is_away else f'Invalid job id: {name}'}") from error
 
 
 def _load(controller: Controller, options: Mapping[str, str | None]) -> list[tuple[str, Row]]:

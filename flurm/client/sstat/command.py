@@ -111,6 +111,9 @@ def _running(
             raise CommandError(f"sstat: error: couldn't get steps for job {job_id}: {error}") from error
         _complain(f"couldn't get steps for job {job_id}")
         return []
+    if not is_all or named.array_task_id != NO_VAL:  # one task has the array's id, which brings the steps of all
+        own = [each for each in steps if each.step_id.job_id == job_id]
+        steps = own if own or named.array_task_id != NO_VAL else steps
     if not steps:
         _complain(
             f"No steps running for job {job_id}"
