@@ -33,6 +33,7 @@ from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting
 from flurm.node.spec import (
+    BATCH_STEP,
     Event,
     FinishedStep,
     LaunchSpec,
@@ -220,8 +221,10 @@ class Launcher:
         return self._command(job_id, {"do": "resume"})
 
     def notify(self, job_id: int, text: str) -> bool:
-        """Says something in a job's error output, as a step manager of Slurm does with `scontrol notify`."""
-        return self._command(job_id, {"do": "notify", "text": text})
+        """Says something in the error output of a job's script, as Slurm does with `scontrol notify`; without one
+        here, in that of its steps."""
+        order = {"do": "notify", "text": text}
+        return self._command(job_id, order, lambda key: key.step_id == BATCH_STEP) or self._command(job_id, order)
 
     def running(self) -> list[StepKey]:
         """The steps that have not ended."""

@@ -37,6 +37,13 @@ def test_srun_runs_programs_in_a_batch_job(slurm):
     assert done.stdout.splitlines()[1:] == ["ctl", "ctl", "srun: error: n1: task 0: Exited with exit code 7", "7", "2"]
 
 
+def test_a_message_to_a_batch_job_with_a_step_is_said_once(slurm):
+    if slurm.foreign:
+        pytest.skip("its nodes have the machine's own srun")
+    line = "srun sh -c 'scontrol notify \\$SLURM_JOB_ID news; until grep -q news told; do sleep 0.1; done'"
+    assert slurm.client(f'sbatch -Q -W -o told --wrap "{line}"; grep -c news told', user="alice").stdout == "1\n"
+
+
 def test_tasks_on_several_nodes_know_their_places(slurm):
     places = "echo $SLURMD_NODENAME $SLURM_PROCID $SLURM_LOCALID $SLURM_NODEID $SLURM_GTIDS"
     expected = "0: n1 0 0 0 0,2\n1: n2 1 0 1 1,3\n2: n1 2 1 0 0,2\n3: n2 3 1 1 1,3\n"
