@@ -1,15 +1,16 @@
-"""What recipes for shrinking a job, and for finding nodes that hang, expect of scontrol."""
+"""What recipes for shrinking a job, finding nodes that hang and keeping nodes up expect of scontrol."""
 
 import subprocess
 from types import SimpleNamespace
 
 import pytest
 
-from flurm.client.errors import Refused
+from flurm.client.errors import CommandError, Refused
 from flurm.client.scontrol.command import run
-from protocol.constants import JobState, JobStateFlag
+from protocol.constants import JobState, JobStateFlag, MessageType
 from protocol.errno import Errno
-from protocol.messages import Allocation, JobInfo, JobInfoResponse
+from protocol.field_constants import UpdateMode
+from protocol.messages import Allocation, JobInfo, JobInfoResponse, SuspendExcUpdate
 
 
 def answering(answer):
@@ -53,3 +54,27 @@ def test_completing_names_the_jobs_that_nodes_have_not_let_go_of(capsys):
     running = JobInfo(job_id=8, job_state=JobState.RUNNING, nodes="n1")
     assert run(["completing"], answering(JobInfoResponse(jobs=[ending, running]))) == 0
     assert capsys.readouterr().out == "JobId=7 EndTime=Unknown CompletingTime=00:00:00 Nodes(COMPLETING)=n2 \n"
+
+
+def test_each_list_of_what_stays_up_is_changed_by_a_request_of_its_own():
+    sent = []
+    words = ["update", "SuspendExcNodes+=n[1-2]", "suspendexcp=", "SuspendExcStates-=down"]
+    assert run(words, lambda: SimpleNamespace(ask=lambda *request: sent.append(request))) == 0
+    assert sent == [
+        (MessageType.REQUEST_SET_SUSPEND_EXC_NODES, SuspendExcUpdate("n[1-2]", UpdateMode.ADD)),
+        (MessageType.REQUEST_SET_SUSPEND_EXC_PARTS, SuspendExcUpdate("", UpdateMode.SET)),
+        (MessageType.REQUEST_SET_SUSPEND_EXC_STATES, SuspendExcUpdate("down", UpdateMode.REMOVE)),
+    ]
+
+
+@pytest.mark.parametrize("words", ["SuspendExcNodes", "SuspendExcNodes=n1 NodeName=n2 Weight=2"])
+def test_such_a_list_is_not_emptied_by_a_slip_nor_changed_with_something_else(words):
+    with pytest.raises(CommandError, match="not supported"):
+        run(["update", *words.split()], lambda: None)
+
+
+def test_an_error_number_is_explained_without_a_controller(capsys):
+    assert run(["errnumstr", "2017"], lambda: None) == 0
+    assert capsys.readouterr().out == "Invalid job id specified\n"
+    with pytest.raises(CommandError, match="numeric"):
+        run(["errnumstr", "12x"], lambda: None)

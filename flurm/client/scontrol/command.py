@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable
 from functools import partial
 
@@ -18,6 +19,7 @@ from flurm.client.scontrol.show import Settings, ping, show
 from flurm.client.shortened import Word, find, in_full
 from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
+from protocol.errno import errno_text
 from protocol.messages import (
     LastUpdate,
     SetDebugFlags,
@@ -212,6 +214,15 @@ def _token(words: list[str], controller: Callable[[], Controller]) -> int:
     return 0
 
 
+def _errnumstr(words: list[str], controller: Callable[[], Controller]) -> int:
+    if len(words) != 1:
+        raise CommandError("one arguments required for keyword:errnumstr")
+    if not re.fullmatch("-?[0-9]{1,10}", words[0]):
+        raise CommandError("numeric arguments required for keyword:errnumstr")
+    print(errno_text(int(words[0])))
+    return 0
+
+
 def _list(what: str, words: list[str], controller: Callable[[], Controller]) -> int:
     from flurm.client.scontrol.local import listed
 
@@ -230,6 +241,7 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "co[mpleting]": completing.show,
     "cr[eate]": entities.create,
     "del[ete]": entities.delete,
+    "er[rnumstr]": _errnumstr,
     "fsd[ampeningfactor] fai[rsharedampeningfactor]": _fsdampeningfactor,
     "l[istpids]": partial(_list, "pids"),
     "listj[obs]": partial(_list, "jobs"),

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.scontrol import reservations, resize
+from flurm.client.scontrol import kept_up, reservations, resize
 from flurm.client.scontrol.jobs import change_jobs
 from flurm.client.scontrol.update import pairs_of, understand
 from flurm.client.scontrol.update_partition import partition_change
@@ -61,6 +61,10 @@ def update(words: list[str], controller: Callable[[], Controller], as_uid: int |
     """Anything that has a name; with `as_uid` root changes a job with that user's rights."""
     if not words:
         raise CommandError("too few arguments for update keyword")
+    if lists := kept_up.requests(pairs_of(words)):
+        for msg_type, record in lists:
+            asked(controller(), msg_type, record, "slurm_update error")
+        return 0
     change = understand(words, time.time())
     if isinstance(change.record, JobDescription):
         found = controller()
