@@ -6,7 +6,7 @@ import pytest
 
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import UsageError
-from flurm.client.sacctmgr import command as sacctmgr
+from flurm.client.sacctmgr.changes import change
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
@@ -91,7 +91,7 @@ def test_sacctmgr_reads_no_change_into_a_slip(line):
 
 def test_the_account_root_is_not_emptied():
     with pytest.raises(ValueError, match="only with its cluster"):
-        sacctmgr._delete(Sentence("delete", ["account", "root", "cluster=a"], None))
+        change("delete", ["account", "root", "cluster=a"], None)
 
 
 def test_who_reconfigures_is_told_what_is_wrong_in_the_file():
