@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import random
 import subprocess
 import sys
@@ -112,13 +113,15 @@ def test_what_is_known_of_an_array_as_a_whole_is_what_its_records_say(seed, monk
 
 
 def calls_of(work):
-    """How many functions it calls, those in C too."""
+    """How many functions it calls, those in C too. The collector would add what finalizes other tests' remains."""
     calls, before = count(), sys.getprofile()
+    gc.disable()
     sys.setprofile(lambda *_: next(calls))
     try:
         work()
     finally:
         sys.setprofile(before)
+        gc.enable()
     return next(calls)
 
 
