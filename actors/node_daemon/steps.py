@@ -13,6 +13,7 @@ How a step starts is in step_starts.py, how it ends and is forgotten in step_end
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,7 @@ from flurm.node.spec import (
     BATCH_STEP,
     NO_VAL,
     FinishedStep,
+    RunningStep,
     SignalTarget,
     StepEnded,
     StepFailedToStart,
@@ -150,7 +152,9 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _recover(self, state: State) -> None:
         """Take up what an earlier daemon, or an earlier one of this process, left behind."""
-        for found in state.launcher.recover():
+        left = state.launcher.recover()
+        dead = self._died_with_the_node(left, state)
+        for found in left:
             directory = Path(state.settings.spool_dir) / found.key.name
             plan = spool.read_record(directory, spool.PLAN) or {}
             job = state.jobs.setdefault(found.key.job_id, Job(uid := plan.get("uid", 0), plan.get("het_job_id", 0)))
@@ -158,6 +162,9 @@ class Steps(GenServer[NodeEnvironment]):
                 job.running.add(found.key)
                 if isinstance(found, WaitingStep):
                     step_starts.await_prolog(found.key, found.prolog, job, state)
+                continue
+            if found.key in dead:  # not reported and not registered: the controller misses it, as after slurmd's reboot
+                job.acknowledged.add(found.key)
                 continue
             if found.key.is_sruns:
                 state.untold.end(found.event, found.told)
@@ -168,6 +175,19 @@ class Steps(GenServer[NodeEnvironment]):
                 job.unacknowledged[found.key] = m.Ended(found.event, uid)
         if state.jobs:
             log.info("recovered jobs", jobs=len(state.jobs))
+
+    def _died_with_the_node(
+        self, left: Sequence[RunningStep | FinishedStep | WaitingStep], state: State
+    ) -> set[StepKey]:
+        """The steps that have lost their managers before this daemon began, where nothing of their job runs on."""
+        living = {each.key.job_id for each in left if not isinstance(each, FinishedStep)}
+        ends = (each.event for each in left if isinstance(each, FinishedStep) and each.key.job_id not in living)
+        dead = set()
+        for key in (each.key for each in ends if isinstance(each, StepEnded) and each.lost):
+            started = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.STARTED) or {}
+            if started.get("started_s", 0) < self.system.env.started_s + 1:
+                dead.add(key)
+        return dead
 
     def _hand_over(self, text: str, handles: Any, state: State) -> bool:
         """A file that is sent to a job's /tmp goes to the one that the job sees."""

@@ -82,6 +82,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.control`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
+- a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
 - a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
 - jobs that run hold their memory once that is counted (the same);
 - an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);

@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import (
+    AskAgain,
     CallMoreSruns,
     CallSruns,
     Done,
@@ -398,6 +399,44 @@ def test_a_step_that_was_never_launched_ends_when_its_node_does_not_know_it_for_
     register("n2", 602)
     assert [step.id for step in job.steps.running] == [known.id]
     assert job.over(lost) == Done()
+
+
+def comes_back(job: Job, after_s: int, jobs: tuple[int, ...] = (), **facts: Any) -> None:
+    """n2 registers without any step."""
+    now_s, said = job.now_s + after_s, c.NodeFacts(cpus=2, real_memory_mib=1000, **facts)
+    job.do(c.RegisterNode(now_s=now_s, name="n2", facts=said, jobs=jobs, since_s=now_s - 10, startup=True))
+
+
+def test_a_job_whose_step_has_died_in_a_quick_reboot_is_requeued():
+    job = Job()
+    step = job.step(tasks=2, nodes=2, srun=caller(1))
+    comes_back(job, 60, boot_s=job.now_s + 30)
+    assert CallSruns(job.id, ((caller(1), step.id),), News.NODE_LOST, "n2") in job.effects
+    assert job.job(job.id).restarts == 1
+
+
+def test_a_job_that_outlives_nodes_goes_on_without_the_one_that_has_rebooted():
+    job = Job(kill_on_node_fail=False)
+    job.step(tasks=2, nodes=2)
+    comes_back(job, 60, boot_s=job.now_s + 30)
+    assert (job.job(job.id).restarts, job.job(job.id).node_names) == (0, ("n1",))
+
+
+@pytest.mark.parametrize(("is_flurm", "knows_job", "restarts"), [(True, False, 1), (True, True, 0), (False, False, 0)])
+def test_without_a_boot_only_a_flurmd_that_begins_without_the_job_has_lost_it(is_flurm, knows_job, restarts):
+    job = Job()
+    job.step(tasks=2, nodes=2)
+    comes_back(job, 60, (job.id,) * knows_job, daemon_start_s=job.now_s + 59, is_flurm=is_flurm)
+    assert job.job(job.id).restarts == restarts
+
+
+def test_a_flurmd_is_asked_again_about_a_step_that_may_be_on_its_way():
+    job = Job()
+    job.step(tasks=2, nodes=2)
+    comes_back(job, 3, daemon_start_s=job.now_s + 2, is_flurm=True)
+    assert (job.job(job.id).restarts, AskAgain("n2", 10) in job.effects) == (0, True)
+    comes_back(job, 13, daemon_start_s=job.now_s + 2, is_flurm=True)
+    assert job.job(job.id).restarts == 1
 
 
 def test_a_step_is_ended_by_its_nodes_when_its_time_is_up():

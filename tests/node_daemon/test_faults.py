@@ -7,6 +7,7 @@ import subprocess
 import pytest
 
 from flurm.net import rpc
+from flurm.node import spool
 from protocol.auth import Signer
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -40,6 +41,21 @@ def test_a_job_that_ended_while_the_daemon_was_away_is_reported_before_its_epilo
     cluster.start()
     assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) in (0, Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)
     assert cluster.ended(7).job_rc == 9 << 8
+
+
+@thorough_only
+def test_a_job_that_has_died_with_its_node_is_missed_and_not_reported_as_failed(cluster):
+    up = cluster.fifo("up")
+    cluster.launch(7, "echo ready > up; sleep 1000")
+    up.read_text()
+    cluster.stop(signal.SIGKILL)
+    [entry] = (cluster.place / "spool").glob("job*.batch")
+    os.kill(spool.read_record(entry, spool.STARTED)["manager_pid"], signal.SIGKILL)
+    cluster.controller.drain(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
+    cluster.start()
+    assert cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record.step_id == []
+    assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
+    assert not entry.exists()
 
 
 def test_what_was_not_acknowledged_is_sent_again_after_a_restart(cluster):

@@ -79,13 +79,13 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         node = lifecycle.drained(node, drain_reason, command.now_s)
     if not node.last_busy_s:
         node = node.with_(last_busy_s=command.now_s)
-    lost = steps.lost_on(cluster, node, command)
-    if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not lost:
+    lost, died = steps.lost_on(cluster, node, command), steps.died_on(cluster, node, command)
+    if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not (lost or died):
         return Outcome(cluster)
     cluster = put_node(cluster, node).with_(nodes_changed_s=command.now_s)
-    cluster, unserved = _take_in(cluster, node, command) if has_come else (cluster, ())
+    cluster, unserved = _take_in(cluster, node, command) if has_come else _bury(cluster, node, died, command.now_s)
     cluster, effects = _reconcile(cluster, cluster.nodes[node.name], command)
-    for step in lost:
+    for step in (each for each in lost if each.job_id not in died):
         ended = steps.ended(cluster, step)
         cluster, effects = ended.cluster, (*effects, *ended.effects)
     return Outcome(cluster, effects=(*unserved, *effects, ScheduleSoon()))
@@ -99,6 +99,16 @@ def _take_in(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Clust
     cluster, short = power_jobs.with_real_devices(cluster, node)
     unserved = tuple(job_id for job_id in node.jobs if job_id in short or job_id in command.jobs)
     return clear(cluster, node.name, unserved, command.now_s)
+
+
+def _bury(cluster: Cluster, node: Node, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Steps of these jobs have died with a node that is back: the jobs fare as if it had been set down."""
+    effects: list[Effect] = []
+    for job_id in job_ids:
+        if not cluster.jobs[job_id].is_completing:
+            cluster, _, more = _fail(cluster, cluster.jobs[job_id], cluster.nodes[node.name], now_s)
+            effects += more
+    return cluster, tuple(effects)
 
 
 def clear(cluster: Cluster, name: str, job_ids: tuple[int, ...], now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
@@ -164,9 +174,21 @@ def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Clu
     held = set(node.jobs)
     for job_id in sorted((known | set(node.lost)) - held):
         effects.append(TerminateJob(job_id, (node.name,)))
+    if steps.forgotten_on(cluster, node, command, command.now_s):  # their launches may be on the way
+        too_soon_s = max(too_soon_s, command.facts.daemon_start_s - command.since_s + 1)
     if too_soon_s:
         effects.append(AskAgain(node.name, min(too_soon_s, _ASK_AGAIN_S)))
     return cluster, tuple(effects)
+
+
+def _fail(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
+    """A node of a job has failed: its sruns are told, and it goes on without that node where it may."""
+    told = (*step_ends.of_lost_node(cluster, job.id, node.name), *allocators.told(job, News.NODE_LOST, node.name))
+    if shrinking.outlives(cluster, job, node.name):
+        outcome = shrinking.leave(cluster, job, (node.name,), now_s)
+    else:
+        outcome = _lose(cluster, job, node, now_s, may_requeue=may_requeue)
+    return outcome._replace(effects=(*told, *outcome.effects))
 
 
 def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bool = True) -> Outcome:
@@ -225,15 +247,11 @@ def set_down(
     for job_id in node.jobs:
         job = cluster.jobs[job_id]
         if not job.completing:
-            effects.extend(step_ends.of_lost_node(cluster, job_id, node.name))
-            effects.extend(allocators.told(job, News.NODE_LOST, node.name))
-            if shrinking.outlives(cluster, job, node.name):
-                cluster, _, left = shrinking.leave(cluster, job, (node.name,), now_s)
-                effects.extend(left)
+            goes_on = shrinking.outlives(cluster, job, node.name)
+            cluster, _, more = _fail(cluster, job, node, now_s, may_requeue=may_requeue)
+            effects.extend(more)
+            if goes_on:
                 continue
-            outcome = _lose(cluster, job, node, now_s, may_requeue=may_requeue)
-            cluster = outcome.cluster
-            effects.extend(outcome.effects)
             job = cluster.jobs[job_id]
         outcome = _give_up(cluster, job, cluster.nodes[node.name], now_s)
         cluster = outcome.cluster
