@@ -203,13 +203,14 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     answer = yield from _call(node, MessageType.REQUEST_BATCH_JOB_LAUNCH, record, env)
     verdict = answers.verdict_of(answer.msg_type, answer.body)
     now_s = _now_s(env)
-    is_revoked = getattr(answer.body, "return_code", None) == Errno.ESLURMD_CREDENTIAL_REVOKED
+    code = getattr(answer.body, "return_code", 0)
+    is_revoked = code == Errno.ESLURMD_CREDENTIAL_REVOKED
     if verdict.retry and not (is_revoked and attempt >= REVOKED_TRIES):
         return Sent(task, attempt, reached=True, done=False, error=verdict.error or "busy")
     drained = node.name if verdict.drains else None
     done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)
     if verdict.error is not None:
-        log.error("launch refused", job=job.id, node=node.name, reason=verdict.error)
+        log.error("launch refused", job=job.id, node=node.name, reason=_REFUSALS.get(code, verdict.error))
     return Sent(task, attempt, reached=True, done=True, commands=(done,))
 
 

@@ -30,13 +30,14 @@ from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.settings import LASTING, Settings, settings_of
 from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
-from flurm.config import Config, ConfigError, authority_of
+from flurm.config import Config, ConfigError, authority_of, munge_key_path
+from flurm.config.munge_key import read_key
 from flurm.node import predecessor
 from flurm.node.daemon import SpoolLock, port_refused
 from flurm.node.spank.around import Resident
 from flurm.otp import OtpError, RuntimeEvent, System
 from flurm.threads import helper, take_name
-from protocol.auth import Authority, Signer
+from protocol.auth import Authority, MungeKey, Signer
 from protocol.messages import ConfigResponse
 
 HANDLERS = 4
@@ -143,6 +144,8 @@ class NodeDaemon:
         except (ConfigError, OSError) as error:
             log.error("reconfigure refused", reason=str(error))
             return
+        if _is_of_another_key(self.system.env.authority, config):
+            log.warning("takes a restart of this node daemon", key="munge_key")
         self.system.env.settings = settings
         self.system.env.controllers.renew(settings.controllers, settings.message_timeout_s, settings.connect_s)
         for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):
@@ -197,3 +200,13 @@ class NodeDaemon:
                 self.system.start_child(POOL, {})
         except OtpError as error:
             log.warning("no request handler", reason=str(error))
+
+
+def _is_of_another_key(authority: Authority, config: Config) -> bool:
+    """Whether the MUNGE key that a daemon goes by is no longer the one in its file."""
+    if not isinstance(authority.signer, Signer):
+        return False
+    try:
+        return MungeKey(read_key(munge_key_path(config), "munge_key")).mac_key != authority.signer.key.mac_key
+    except ConfigError:
+        return False

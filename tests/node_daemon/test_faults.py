@@ -3,6 +3,7 @@
 import os
 import signal
 import subprocess
+import time
 
 import pytest
 
@@ -56,6 +57,18 @@ def test_a_job_that_has_died_with_its_node_is_missed_and_not_reported_as_failed(
     assert cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record.step_id == []
     assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
     assert not entry.exists()
+
+
+@thorough_only
+def test_a_reconfiguration_says_that_another_key_takes_a_restart(cluster):
+    cluster.key.write_bytes(os.urandom(64))
+    cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
+    cluster.process.send_signal(signal.SIGHUP)
+    deadline_s = time.monotonic() + PATIENCE_S
+    while "reconfigured" not in (said := cluster.log.read_text()):
+        assert time.monotonic() < deadline_s, said
+        time.sleep(0.02)
+    assert any("takes a restart" in line and "munge_key" in line for line in said.splitlines())
 
 
 def test_what_was_not_acknowledged_is_sent_again_after_a_restart(cluster):
