@@ -43,6 +43,12 @@ def settings_beside(slurm_conf: str, warnings: list[str]) -> dict[str, str]:
     return {key: each.value for key, each in parsed.last().items()}
 
 
+def slips_beside(slurm_conf: str) -> list[str]:
+    """Those of its warnings for which a node daemon refuses that file."""
+    path = Path(slurm_conf).with_name(FILE)
+    return [*map(str, read(str(path), CGROUP_CONF).faults)] if path.is_file() else []
+
+
 def pairs(given: Mapping[str, str], version_name: str) -> list[tuple[str, str | None]]:
     """What a client of a release is shown, in its order."""
     new = version_name >= _NEW_STYLE

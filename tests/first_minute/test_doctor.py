@@ -140,6 +140,28 @@ def test_controllers_that_do_not_answer_and_certificates_that_end_soon(doctor, f
     assert f"no controller answers at 127.0.0.1:{ports[1]}" in doctor("cluster", "failure")
 
 
+def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(doctor):
+    key_at("key")
+    listed = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
+    Path("flurm.toml").write_text(
+        f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{listed}]\n'
+        '[flurm.slurmd]\nnode_name = "here"\n'
+        f'[[flurm.nodes]]\nname = "here"\naddress = "127.0.0.1"\ncpus = 1\nport = {free_ports(1)[0]}\n'
+    )
+    assert not doctor("keys", "failure")
+    assert "slurmd_port" in (said := doctor("ports", "ok")) and "raft_port" not in said
+
+
+def test_a_slip_in_cgroup_conf_is_a_failure(doctor):
+    port = load("flurm.toml").slurmctld_port
+    Path("slurm.conf").write_text(
+        f"ClusterName=test\nSlurmctldHost=localhost\nSlurmctldPort={port}\nNodeName=localhost\n"
+    )
+    Path("cgroup.conf").write_text("ConstrainRAMSpace=yess\n")
+    add('slurm_conf = "slurm.conf"')
+    assert "expected YES or NO -> mend that: flurmd does not start" in doctor("config", "failure")
+
+
 def test_a_clock_that_is_off(doctor, served, monkeypatch):
     class Slow:
         time = staticmethod(lambda: time.time() - 1000)

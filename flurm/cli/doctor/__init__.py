@@ -19,6 +19,7 @@ from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.cli.main import config_option
 from flurm.config import ConfigError
+from flurm.config.show_cgroup import slips_beside
 from flurm.os_errors import told
 
 AREAS: dict[str, Callable[[Place], Iterator[Finding]]] = {
@@ -65,7 +66,12 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
         yield "config", failure(config_error_text(error, config_path), "mend that first: all other checks go by it")
         return
     yield "config", ok(place.config.source or place.config.slurm_conf or "no file: one machine, with the defaults")
-    yield from (("config", warning(each, "see docs/configuration.md")) for each in place.config.warnings)
+    slips = slips_beside(place.config.slurm_conf) if place.config.slurm_conf else []
+    for each in place.config.warnings:
+        if each in slips:
+            yield "config", failure(each, "mend that: flurmd does not start with it, and no reconfiguration is taken")
+        else:
+            yield "config", warning(each, "see docs/configuration.md")
     for area, check in AREAS.items():
         try:
             yield from ((area, finding) for finding in check(place))

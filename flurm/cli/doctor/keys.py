@@ -36,7 +36,8 @@ def check(place: Place) -> Iterator[Finding]:
         )
     if config.jwt_key:
         yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
-    yield from _certificates(config)
+    if not place.is_node_alone:
+        yield from _certificates(config)
 
 
 def _key(place: Place, name: str, path: str, **demands: int) -> Finding:

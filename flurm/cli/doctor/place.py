@@ -44,12 +44,16 @@ class Place:
     @property
     def is_node_alone(self) -> bool:
         """Whether the configuration is that of a node, whose controllers are elsewhere."""
-        return bool(self.config.slurmd.controllers) and not self.config.controllers
+        config = self.config
+        if not config.controllers:
+            return bool(config.slurmd.controllers)
+        is_a_node = config.node(config.slurmd.node_name) is not None and not config.embedded_node
+        return is_a_node and config.own_address is None
 
     @property
     def addresses(self) -> list[tuple[str, int]]:
         """Of the controllers."""
-        listed = self.config.slurmd.controllers if self.is_node_alone else self.meant.all_controllers
+        listed = (self.is_node_alone and self.config.slurmd.controllers) or self.meant.all_controllers
         return [(each.host, each.port) for each in listed]
 
     @property
