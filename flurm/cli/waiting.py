@@ -15,7 +15,8 @@ def what_for(status: dict[str, Any], config: Config) -> str:
         case "a majority":
             others = ", ".join(sorted(config.members().keys() - {config.member_name})) or "the others"
             return (
-                f"for a majority of the controllers: start {others}, too. Where they run as a cluster that it does not "
+                f"for a majority of the controllers: start {others}, too, unless their disks are lost "
+                "(see Split brain in docs/operations.md). Where they run as a cluster that it does not "
                 f"belong to yet, have one of them run\n{_addition(config)}"
             )
     return ""
