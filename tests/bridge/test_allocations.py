@@ -64,6 +64,8 @@ def test_a_newer_salloc_is_told_the_tasks_of_each_node_which_mpirun_needs(versio
         (Reason.PARTITION_CONFIG, Errno.ESLURM_REQUESTED_PART_CONFIG_UNAVAILABLE),
         (Reason.NODE_NOT_AVAIL, Errno.ESLURM_NODE_NOT_AVAIL),
         (Reason.HELD_USER, Errno.ESLURM_JOB_HELD),
+        (Reason.PARTITION_DOWN, Errno.ESLURM_PARTITION_DOWN),
+        (Reason.RESERVATION, Errno.ESLURM_RESERVATION_NOT_USABLE),
         (Reason.PRIORITY, 0),
     ],
 )
