@@ -51,6 +51,7 @@ def test_ctrl_c_tells_once_and_ends_twice(site, srun):
     done = site.tries(f"set -m; {srun} {SLEEPS} & {IS_UP}; kill -INT $!; sleep 0.3; kill -INT $!; wait $!")
     assert done.exit > 128 and "one more within 1 sec" in done.stderr and "task 0: running" in done.stderr, done
     site.until(NOTHING_LEFT)
+    assert site.does("squeue -h -t all -S i -o %T").split()[-1] == "CANCELLED"
 
 
 def test_our_srun_believes_no_other_user(site):

@@ -103,6 +103,7 @@ class _Srun:
         )  # fmt: skip
         self._heir = Heir(controller)
         self._inbox = Inbox(controller)
+        self._is_called_off = False
 
     def alone(self) -> int:
         """Run the step in a job of its own; its wait status."""
@@ -121,7 +122,7 @@ class _Srun:
         try:
             wait_status = self._run(got, job_id)
         finally:
-            allocation.give_back(job_id, wait_status, self._controller, self._voice)
+            allocation.give_back(job_id, NO_VAL if self._is_called_off else wait_status, self._controller, self._voice)
             self._heir.leave()
         return wait_status
 
@@ -236,7 +237,9 @@ class _Srun:
             for each in ready:
                 helper("launches tasks", partial(each.launch, nodes, self._inbox)).start()
             feed(takers)
-            return watch.follow(self._inbox)
+            wait_status = watch.follow(self._inbox)
+        self._is_called_off = watch.is_called_off
+        return wait_status
 
 
 def _changed(environment: dict[str, str], changes: dict[str, str | None]) -> dict[str, str]:

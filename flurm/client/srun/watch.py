@@ -92,6 +92,8 @@ class Watch:
 
     def __init__(self, parts: Sequence[Tasks], controller: Controller, voice: Voice, manners: Manners) -> None:
         self.window: Window | None = None
+        self.is_called_off = False
+        """Whether Ctrl-C has ended tasks that were running."""
         self._parts, self._controller, self._voice, self._manners = parts, controller, voice, manners
         self._failure = 0
         """The wait status of a step that has failed as a whole."""
@@ -195,6 +197,7 @@ class Watch:
             self._tell_of_tasks()
         else:
             self._voice.tell(None if number is signal.SIGPIPE else "forcing job termination")
+            self.is_called_off |= number is signal.SIGINT and self._is_running()
             if self._leave_at_s is not None or not self._is_running():  # for output that nobody takes
                 for part in self._parts:
                     part.awaited.clear()
