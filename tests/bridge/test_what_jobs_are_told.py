@@ -1,14 +1,17 @@
 """What reaches a job or its user of limits, licenses and lost nodes."""
 
+import pytest
+
 from flurm.bridge.nodes import orders
 from flurm.core import commands as c
+from flurm.core.jobs import acceptance
 from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.node.from_wire import launch_spec
 from protocol import messages as wire
 from protocol.constants import JobStateFlag
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
-from tests.bridge.sent import description, sent
+from tests.bridge.sent import ask, context, description, sent
 from tests.core.world import ROOT, World
 from tests.scheduling.site import Site
 
@@ -18,6 +21,18 @@ def test_no_update_puts_the_least_time_beyond_the_partitions_default():
     job_id = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(partition="brief", priority=0)).job_id
     reply = site.ask(M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=job_id, time_min=11))
     assert reply.code is Refusal.INVALID_TIME_MIN_LIMIT
+
+
+@pytest.mark.parametrize(
+    ("names", "least_min", "is_refused"),
+    [("ten", 10, False), ("ten", 11, True), ("ten,hour", 11, True), ("hour,ten", 11, False), ("hour", 61, True)],
+)
+def test_a_job_that_names_no_limit_is_not_taken_for_less_than_its_least_time(names, least_min, is_refused):
+    site = Site("PartitionName=ten Nodes=ALL DefaultTime=10", "PartitionName=hour Nodes=ALL MaxTime=60")
+    record, asked = description(partition=names, time_min=least_min), context(state=site.cluster)
+    submitted = acceptance.check(site.cluster, ask(M.REQUEST_SUBMIT_BATCH_JOB, record, asked).command)
+    for reply in (submitted, site.ask(M.REQUEST_JOB_WILL_RUN, record)):
+        assert getattr(reply, "code", None) is (Refusal.INVALID_TIME_MIN_LIMIT if is_refused else None)
 
 
 def test_the_nodes_of_a_requeued_job_hear_that_one_of_them_has_failed():

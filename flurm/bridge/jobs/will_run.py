@@ -13,7 +13,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs import entitlement
 from flurm.core.jobs.arrays import label
 from flurm.core.jobs.control import may_touch
-from flurm.core.jobs.defaults import with_defaults
+from flurm.core.jobs.defaults import lacks_its_least_time, with_defaults
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from flurm.sched.admission import with_members
@@ -83,6 +83,8 @@ def _forecast(record: wire.JobDescription, context: Context) -> wire.WillRunResp
     spec = entitlement.completed(cluster, spec)
     if (refusal := entitlement.refusal(cluster, spec, 1)) is not None:
         return refusal
+    if lacks_its_least_time(cluster, spec):
+        return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     found = will_run(with_members(cluster, [spec.user_id], users.groups_of), spec, context.now_s)
     if isinstance(found, Refusal):
         return Rejected(found)

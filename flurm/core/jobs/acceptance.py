@@ -6,7 +6,7 @@ What can never run is refused; what merely cannot run now is accepted and waits,
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies, entitlement, futile
-from flurm.core.jobs.defaults import misses_its_deadline, partition_names
+from flurm.core.jobs.defaults import lacks_its_least_time, misses_its_deadline, partition_names
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
@@ -161,6 +161,8 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     spec = entitlement.completed(cluster, command.spec)
     if (refusal := entitlement.refusal(cluster, spec, command.task_count)) is not None:
         return refusal
+    if lacks_its_least_time(cluster, spec):
+        return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     if names_unknown_nodes(cluster, spec.excluded_nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
     held = command.hold or spec.requested_priority == 0

@@ -111,6 +111,15 @@ def _least_minutes(cluster: Cluster, spec: JobSpec) -> int:
     return (partition.default_time_min if partition else None) or 1
 
 
+def lacks_its_least_time(cluster: Cluster, spec: JobSpec) -> bool:
+    """Whether a job with its defaults gets less than --time-min in each of its partitions."""
+    if not spec.time_min_min:
+        return False
+    if spec.time_limit_min is not None:
+        return spec.time_limit_min < spec.time_min_min
+    return all(cluster.partitions[n].usual_time_min(spec.takes_max_time) < spec.time_min_min for n in spec.partitions)
+
+
 def time_limit_of(job: Job, partition: Partition) -> int:
     """Minutes the job may run in the partition."""
     spec = job.spec
