@@ -273,10 +273,11 @@ def test_a_partition_that_requires_features_uses_the_nodes_that_have_them_all():
         assert (found is None) == (nodes == "n[3-4]")
 
 
-def test_of_more_required_nodes_than_the_job_may_have_the_first_are_meant():
-    cluster = cluster_of(nodes=4, cpus=2)
-    spec = wanted_of(spec_of(required_nodes="n[2-4]", max_nodes=2))
-    assert demand_of(cluster.state, spec, cluster.state.partitions["debug"]).required == 0b0110
+@pytest.mark.parametrize(("version", "masks"), [(1, (0b0110, 0)), (2, (0, 0b0001))])
+def test_of_more_required_nodes_than_the_job_may_have_any_will_do_and_once_the_first(version, masks):
+    state = cluster_of(nodes=4, cpus=2).state.with_(machine_version=version)
+    demand = demand_of(state, wanted_of(spec_of(required_nodes="n[2-4]", max_nodes=2)), state.partitions["debug"])
+    assert (demand.required, demand.excluded) == masks
 
 
 def test_no_memory_for_each_cpu_means_all_of_the_node():

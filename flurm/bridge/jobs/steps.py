@@ -16,6 +16,7 @@ from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
+from flurm.core.jobs.step_tasks import ARBITRARY, way_of
 from flurm.core.places import asks
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.records.cluster import Cluster
@@ -27,6 +28,7 @@ from protocol import messages as wire
 from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, SELECT_CONS_TRES, MessageType, StepFlag
 from protocol.credential import launch_credential
 from protocol.errno import Errno
+from protocol.hostlist import fold
 from protocol.schema import Record
 from protocol.versions import Version
 
@@ -45,6 +47,7 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     job = _job_of(record, context.cluster, context.version)
     if job is None:
         return Rejected(Refusal.INVALID_JOB_ID)
+    _leave_the_choice(record, job)
     if record.num_tasks == record.cpu_count == NO_VAL:
         _fill_the_nodes(record, job, context.cluster)
     refusal = _beyond_limits(record, job, context) or _not_built(record, job, context)
@@ -60,6 +63,19 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
     if record.step_id.step_id != NO_VAL:
         command = command.with_(step_id=record.step_id.step_id)
     return _unattended(command, record, job, context) if record.flags & StepFlag.ASYNC else for_jobs(command)
+
+
+def _leave_the_choice(record: wire.StepCreateRequest, job: Job) -> None:
+    """Of more nodes than a step may have (-w n[1-8] -N2) any will do that its job has."""
+    if not record.node_list or way_of(record.task_dist) == ARBITRARY or len(record.node_list) > _LISTED:
+        return
+    try:
+        named = set(expand(record.node_list))
+    except BadNodeList:
+        return
+    if len(named) > _given(record.max_nodes, UNLIMITED):
+        others = fold([name for name in job.node_names if name not in named])
+        record.node_list, record.exc_nodes = None, ",".join(filter(None, (record.exc_nodes, others))) or None
 
 
 def _fill_the_nodes(record: wire.StepCreateRequest, job: Job, cluster: Cluster) -> None:

@@ -196,7 +196,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         target = max(min_nodes, min(tasks or 1, max_nodes)) if wanted.spreads else min_nodes
     if tasks and target > min_nodes and not tasks_follow_nodes(wanted):
         target = max(min_nodes, min(target, tasks))
-    required = names.node_mask(cluster, wanted.required_nodes) if wanted.required_nodes else 0
+    required, excluded = _named(cluster, wanted)
     threads = min(wanted.threads_per_core or UNLIMITED, UNLIMITED)
     if wanted.ntasks_per_core and wanted.ntasks_per_core < 0xFFFF and not wanted.overcommit:
         threads = min(threads, max(1, wanted.ntasks_per_core) * unit)
@@ -223,8 +223,8 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         cores_per_socket=wanted.cores_per_socket or 0,
         threads_per_core=wanted.threads_per_core or 0,
         features=wanted.features or None,
-        required=_lowest(required, wanted.max_nodes or UNLIMITED),
-        excluded=names.mask_of_those_left(cluster, wanted.excluded_nodes) if wanted.excluded_nodes else 0,
+        required=required,
+        excluded=excluded,
         most_on_a_core=most_on_a_core,
         shared_in=partition.name if most_on_a_core > 1 else None,
         quota=None if whole_nodes or cluster.machine_version < 2 else quota_of(partition),
@@ -238,8 +238,18 @@ def _fills_its_nodes(wanted: Wanted, on_each: int) -> bool:
     return not wanted.num_tasks or (wanted.num_tasks % on_each == 0 and wanted.num_tasks >= wanted.min_nodes * on_each)
 
 
+def _named(cluster: Cluster, wanted: Wanted) -> tuple[int, int]:
+    """Masks of the nodes that it must have, and must not. Of more than it may have (-w n[1-8] -N2) any will do."""
+    required = names.node_mask(cluster, wanted.required_nodes) if wanted.required_nodes else 0
+    excluded = names.mask_of_those_left(cluster, wanted.excluded_nodes) if wanted.excluded_nodes else 0
+    most = wanted.max_nodes or UNLIMITED
+    if required.bit_count() > most and cluster.machine_version >= 2:
+        return 0, excluded | (cluster.mask_of(cluster.node_order) ^ required)
+    return _lowest(required, most), excluded
+
+
 def _lowest(mask: int, count: int) -> int:
-    """The first nodes of a mask: more required nodes than the job may have are as good as not named."""
+    """The first nodes of a mask."""
     for _ in range(mask.bit_count() - count):
         mask ^= 1 << mask.bit_length() - 1
     return mask
