@@ -21,7 +21,7 @@ def refuses_what_never_fits(version: int) -> bool:
 
 
 def default_output(version: int, *, is_array_task: bool) -> str | None:
-    """What a launch names where the job names no file. Older nodes choose it; slurmstepd 26.05 dies without one."""
+    """The output of a job that names none. Older nodes and clients fill it in; slurmstepd 26.05 dies without it."""
     if version <= Version.V24_11:
         return None
     return "slurm-%A_%a.out" if is_array_task else "slurm-%j.out"

@@ -14,11 +14,13 @@ from copy import copy
 from operator import attrgetter
 
 from flurm.bridge.jobs.fields import SHOWN_OF_SCRIPT, form
+from flurm.bridge.releases import default_output
 from flurm.bridge.shown import gres
 from flurm.bridge.shown.requested import requested_cpus, show_request
 from flurm.bridge.shown.resources import Sizes, job_resources, node_bits, node_list, tres_text
 from flurm.core.jobs.accounts import association_of
 from flurm.core.jobs.dependencies import describe as describe_dependencies
+from flurm.core.places import licenses
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.names import BadNodeList, node_mask
 from flurm.core.policy import precedence, tres
@@ -85,7 +87,7 @@ def job_info(
     cluster: Cluster, job: Job, version: int, show_flags: int, user_name: UserName, alike: Alike | None = None
 ) -> JobInfo:
     """The record of one job for a client of `version`; `user_name` gives a uid's name or None."""
-    spec, script = job.spec, job.script
+    spec = job.spec
     partition = cluster.partitions.get(job.partition)
     info = _form_of(cluster, job, partition, version, show_flags, Alike() if alike is None else alike)
     info.step_id = StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL)
@@ -94,11 +96,10 @@ def job_info(
     info.mail_user = spec.mail_user or user_name(spec.user_id)
     info.priority = 0 if job.pause.by_hand else job.priority
     info.restart_cnt = min(job.restarts, 0xFFFF)
-    own = *of_script(script, version), *of_place(cluster, job, version, show_flags)
+    own = *of_script(cluster, job, version), *of_place(cluster, job, version, show_flags)
     for name, value in zip(OF_SCRIPT + OF_PLACE, own, strict=True):
         setattr(info, name, value)
-    first = cluster.parts_of(job)[0] if job.parts else job
-    info.batch_flag = 1 + job.launch_failures if first.script.digest is not None else 0
+    info.batch_flag = 1 + job.launch_failures if _is_batch(cluster, job) else 0
     _show_state(info, job, version)
     _show_times(info, job, partition)
     _show_array(info, job)
@@ -117,15 +118,21 @@ OF_SCRIPT = (*SHOWN_OF_SCRIPT.values(), "std_err", "std_in", "std_out", "command
 _AS_THEY_ARE = attrgetter(*SHOWN_OF_SCRIPT)
 
 
-def of_script(script: Script, version: int) -> tuple[str | None, ...]:
-    """What is shown of a script: the values of the fields `OF_SCRIPT`."""
+def of_script(cluster: Cluster, job: Job, version: int) -> tuple[str | None, ...]:
+    """What is shown of a job's script: the values of the fields `OF_SCRIPT`."""
+    script = job.script
+    usual = default_output(version, is_array_task=job.array is not None) if _is_batch(cluster, job) else None
     return (
         *_AS_THEY_ARE(script),
         _in_work_dir(script, script.std_err),
         _in_work_dir(script, script.std_in) or "/dev/null",
-        _in_work_dir(script, script.std_out),
+        _in_work_dir(script, script.std_out) or usual,
         _command(script, version),
     )
+
+
+def _is_batch(cluster: Cluster, job: Job) -> bool:
+    return (cluster.parts_of(job)[0] if job.parts else job).script.digest is not None
 
 
 OF_PLACE = ("batch_host", "sched_nodes", "nodes", "node_inx", "job_resrcs", "gres_total", "gres_detail_str")
@@ -327,6 +334,8 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     if not job.spec.num_tasks:
         info.num_tasks = min(info.num_tasks, held[NODE])  # one for each node, and it may have given some back
     info.tres_alloc_str = tres_text(cluster, held)
+    if job.spec.licenses:
+        info.licenses_allocated = ",".join(f"{name}:{n}" for name, n in licenses.parse(job.spec.licenses).items())
     info.cpus_per_tres = info.cpus_per_tres or _usual_cpus_per_gpu(cluster, job)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s
     if (

@@ -141,7 +141,7 @@ class Moulds:
     def _press(self, cluster: Cluster, job: Job, mould: _Mould) -> Blank:
         script, _, texts, _ = mould.last
         if script != job.script:
-            texts = self._stencil.forms("script", _as_given(plain.of_script(job.script, self._version)))
+            texts = self._stencil.forms("script", _as_given(plain.of_script(cluster, job, self._version)))
         where = self._where(job) if job.allocation or job.node_names else job.planned_nodes
         place = self._places.get(where) or self._place(cluster, job, where)
         awaited = (TEXT[describe(job.dependencies)],) if job.dependencies else _NO_DEPENDENCY
