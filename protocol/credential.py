@@ -40,6 +40,7 @@ __all__ = [
     "open_net_credential",
     "open_sbcast_credential",
     "sbcast_credential",
+    "sluid_text",
     "unsigned",
     "unsigned_or_token",
 ]
@@ -230,14 +231,14 @@ def _identity(claims: Claims, otherwise: UserIdentity) -> UserIdentity:
 def _sbcast_claims(credential: SbcastCredential, version: int) -> SbcastClaims:
     step = credential.step
     job_id, step_id = credential.job_id or step.job_id, credential.step_id or step.step_id
-    sluid = _sluid_text(step.sluid) if version >= Version.V25_11 and step.sluid else None
+    sluid = sluid_text(step.sluid) if version >= Version.V25_11 and step.sluid else None
     return SbcastClaims(credential.nodes or "", job_id, step_id, credential.het_job_id, sluid)
 
 
 _BASE32 = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 
-def _sluid_text(sluid: int) -> str:
+def sluid_text(sluid: int) -> str:
     """A job's unique id as Slurm writes it: an s and 13 digits of Crockford's base 32."""
     return "s" + "".join(_BASE32[sluid >> shift & 31] for shift in range(60, -1, -5))
 

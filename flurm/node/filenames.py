@@ -7,6 +7,7 @@ for the whole name, and one backslash is taken off each that is there.
     %j job id       %A array's job id   %a array task id   %n node id (from 0)   %t task id (from 0)
     %J job[.step]   %x job name         %u user            %N host               %s step name ('batch')
     %b array task id modulo ten (releases before 23.02 keep it as written)
+    %r restart count (24.11 keeps it as written)
 """
 
 from __future__ import annotations
@@ -64,6 +65,7 @@ def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], 
         "b": spec.array_task_id % 10,
         "j": spec.job_id,
         "n": 0 if spec.step_id == BATCH_STEP else spec.node_id,
+        "r": spec.restart_count,
         "t": task_id,
     }
     words = {"N": host, "s": spec.key.step, "u": spec.user_name, "x": spec.job_name}

@@ -30,6 +30,10 @@ def test_a_pattern_becomes_the_name_that_slurmd_makes_of_it(pattern, name):
     assert expand(pattern, PLAIN, "host") == name
 
 
+def test_each_run_of_a_job_can_have_a_file_of_its_own():
+    assert expand("%r.%3r", msgspec.structs.replace(PLAIN, restart_count=1), "host") == "1.001"
+
+
 def test_a_batch_script_is_on_node_0_wherever_that_is_in_its_allocation():
     assert expand("%n", msgspec.structs.replace(PLAIN, node_id=1), "host") == "0"
 

@@ -6,11 +6,12 @@ travels from the controller itself, and is signed only where it is a token.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from typing import Protocol
 
 from flurm.bridge import releases, users
-from flurm.bridge.nodes.credentials import credential_of, task_count
+from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
@@ -30,9 +31,10 @@ from protocol.constants import (
     NO_VAL,
     SELECT_CONS_TRES,
 )
-from protocol.credential import unsigned_or_token
+from protocol.credential import sluid_text, unsigned_or_token
 from protocol.hostlist import fold
 from protocol.nothing_left import ENDS_AT_ONCE
+from protocol.versions import NEWEST
 
 __all__ = [
     "batch_launch",
@@ -88,9 +90,9 @@ def batch_launch(
         nodes=fold(cluster.names_by_share(job)),
         script=_text(blobs.get(script.digest)),
         work_dir=as_given(script.work_dir),
-        std_in=as_given(script.std_in),
-        std_out=as_given(script.std_out) or releases.default_output(version, is_array_task=array is not None),
-        std_err=as_given(script.std_err),
+        std_in=_file(script.std_in, job),
+        std_out=_file(script.std_out, job) or releases.default_output(version, is_array_task=array is not None),
+        std_err=_file(script.std_err, job),
         argc=len(script.argv),
         argv=[as_given(each) for each in script.argv],
         spank_job_env=[as_given(each) for each in spec.spank_environment],
@@ -207,6 +209,14 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
 
 def _or(value: int | None, otherwise: int) -> int:
     return otherwise if value is None else value
+
+
+def _file(pattern: str | None, job: Job) -> str | None:
+    """With the job's unique id for %S: only the newest nodes are told it, and on others all jobs would share a file."""
+    if pattern and "S" in pattern and "\\" not in pattern:
+        unique = sluid_text(sluid_of(job, NEWEST))
+        pattern = re.sub(r"%[0-9]*(.)", lambda found: unique if found[1] == "S" else found[0], pattern)
+    return as_given(pattern)
 
 
 def _text(data: bytes) -> str:

@@ -10,7 +10,7 @@ from functools import reduce
 from typing import Protocol
 
 from flurm.bridge import step_ids
-from flurm.bridge.nodes.credentials import task_count
+from flurm.bridge.nodes.credentials import sluid_of, task_count
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
@@ -255,7 +255,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         uid=spec.user_id,
         user_name=spec.user_name or names.user(spec.user_id),
         job_id=job.id,
-        step_id=StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL),
+        step_id=StepId(sluid_of(job, version or spec.protocol_version or 0), job.id, NO_VAL, NO_VAL),
         node_cnt=len(job.node_names),
         node_list=fold(cluster.names_by_share(job)),
         ntasks_per_board=spec.ntasks_per_board or 0,
@@ -316,7 +316,7 @@ def job_states(jobs: Iterable[Job]) -> JobStateResponse:
         state = int(job.state) | int(job.flags)
         array = job.array
         if array is None:
-            infos.append(JobStateInfo(job_id=job.id, state=state))
+            infos.append(JobStateInfo(job_id=job.id, het_job_id=job.parts[0] if job.parts else 0, state=state))
             continue
         waiting = Bits(array.highest + 1, array.waiting) if array.task_id is None else None
         task_id = NO_VAL if array.task_id is None else array.task_id
