@@ -115,6 +115,7 @@ class KillJobs(Command, frozen=True):
     steps_only: bool = False
     spares_crontabs: bool = False
     hurry: bool = False
+    admin_comment: str | None = None
 
 
 class RequeueJob(Command, frozen=True):

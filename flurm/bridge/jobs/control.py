@@ -242,6 +242,7 @@ def kill_many(record: wire.KillJobs, context: Context) -> Mapped:
             steps_only=bool(record.flags & KillFlag.STEPS_ONLY),
             spares_crontabs=_spares_crontabs(record.flags, context),
             hurry=bool(record.flags & KillFlag.HURRY),
+            admin_comment=record.admin_comment and record.admin_comment[:NAME],
         )
     )
 

@@ -375,6 +375,8 @@ def _kill_one(cluster: Cluster, job: Job, command: KillJob) -> Outcome:
 
 def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
     """Cancel or signal several jobs; one that is refused does not keep the others from it."""
+    if command.admin_comment is not None and not is_operator(cluster, command.user_id):
+        return rejected(cluster, Refusal.USER_ID_MISSING)
     effects: list[Effect] = []
     results: list[Result] = []
     for target in command.targets:
@@ -383,7 +385,9 @@ def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
             batch_only=command.batch_only, whole_job=command.whole_job, steps_only=command.steps_only,
             spares_crontabs=command.spares_crontabs, hurry=command.hurry,
         )  # fmt: skip
-        outcome = kill(cluster, one)
+        outcome = (
+            kill(cluster, one) if command.admin_comment is None else _kill_with(cluster, one, command.admin_comment)
+        )
         cluster = outcome.cluster
         effects.extend(outcome.effects)
         match outcome.reply:
@@ -394,6 +398,18 @@ def kill_many(cluster: Cluster, command: KillJobs) -> Outcome:
             case _:
                 results.append(Result(str(target)))
     return Outcome(cluster, Results(tuple(results)), tuple(effects))
+
+
+def _kill_with(cluster: Cluster, command: KillJob, admin_comment: str) -> Outcome:
+    """The comment comes first, so that the report of the job's end has it."""
+
+    def comment(cluster: Cluster, job: Job) -> Outcome:
+        if not job.state.is_finished:
+            cluster = put(cluster, job.with_(spec=job.spec.with_(admin_comment=admin_comment or None)))
+        return Outcome(cluster.with_(jobs_changed_s=command.now_s))
+
+    outcome = kill(on_target(cluster, command.target, comment).cluster, command)
+    return rejected(cluster, outcome.reply.code) if isinstance(outcome.reply, Rejected) else outcome
 
 
 def requeue(cluster: Cluster, command: RequeueJob) -> Outcome:
