@@ -103,7 +103,7 @@ def _with_tres(wish: Wish, record: wire.ReservationUpdate) -> Wish | None:
     """TRES= says counts and licenses in other words; None where it says anything else."""
     licenses, is_per_node = [], record.flags != NO_VAL64 and record.flags & ReservationFlag.TRES_PER_NODE
     for word in filter(None, (record.tres_str or "").split(",")):
-        name, _, count = word.partition("=")
+        name, _, count = word.rpartition("=" if "=" in word else ":")
         if not count.isdecimal() or not 0 < len(count.lstrip("0")) < 10:
             return None
         if name.lower() == "cpu":
@@ -113,7 +113,7 @@ def _with_tres(wish: Wish, record: wire.ReservationUpdate) -> Wish | None:
         elif name.lower().startswith("license/"):
             licenses.append(f"{name.partition('/')[2]}:{count}")
         elif re.fullmatch(r"gres/[\w.-]+(:[\w.+-]+)?", name):
-            wish = wish.with_(plain=wish.plain | {"gres": f"{wish.plain.get('gres', '')},{word}".lstrip(",")})
+            wish = wish.with_(plain=wish.plain | {"gres": f"{wish.plain.get('gres', '')},{name}={count}".lstrip(",")})
         else:
             return None
     if is_per_node:
