@@ -45,7 +45,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     if cluster.machine_version < 2:
         return None
     if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
-        return Rejected(code)
+        is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
+        return Rejected(code, "FLURM does not choose between QOS: name one" if is_list else None)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
     for name in spec.partitions if cluster.accounting.has_limits else ():
         terms = terms_of(cluster, spec, name)
