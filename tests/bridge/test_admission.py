@@ -70,6 +70,11 @@ def test_other_things_that_an_update_may_not_ask_for(fields, code):
     assert updated(state, job_id, **fields) == Rejected(code)
 
 
+def test_a_user_may_give_up_contiguous_nodes():
+    state, job_id = with_job(cluster(), contiguous=1)
+    assert updated(state, job_id, contiguous=0).command.spec_changes == {"contiguous": False}
+
+
 def test_a_text_may_be_as_long_as_slurmctld_takes_it():
     state, job_id = with_job(cluster())
     assert updated(state, job_id, comment="x" * 1024).command.spec_changes == {"comment": "x" * 1024}

@@ -104,7 +104,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
             return Rejected(Refusal.JOB_NOT_RUNNING)
         changes["time_limit_min"] = limit_min
     operator = is_operator(context.cluster, context.uid)
-    if not operator and not _OPERATORS_ONLY.isdisjoint(changes):
+    if not operator and _is_for_operators(changes, jobs):
         return Rejected(Refusal.ACCESS_DENIED)
     if changes.get("clusters") and not all(job.tie and not job.array for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
@@ -130,6 +130,12 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
 
 _OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadline_s", "exclusive"})
 """What a user may ask for when he submits a job, or not at all, but not change later."""
+
+
+def _is_for_operators(changes: dict[str, object], jobs: list[Job]) -> bool:
+    """Of all that, a user may give up contiguous nodes."""
+    gives_up = not changes.get("contiguous") and all(job.spec.contiguous for job in jobs)
+    return any(name in _OPERATORS_ONLY and not (name == "contiguous" and gives_up) for name in changes)
 
 
 def _check_times(changes: dict[str, object], jobs: list[Job], context: Context) -> Rejected | None:
