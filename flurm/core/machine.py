@@ -75,6 +75,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a run that fails is told under FAIL also where the job is requeued (the same);
 - a mail about tasks that have never begun has their array's number (the same);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
+- of more required nodes than a job may have any will do (the same);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
 - a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
