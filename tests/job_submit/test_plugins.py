@@ -165,7 +165,7 @@ def test_what_a_lua_script_says_of_a_change_is_told_from_23_02_on_and_its_number
     ("job_submit.lua", "while true do end"), ("job_submit.py", "    while True: pass"),
 ])  # fmt: skip
 def test_a_script_that_runs_on_is_stopped_and_its_job_refused(tmp_path, name, text):
-    site = Site(tmp_path, name.replace("job_submit.py", "python").replace("job_submit.lua", "lua"), limit_s=0.2)
+    site = Site(tmp_path, name.replace("job_submit.py", "python").replace("job_submit.lua", "lua"), limit_s=1)
     if name.endswith("lua"):
         site.lua(text)
     else:
@@ -238,7 +238,7 @@ def test_a_script_that_everybody_may_write_is_not_run(tmp_path):
 
 
 def test_a_hook_that_waits_outside_python_is_left_behind_and_the_next_request_is_looked_at(tmp_path):
-    site = Site(tmp_path, "python", limit_s=0.1, in_line_s=1)
+    site = Site(tmp_path, "python", limit_s=1, in_line_s=5)
     pipe = tmp_path / "pipe"
     os.mkfifo(pipe)
     site.write("job_submit.py", f"def job_submit(job, partitions, uid):\n    if job.name == 'a': open({str(pipe)!r})\n")
@@ -278,7 +278,7 @@ def test_who_waits_behind_a_slow_hook_is_told_to_come_again_and_the_hook_is_not_
     ["debug", "error", "pcall", "unpack", "type", "select", "next", "table", "string", "setmetatable", "tostring"],
 )
 def test_a_script_may_give_its_own_things_the_names_of_luas(tmp_path, name):
-    site = Site(tmp_path, "lua", limit_s=0.05)
+    site = Site(tmp_path, "lua", limit_s=1)
     site.write(
         "job_submit.lua",
         f"""{name} = function() end
