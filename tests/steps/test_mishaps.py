@@ -48,7 +48,7 @@ def test_a_terminal_has_the_keys_and_the_size_of_sruns(site, srun):
 
 @thorough_only
 def test_ctrl_c_tells_once_and_ends_twice(site, srun):
-    done = site.tries(f"set -m; {srun} {SLEEPS} & {IS_UP}; kill -INT $!; sleep 0.3; kill -INT $!; wait $!")
+    done = site.tries(f"set -m; {srun} {SLEEPS} & {IS_UP}; sleep 1; kill -INT $!; sleep 0.3; kill -INT $!; wait $!")
     assert done.exit > 128 and "one more within 1 sec" in done.stderr and "task 0: running" in done.stderr, done
     site.until(NOTHING_LEFT)
     assert site.does("squeue -h -t all -S i -o %T").split()[-1] == "CANCELLED"
