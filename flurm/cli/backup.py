@@ -73,8 +73,9 @@ def check(as_json: bool, file: Path) -> None:
 @config_option
 @json_option
 @click.option("--force", is_flag=True, help="Move a state that is there aside, to replaced-<time> in its directory.")
+@click.option("--hold", is_flag=True, help="Hold its jobs: without this, those that have ended since run again.")
 @file_argument
-def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) -> None:
+def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, file: Path) -> None:
     """Make the state in FILE that of this controller, which must be stopped.
 
     It begins as a cluster of one. Nothing is touched before all of FILE has been read and found right, and nothing at
@@ -83,7 +84,7 @@ def restore(config_path: Path | None, as_json: bool, force: bool, file: Path) ->
     config = read_config(config_path)
     keep_files_from_others()
     try:
-        manifest = backup.restore(file, Path(config.state_dir), force, alone(config))
+        manifest = backup.restore(file, Path(config.state_dir), force, alone(config), hold=hold)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
     _show({"file": str(file), "state_dir": config.state_dir, **manifest.summary()}, "restored", as_json)

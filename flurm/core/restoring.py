@@ -10,7 +10,7 @@ from flurm.core.around.programs import forget
 from flurm.core.buffers.stages import buffer_of, with_buffer
 from flurm.core.records.buffers import Function, Stage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.enums import NodeFlag, NodeState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.power import PowerSaving
 from flurm.core.records.registry import Account, Association, Qos, Registry, Row, User, WcKey
@@ -30,6 +30,20 @@ def restored(cluster: Cluster, replaced: Cluster | None = None) -> Cluster:
     if cluster.settings.power is not None:
         cluster = _to_be_switched_off(cluster, cluster.settings.power)
     return cluster if replaced is None else _behind_the_ids_of(replaced, cluster)
+
+
+def all_held(cluster: Cluster) -> Cluster:
+    """Any job may have run to its end since: none is to start before its owner or an administrator says so.
+
+    One that runs goes on, and the hold counts where its node has it no more. The entries of crontabs recur anyway.
+    """
+    for job in map(cluster.jobs.__getitem__, sorted({*cluster.pending, *cluster.active})):
+        if job.priority and not job.recurs and (job.is_pending or not (job.is_awaited or job.is_completing)):
+            held = job.with_(priority=0, hold="user", reason=Reason.HELD_USER, reason_text=None, planned_nodes=0)
+            if job.is_pending:
+                held = held.with_(start_s=job.spec.begin_s)
+            cluster = put(cluster, held.with_(launch="sent") if job.launch == "wanted" else held)
+    return cluster
 
 
 def _behind_the_ids_of(replaced: Cluster, cluster: Cluster) -> Cluster:

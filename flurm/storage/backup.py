@@ -31,7 +31,7 @@ import msgspec
 from flurm import __version__
 from flurm.core import snapshot
 from flurm.core.records.cluster import Cluster
-from flurm.core.restoring import restored
+from flurm.core.restoring import all_held, restored
 from flurm.raft.records import Configuration, Entry, HardState
 from flurm.storage import dump, reading
 from flurm.storage.blobs import BlobMissing, BlobStore
@@ -174,7 +174,9 @@ def index_of(file: Path) -> int:
         return _manifest(file, next(files)[1]).index
 
 
-def restore(file: Path, directory: Path, force: bool = False, alone: Configuration | None = None) -> Manifest:
+def restore(
+    file: Path, directory: Path, force: bool = False, alone: Configuration | None = None, *, hold: bool = False
+) -> Manifest:
     """Make ``directory`` the state directory of a cluster of one that begins with the backup's state.
 
     ``alone`` is that cluster: its one member is it whatever the configuration file says of others, who could otherwise
@@ -182,7 +184,7 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
     Refused where a running controller holds the directory (StateDirHeld), or it holds a cluster's state already
     (NotEmpty), unless ``force`` moves that to ``replaced-<time>`` in the same directory. Raises DamagedBackup where the
     backup is not what was written; nothing has been touched then. Ids that the replaced state has given out are
-    not given again: the history has them, and users have files by those of jobs.
+    not given again: the history has them, and users have files by those of jobs. With ``hold`` its jobs are held.
     """
     try:
         directory.mkdir(0o755, parents=True, exist_ok=True)  # as a controller makes it: clients read a slurm.conf there
@@ -193,7 +195,7 @@ def restore(file: Path, directory: Path, force: bool = False, alone: Configurati
             check_empty(directory, "restore elsewhere, or move what is there aside with --force")
         try:
             with staged(directory, _STAGING) as staging:
-                manifest = _unpack(file, staging, alone, _replaced(directory))
+                manifest = _unpack(file, staging, alone, _replaced(directory), hold)
         except OSError as error:
             raise from_os_error("restoring to", directory, error) from error
     return manifest
@@ -289,7 +291,7 @@ def _check_state(file: Path, manifest: Manifest, contents: bytes) -> Cluster:
     return cluster
 
 
-def _unpack(file: Path, staging: Path, alone: Configuration | None, replaced: Cluster | None) -> Manifest:
+def _unpack(file: Path, staging: Path, alone: Configuration | None, replaced: Cluster | None, hold: bool) -> Manifest:
     """Build the parts of a state directory in ``staging``."""
     with contextlib.closing(_files(file)) as files:
         _, data = next(files)
@@ -301,7 +303,7 @@ def _unpack(file: Path, staging: Path, alone: Configuration | None, replaced: Cl
             for name, content in files:
                 if name == _SNAPSHOT:
                     cluster = _check_state(file, manifest, content)
-                    after = restored(cluster, replaced)
+                    after = restored(all_held(cluster) if hold else cluster, replaced)
                     state = content if after == cluster else snapshot.dump(after)
                     SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [state], alone)
                     continue

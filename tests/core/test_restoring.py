@@ -1,12 +1,14 @@
 """A state out of a backup, whose nodes and jobs have gone on since."""
 
 from flurm.core import commands as c
-from flurm.core.effects import PauseJob, TerminateJob
+from flurm.core.effects import LaunchBatch, PauseJob, TerminateJob
 from flurm.core.jobs.targets import Target
+from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Account, Association, Qos, Site, Tres, User, WcKey
 from flurm.core.records.steps import StepSpec
 from flurm.core.recovery import outstanding
-from flurm.core.restoring import restored
+from flurm.core.restoring import all_held, restored
 from tests.core.world import ALICE, ROOT, World
 
 
@@ -18,6 +20,28 @@ def test_a_node_gets_no_job_before_it_has_told_what_runs_there():
     world.register("n1", jobs=(99,))
     assert TerminateJob(99, ("n1",)) in world.effects
     assert world.schedule() == [waiting]
+
+
+def test_with_a_hold_nothing_runs_again_before_its_owner_says_so_and_what_still_runs_goes_on():
+    world = World(nodes=3)
+    goes_on, has_ended = world.start(required_nodes="n1"), world.start(required_nodes="n2")
+    was_starting = world.submit(required_nodes="n3")
+    world.schedule()
+    waited, of_the_admin = world.submit(), world.submit()
+    world.update(of_the_admin, user=ROOT, priority=0)
+    world.cluster = restored(all_held(world.cluster))
+    assert LaunchBatch(was_starting) not in outstanding(world.cluster)
+    world.now_s += 600
+    for node, jobs in (("n1", (goes_on,)), ("n2", ()), ("n3", ())):
+        world.register(node, jobs=jobs, since_s=world.now_s)
+    world.clean(has_ended)
+    world.clean(was_starting)
+    held = [has_ended, was_starting, waited]
+    assert (world.schedule(), world.state(goes_on)) == ([], JobState.RUNNING)
+    assert [world.job(each).reason for each in (*held, of_the_admin)] == [*[Reason.HELD_USER] * 3, Reason.HELD_ADMIN]
+    for each in held:
+        world.update(each, priority=UNLIMITED)
+    assert sorted(world.schedule()) == held
 
 
 def test_nodes_are_told_once_more_which_jobs_are_suspended_and_which_are_not():

@@ -333,6 +333,18 @@ def test_a_backup_takes_the_place_of_an_older_one_and_of_no_other_file(tmp_path,
     assert "is no backup" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("options", [[], ["--hold"]])
+def test_jobs_are_held_where_that_is_asked_for(tmp_path, world, options):
+    waiting = world.submit(digest=hashlib.sha256(SCRIPTS[0]).hexdigest())
+    source, file, config = state_directory(tmp_path / "source", world), tmp_path / "b.tar.gz", tmp_path / "flurm.toml"
+    backup.create_from(source, file, "linux")
+    config.write_text(f'[flurm]\nstate_dir = "{source}"\n')
+    assert flurm(["backup", "restore", "--force", *options, "--config", str(config), str(file)]) == 0
+    store = Store(source)
+    assert read_back(store).cluster.jobs[waiting].hold == ("user" if options else None)
+    store.close()
+
+
 def test_the_backup_of_another_cluster_is_restored_with_a_warning(tmp_path, source, file, capsys):
     config = tmp_path / "flurm.toml"
     for name, is_warned in (("blue", True), ("linux", False)):
