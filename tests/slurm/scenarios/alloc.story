@@ -40,7 +40,7 @@ file alice job.sh
 alice: chmod +x job.sh; ./job.sh < /dev/null > /dev/null 2>&1 &
 until RUNNING in alice: squeue -h -n gone -o %T
 alice: scancel -n gone
-until is in alice: cat log
+until is in alice: grep ^is log
 alice: grep -v revoked log | sort
 
 ## ends_before_it_begins
@@ -52,10 +52,10 @@ wait $A RUNNING
 alice: chmod +x job.sh; ./job.sh salloc < /dev/null > /dev/null 2>&1 &
 until PENDING in alice: squeue -h -n gone -o %T
 alice: scancel -n gone
-until is in alice: cat log
+until is in alice: grep ^is log
 alice: grep -v revoked log | sort; rm log
 alice: ./job.sh srun < /dev/null > /dev/null 2>&1 &
 until PENDING in alice: squeue -h -n gone -o %T
 alice: scancel -n gone
-until is in alice: cat log
+until is in alice: grep ^is log
 alice: grep -v revoked log | sort

@@ -25,7 +25,7 @@ alice: sattach --layout $A.0
 bob: sattach $A.0 2>&1 | sort
 alice: sattach $A.7
 alice: touch second; (until [ $(grep -c before second) = 2 ]; do sleep 0.05; done; echo hello) | sattach -l $A.0 >second 2>&1; echo "is $?"; sort second
-until is in alice: cat first
+until is in alice: grep ^is first
 alice: sort first
 
 ## notified
@@ -41,13 +41,13 @@ until 2 in alice: ls far near | wc -l
 bob: scontrol update jobid=$A numnodes=3
 alice: scontrol update jobid=$A numnodes=3
 alice: squeue -h -j $A -o '%T %D %C %N'
-until is in alice: cat lost
+until is in alice: grep ^is lost
 until idle in alice: sinfo -h -n n4 -p debug -o %T
 @24.11 alice: scontrol update jobid=$A numnodes=4
 @24.11 alice: scontrol update jobid=$A nodelist=n[1,4]
 @24.11 alice: scontrol update jobid=$A nodelist=n[1,3] >/dev/null; squeue -h -j $A -o '%T %D %C %N'
 alice: touch go
-until is in alice: cat kept
+until is in alice: grep ^is kept
 alice: cat kept; srun --jobid=$A -N2 -l printenv SLURMD_NODENAME | sort
 B = alice: sbatch -N3 --wrap 'sleep 60'
 wait $B RUNNING
@@ -83,7 +83,7 @@ alice: grep -v 'aborted' out | sort
 ## an_allocation_whose_time_is_up [thorough]
 alice: (srun -w n1 -t 1 --signal=USR1@55 sh -c 'trap "echo warned" USR1; while :; do sleep 1 & wait; done'; echo "is $?") >ran 2>&1 & sleep 1
 alice: salloc -w n2 -t 1 sleep 100 >held 2>&1 & sleep 28
-until is in alice: cat ran
+until is 143 in alice: cat ran
 until revoked in alice: cat held
 alice: grep -o 'warned\|DUE TO TIME LIMIT\|is .*' ran
 @22.05 alice: grep exceeded held
