@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -16,21 +17,42 @@ if TYPE_CHECKING:
 
 @pytest.fixture(scope="session")
 def flurm_cluster_options() -> dict[str, Any]:
-    """Arguments of `flurm.testing.cluster`; a conftest.py may have its own."""
+    """Arguments of `flurm.testing.cluster`; a conftest.py, a module or a test may have its own."""
     return {}
 
 
 @pytest.fixture(scope="session")
-def _flurm_config(flurm_cluster_options: dict[str, Any]) -> Iterator[Path]:
-    with testing.started(**flurm_cluster_options) as config:
-        yield config
+def _flurm_config() -> Iterator[Callable[[dict[str, Any]], Path]]:
+    """Gives the flurm.toml of the session's cluster with these options.
+
+    They are no argument of this fixture: pytest would keep what the first test has made of it, whatever others say.
+    """
+    tried: dict[str, Path | Exception] = {}
+
+    def config_of(options: dict[str, Any]) -> Path:
+        if (key := repr(sorted((testing.USUAL | options).items()))) not in tried:
+            try:
+                tried[key] = ending.enter_context(testing.started(**options))
+            except Exception as error:
+                tried[key] = error
+        if isinstance(config := tried[key], Exception):
+            raise config.with_traceback(None)
+        return config
+
+    with ExitStack() as ending:
+        yield config_of
 
 
 @pytest.fixture
-def flurm_cluster(_flurm_config: Path) -> Iterator[Cluster]:
-    """A cluster without jobs, which `flurm.submit` and Slurm's commands mean during the test. One serves all tests."""
+def flurm_cluster(
+    flurm_cluster_options: dict[str, Any], _flurm_config: Callable[[dict[str, Any]], Path]
+) -> Iterator[Cluster]:
+    """A cluster without jobs, which `flurm.submit` and Slurm's commands mean during the test.
+
+    One serves all tests that have the same options.
+    """
     from flurm.testing.keeper import emptied
 
-    with testing.chosen(_flurm_config) as cluster:
+    with testing.chosen(_flurm_config(flurm_cluster_options)) as cluster:
         yield cluster
         assert emptied(cluster), f"these jobs do not end: {cluster.jobs()}"
