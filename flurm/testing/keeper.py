@@ -17,7 +17,8 @@ import subprocess
 import sys
 import tempfile
 import time
-from collections.abc import Callable
+import tomllib
+from collections.abc import Callable, Collection
 from pathlib import Path
 from typing import Any
 
@@ -36,7 +37,6 @@ _PORTS = range(10_000, 20_000)
 _SHORT = Path("/tmp")  # noqa: S108 a directory of its own is made there
 _TOML = """\
 [flurm]
-cluster_name = "test"
 slurmctld_host = "127.0.0.1"
 slurmctld_port = {ports[0]}
 raft_port = {ports[1]}
@@ -46,7 +46,7 @@ spool_dir = "spool"
 munge_key = "munge.key"
 embedded_node = false
 """
-_UNLESS_SAID = {"http_port": 0, "kill_wait": 2}
+_UNLESS_SAID = {"cluster_name": "test", "http_port": 0, "kill_wait": 2}
 _NODE = """
 [[flurm.nodes]]
 name = "n{number}"
@@ -139,12 +139,33 @@ def _configured(home: Path, nodes: int, cpus: int, mem: int | str, gpus: int, to
     key.touch(0o600)
     key.write_bytes(secrets.token_bytes(128))
     text = _TOML.format(ports=ports)
-    text += "".join(f"{name} = {value}\n" for name, value in _UNLESS_SAID.items() if name not in toml) + f"{toml}\n"
+    said = _keys_of(toml, fixed=tomllib.loads(text)["flurm"])
+    text += "".join(f"{name} = {json.dumps(value)}\n" for name, value in _UNLESS_SAID.items() if name not in said)
+    text += f"{toml}\n"
     for number, port in enumerate(ports[2:], start=1):
         text += _NODE.format(number=number, port=port, cpus=json.dumps(cpus), mem=json.dumps(mem))
         text += f'gres = "gpu:{gpus}"\n' if gpus else ""
     config.write_text(text)
     return config
+
+
+def _keys_of(toml: str, fixed: Collection[str]) -> Collection[str]:
+    """Those that a test has below `[flurm]`. Raises Error for what a cluster of its own cannot have."""
+    try:
+        said: dict[str, Any] = tomllib.loads(f"[flurm]\n{toml}")["flurm"]
+    except tomllib.TOMLDecodeError as error:
+        why = re.sub(r"(?<=at line )\d+", lambda line: str(int(line[0]) - 1), str(error))
+        raise Error(f"toml: expected the lines below [flurm]: {why}") from None
+    if taken := [name for name in fixed if name in said]:
+        raise Error(f"toml: a cluster for tests has its own {', '.join(taken)}; leave that out")
+    nodes = said.get("nodes")
+    for node in nodes if isinstance(nodes, list) else ():
+        if isinstance(node, dict) and not ("port" in node and node.keys() & {"address", "hostname"}):
+            raise Error(
+                'toml: a further node needs address = "127.0.0.1" and a free port; '
+                "n1, n2 ... are changed by scontrol update"
+            )
+    return said
 
 
 def _free_ports(count: int) -> list[int]:
