@@ -37,9 +37,12 @@ class NoSuchJob(Refused):
 class JobFailed(Error):
     """A job has not completed; `info` is how it has ended."""
 
-    def __init__(self, text: str, info: JobInfo | None = None) -> None:
+    def __init__(self, text: str, info: JobInfo) -> None:
         super().__init__(text)
         self.info = info
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return type(self), (*self.args, self.info), vars(self)
 
 
 class WorkerLost(Error):

@@ -2,6 +2,7 @@
 
 import dataclasses
 import inspect
+import pickle
 import re
 import socket
 import subprocess
@@ -168,10 +169,19 @@ def test_a_type_checker_knows_the_names(tmp_path):
         "    await flurm.aio.submit('x', cpus='many')\n"
         "with flurm.testing.cluster(nodes=2) as cluster:\n"
         "    reveal_type(cluster.jobs()[0].exit_code)\n"
+        "def told(error: flurm.JobFailed) -> None:\n"
+        "    reveal_type(error.info.state)\n"
     )
     words = [sys.executable, "-m", "mypy", "--follow-imports=silent", str(tmp_path / "program.py")]
     told = subprocess.run(words, capture_output=True, text=True, cwd=Path(flurm.__file__).parents[1]).stdout
     assert re.findall(r'Revealed type is "(.*)"', told.replace("builtins.", "")) == [
-        "int", "list[int]", "int", "str", "int | None"
+        "int", "list[int]", "int", "str", "int | None", "str"
     ], told  # fmt: skip
     assert re.findall(r"program.py:(\d+): error", told) == ["7"], told
+
+
+def test_a_failure_comes_back_from_a_worker_with_its_job_and_its_notes():
+    error = flurm.JobFailed("job 7 is FAILED", next(job_infos(wire.JobInfo(job_id=7))))
+    error.add_note("in job 8")
+    again = pickle.loads(pickle.dumps(error))
+    assert (str(again), again.info, again.__notes__) == (str(error), error.info, ["in job 8"])
