@@ -7,7 +7,7 @@ import pytest
 
 from flurm.client.errors import CommandError, Refused
 from flurm.client.scontrol.command import run
-from protocol.constants import JobState, JobStateFlag, MessageType
+from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType
 from protocol.errno import Errno
 from protocol.field_constants import UpdateMode
 from protocol.messages import Allocation, JobInfo, JobInfoResponse, SuspendExcUpdate
@@ -78,3 +78,33 @@ def test_an_error_number_is_explained_without_a_controller(capsys):
     assert capsys.readouterr().out == "Invalid job id specified\n"
     with pytest.raises(CommandError, match="numeric"):
         run(["errnumstr", "12x"], lambda: None)
+
+
+def shifted(job, change, *found):
+    """The time limit that is asked for."""
+    sent, controller = [], answering(JobInfoResponse(jobs=list(found)))()
+    controller.ask = lambda _, record, *more: sent.append(record.time_limit)
+    assert run(["update", f"JobId={job}", change], lambda: controller) == 0
+    return sent
+
+
+@pytest.mark.parametrize(
+    ("limit", "change", "said"),
+    [(45, "TimeLimit-=500", "500 of the 45"), (45, "TimeLimit=-45", "45 of"), (INFINITE, "TimeLimit-=5", "no time")],
+)
+def test_a_job_is_not_left_one_minute_by_taking_more_time_than_it_has(limit, change, said):
+    with pytest.raises(CommandError, match=said):
+        shifted("7", change, JobInfo(job_id=7, time_limit=limit))
+
+
+def test_time_is_added_to_the_limit_of_the_task_or_part_that_is_named():
+    tasks = [
+        JobInfo(job_id=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="0xC", time_limit=10),
+        JobInfo(job_id=8, array_job_id=7, array_task_id=1, time_limit=600),
+    ]
+    parts = [JobInfo(job_id=7 + n, het_job_id=7, het_job_offset=n, time_limit=10 + 90 * n) for n in (0, 1)]
+    assert shifted("7_1", "TimeLimit+=5", *tasks) == [605]
+    assert shifted("7_[2-3]", "TimeLimit+=5", *tasks) == [15]
+    assert shifted("7+1", "TimeLimit+=5", *parts) == [105]
+    with pytest.raises(CommandError, match="several time limits"):
+        shifted("7", "TimeLimit+=5", *tasks)

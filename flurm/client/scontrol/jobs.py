@@ -15,8 +15,11 @@ import msgspec
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_names import own_id
+from flurm.client.jobs import is_over, task_ids
 from flurm.client.scontrol.update import Change, empty_job_change
 from flurm.client.shortened import Word
+from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
+from flurm.core.records.bits import bits_of
 from flurm.storage import trusted_paths
 from protocol.constants import (
     ALLOC_SID_USER_HOLD,
@@ -35,6 +38,7 @@ from protocol.messages import (
     JobArrayErrors,
     JobDescription,
     JobIdRequest,
+    JobInfo,
     JobInfoRequest,
     JobInfoResponse,
     JobNotify,
@@ -77,7 +81,7 @@ def change_jobs(change: Change, controller: Controller, as_uid: int | None = Non
 
 
 def _shifted(job: str, shift_min: int, controller: Controller) -> int:
-    """The job's time limit, moved."""
+    """The time limit of what is named, moved. Raises CommandError where it has not one, or too little of it."""
     if not _JOB.fullmatch(job):
         return NO_VAL
     one = JobIdRequest(job_id=int(re.split(r"\D", job)[0]), show_flags=int(ShowFlag.ALL))
@@ -85,7 +89,28 @@ def _shifted(job: str, shift_min: int, controller: Controller) -> int:
         found = controller.fetch(JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, one).jobs
     except Refused as error:
         raise CommandError(f"{error} for job {job}") from error
-    return max(found[0].time_limit + shift_min, 1)
+    meant = [each for each in found if _is_named(each, job)] or found[:1]
+    limits = {each.time_limit for each in [each for each in meant if not is_over(each)] or meant}
+    if len(limits) > 1:
+        raise CommandError(f"scontrol: error: job {job} has several time limits: name one task or part, or a new limit")
+    (limit_min,) = limits
+    if limit_min in (NO_VAL, INFINITE):
+        raise CommandError(f"scontrol: error: job {job} has no time limit to add to or take from: name a new one")
+    if limit_min + shift_min < 1:
+        raise CommandError(f"scontrol: error: cannot take {-shift_min} of the {limit_min} minutes that job {job} has")
+    return limit_min + shift_min
+
+
+def _is_named(record: JobInfo, job: str) -> bool:
+    """Whether it is among what `12+1` or `12_3,5` names; of a bare number all records are."""
+    if "+" in job:
+        return record.het_job_offset == int(job.partition("+")[2])
+    tasks = job.partition("_")[2]
+    if tasks in ("", "*"):
+        return True
+    own = task_ids(record.array_task_str or "") or [record.array_task_id]
+    named = parse_tasks(tasks.partition("%")[0], MOST_TASKS) or 0
+    return not set(bits_of(named)).isdisjoint(own)
 
 
 def _ask(msg_type: MessageType, record: Record, job: str, controller: Controller) -> int:
