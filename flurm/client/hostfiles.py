@@ -26,9 +26,10 @@ _REPEATED = re.compile(r"([\w.,\[\]-]+)(?:\*([1-9][0-9]{0,4}))?", re.ASCII)
 
 
 def with_hostfiles(
-    options: Mapping[str, str | None], program: str, of_tasks: str | None = None
+    options: Mapping[str, str | None], program: str, of_tasks: str | None = None, *, may_have_fewer: bool = False
 ) -> dict[str, str | None]:
-    """The options with names in the place of files; `of_tasks` is the value of VARIABLE. Raises CommandError."""
+    """The options with names in the place of files; `of_tasks` is the value of VARIABLE, whose file has a node for
+    each task unless the step `may_have_fewer`. Raises CommandError."""
     found = dict(options)
     for name in ("nodelist", "exclude"):
         if "/" in (path := options.get(name) or ""):
@@ -38,7 +39,7 @@ def with_hostfiles(
     if of_tasks and not found.get("nodelist"):
         names = names_in(of_tasks, program, VARIABLE).split(",")
         tasks = int(text) if (text := options.get("ntasks") or "").isdecimal() else len(names)
-        if len(names) < tasks:
+        if len(names) < tasks and not may_have_fewer:
             raise CommandError(f"{program}: error: {VARIABLE} names the nodes of {len(names)} tasks, not of {tasks}")
         found |= {"nodelist": ",".join(names[:tasks]), "distribution": "arbitrary"}
     return found

@@ -10,6 +10,7 @@ from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.steps import allocation, job_states
 from flurm.core.effects import StepCreated
+from flurm.core.jobs.step_tasks import ARBITRARY
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import JOB_STATE_END, NO_VAL
@@ -42,6 +43,17 @@ def test_a_step_that_lists_more_nodes_than_it_takes_runs_on_one_that_its_job_has
     reply = site.do(steps.create(asked, replace(site.context(ALICE), authority=AUTHORITY)).command)
     assert isinstance(reply, StepCreated), reply
     assert [share.node for share in site.cluster.steps[job_id].running[0].shares] == ["n3"]
+
+
+def test_a_step_whose_list_places_each_task_has_no_node_without_one():
+    site = Site(nodes=3)
+    job_id = site.run(3, min_nodes=3)
+    asked = wire.StepCreateRequest(
+        step_id=wire.StepId(0, job_id, NO_VAL, NO_VAL), node_list="n3,n1,n3", min_nodes=3, max_nodes=3, num_tasks=3,
+        cpu_count=3, array_task_id=NO_VAL, resv_port_cnt=0xFFFE, task_dist=ARBITRARY,
+    )  # fmt: skip
+    site.do(steps.create(asked, replace(site.context(ALICE), authority=AUTHORITY)).command)
+    assert [(each.node, each.tasks) for each in site.cluster.steps[job_id].running[0].shares] == [("n1", 1), ("n3", 2)]
 
 
 @pytest.mark.parametrize(

@@ -37,6 +37,13 @@ def test_the_variables_file_places_each_task(hosts, monkeypatch):
         in_force([("ntasks", "6")])
 
 
+def test_a_step_has_the_tasks_of_its_file_where_its_job_has_more(hosts):
+    variables = {"SLURM_HOSTFILE": hosts, "SLURM_JOB_ID": "7", "SLURM_NTASKS": "6"}
+    assert in_force([], variables)["nodelist"] == "n2,n1,n3,n2,n2"
+    with pytest.raises(CommandError, match="5 tasks, not of 6"):
+        in_force([("ntasks", "6")], variables)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
 def test_a_file_may_come_from_windows(tmp_path, encoding):
     (tmp_path / "hosts").write_bytes("n1\r\nn2\r\n".encode(encoding))

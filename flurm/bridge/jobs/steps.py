@@ -66,14 +66,17 @@ def create(record: wire.StepCreateRequest, context: Context) -> Mapped:
 
 
 def _leave_the_choice(record: wire.StepCreateRequest, job: Job) -> None:
-    """Of more nodes than a step may have (-w n[1-8] -N2) any will do that its job has."""
-    if not record.node_list or way_of(record.task_dist) == ARBITRARY or len(record.node_list) > _LISTED:
+    """Of more nodes than a step may have (-w n[1-8] -N2) any will do that its job has. A list of each task's node
+    leaves none: srun may ask for all nodes of the job beside it, and the others would get a step without tasks."""
+    if not record.node_list or len(record.node_list) > _LISTED:
         return
     try:
         named = set(expand(record.node_list))
     except BadNodeList:
         return
-    if len(named) > _given(record.max_nodes, UNLIMITED):
+    if way_of(record.task_dist) == ARBITRARY:
+        record.min_nodes = record.max_nodes = len(named)
+    elif len(named) > _given(record.max_nodes, UNLIMITED):
         others = fold([name for name in job.node_names if name not in named])
         record.node_list, record.exc_nodes = None, ",".join(filter(None, (record.exc_nodes, others))) or None
 

@@ -76,4 +76,6 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     for own in (*map(dict, before), told | dict(given)):
         handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}
         kept = handed | own
-    return with_hostfiles(settled(handed | told, dict(given), "srun"), "srun", variables.get(VARIABLE))
+    options = settled(handed | told, dict(given), "srun")
+    are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
+    return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
