@@ -200,3 +200,7 @@ def test_a_task_that_is_bound_to_a_card_of_others_has_the_first_of_its_own_and_i
     seen = sight_of(Equipment(cards), [state], 0, [0, 0], "gres/gpu:map_gpu:0,3")
     assert [each["SLURM_STEP_GPUS"] for each in seen.variables] == ["2", "3"]
     assert seen.notices == ("gpu-bind: task 0 has 2, as the binding names none of the step's", "")
+
+
+def test_a_job_on_a_node_without_cards_is_not_told_of_those_of_the_job_that_submitted_it():
+    assert sight_of(Equipment(), [], 0).inherited({"SLURM_GPUS_ON_NODE": "1", "SLURM_JOB_GPUS": "0"}) == {}

@@ -14,7 +14,7 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 
-__all__ = ["asked_variables", "exported", "from_file", "own_variables"]
+__all__ = ["asked_variables", "exported", "for_another_job", "from_file", "own_variables"]
 
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
@@ -28,6 +28,13 @@ _FROM_OPTIONS = {
 }
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
 _LOGIN = re.compile(r"\d*[LSls]?")
+_OF_ITS_SIZE = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_")
+
+
+def for_another_job(environment: Mapping[str, str]) -> dict[str, str]:
+    """Within a job, without what tells of its GPUs and memory: srun would ask the next job for those."""
+    stale = _OF_ITS_SIZE if "SLURM_JOB_ID" in environment else ()
+    return {name: value for name, value in environment.items() if not name.startswith(stale)}
 
 
 def exported(environment: Mapping[str, str], export: str | None) -> dict[str, str]:

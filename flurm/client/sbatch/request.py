@@ -9,7 +9,7 @@ from flurm.client import plugins
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.reading import sbatch_complains
 from flurm.client.job_fields.row import Options
-from flurm.client.sbatch.environment import exported, from_file, own_variables
+from flurm.client.sbatch.environment import exported, for_another_job, from_file, own_variables
 from protocol.constants import SELECT_CONS_TRES, JobFlag
 from protocol.messages import JobDescription
 
@@ -54,7 +54,7 @@ def describe(options: Options, script: Script, submit_line: str, now_s: float) -
     if (file := options.get("export_file")) is not None:
         theirs = from_file(file) if options.get("export") != "NONE" else {}
     else:
-        theirs = exported(os.environ, options.get("export"))
+        theirs = exported(for_another_job(os.environ) if script.text else os.environ, options.get("export"))
     variables = theirs | own_variables(options, job.name or "", tasks) | told
     job.environment = [f"{key}={value}" for key, value in variables.items()]
     plugins.present().put_into(job)

@@ -18,7 +18,9 @@ from protocol.messages.gres import plugin_id
 
 __all__ = ["NO_EQUIPMENT", "CardsDiffer", "Equipment", "for_programs", "sight_of"]
 
-_STALE = (*VARIABLES.values(), "SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE", "SLURM_STEP_GPUS")
+_COUNTS = ("SLURM_GPUS_ON_NODE", "SLURM_SHARDS_ON_NODE")
+"""Of the job from within which this one was submitted, they are untrue on any node."""
+_STALE = (*VARIABLES.values(), *_COUNTS, "SLURM_STEP_GPUS")
 
 
 class CardsDiffer(Exception):
@@ -62,7 +64,7 @@ def sight_of(
             if tasks and (is_astray or wish.startswith("verbose")):
                 why = ", as the binding names none of the step's" if is_astray else ""
                 notices[local] = f"{held.name}-bind: task {local} has {','.join(map(str, own))}{why}"
-    stale = (*_STALE, of_all) if any(each.files for each in cards) else ()
+    stale = (*_STALE, of_all) if any(each.files for each in cards) else (*_COUNTS, of_all)
     return Sight(tuple(found), stale, tuple(sorted(denied)) if equipment.hides else (), tuple(notices))
 
 
