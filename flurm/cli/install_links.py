@@ -75,8 +75,12 @@ def _check_libexec(libexec: Path, directory: Path, force: bool) -> None:
 
 
 def _write_clients(directory: Path) -> None:
+    """Under bash where there is one: dash drops exported functions, such as `module`, from what a job is given.
+    With -p bash hands them on, and reads no BASH_ENV."""
+    bash = shutil.which("bash", path=os.defpath)
+    shell = f"{bash} -p" if bash else "/bin/sh"
     for name in CLIENT_COMMANDS:
-        _write(directory / name, _launcher(Path(sys.executable), f"flurm.cli.main {name}"))
+        _write(directory / name, _launcher(Path(sys.executable), f"flurm.cli.main {name}", shell))
         click.echo(f"{directory / name}")
 
 
@@ -87,8 +91,8 @@ def _is_foreign(path: Path) -> bool:
         return b"flurm.cli." not in file.read(4096)
 
 
-def _launcher(program: Path, module: str) -> str:
-    return f'#!/bin/sh\nexec {shlex.quote(str(program))} -X utf8 -P -m {module} "$@"\n'
+def _launcher(program: Path, module: str, shell: str = "/bin/sh") -> str:
+    return f'#!{shell}\nexec {shlex.quote(str(program))} -X utf8 -P -m {module} "$@"\n'
 
 
 def _make_environment(libexec: Path) -> None:
