@@ -44,6 +44,6 @@ def ranges(ids: Sequence[int]) -> str:
 
 def _regular(ids: list[int]) -> str:
     steps = {after - before for before, after in pairwise(ids)}
-    if ids[-1] - ids[0] > _SHORTEST_STEPPED and len(steps) == 1 and (step := steps.pop()) > 1:
+    if len(steps) == 1 and ids[-1] - ids[0] > _SHORTEST_STEPPED and (step := steps.pop()) > 1:
         return f"{ids[0]}-{ids[-1]}:{step}"
     return ""

@@ -1,9 +1,16 @@
 """What scripts that were written for Slurm's sbatch and srun count on."""
 
+import subprocess
+import sys
+
 import pytest
 
+from flurm.cli import install_links
 from flurm.client.errors import CommandError, Refused
+from flurm.client.sacct.fields import job_name
 from flurm.client.sbatch import command as sbatch
+from flurm.client.sinfo import command as sinfo
+from flurm.client.squeue import command as squeue
 from flurm.client.srun import command as srun
 from flurm.client.srun import parts, step
 from flurm.client.srun.watch import Manners, Tasks, Watch
@@ -11,7 +18,7 @@ from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
 from protocol import messages as wire
-from protocol.constants import StepFlag
+from protocol.constants import ShowFlag, StepFlag
 from protocol.errno import Errno
 from tests.client.test_sbatch import Submissions
 from tests.client.test_scancel_choice import Listing
@@ -149,3 +156,38 @@ def test_who_wants_details_is_told_the_options_in_force(capfd, monkeypatch):
     monkeypatch.setenv("SBATCH_PARTITION", "long")
     submitted("-v", "--wrap=true")
     assert f"sbatch: {'partition':20}: long\n" in capfd.readouterr().err
+
+
+def test_a_job_submitted_from_a_job_is_not_told_its_gpus_and_memory_but_a_step_is(monkeypatch):
+    for name in ("SLURM_JOB_ID", "SLURM_GPUS", "SLURM_MEM_PER_CPU"):
+        monkeypatch.setenv(name, "7")
+    theirs = {"SLURM_GPUS=7", "SLURM_MEM_PER_CPU=7"}
+    assert theirs.isdisjoint(submitted("--wrap=true").environment)
+    assert "SLURM_GPUS=2" in submitted("--gpus=2", "--wrap=true").environment
+    assert theirs < {*described({}, "true", [], Voice("srun")).environment}
+
+
+@pytest.mark.parametrize("command", [sinfo, squeue])
+def test_a_hidden_partition_is_shown_to_whoever_names_it(command):
+    def fetch(expected, msg_type, record=None, version=0):
+        raise LookupError(bool(record.show_flags & ShowFlag.ALL))
+
+    controller = Submissions()
+    controller.fetch = fetch
+    for words, is_shown in [([], "False"), (["-p", "spare"], "True")]:
+        with pytest.raises(LookupError, match=is_shown):
+            command.run(words, lambda: controller)
+
+
+@pytest.mark.parametrize(("tasks", "text"), [(range(0, 31, 3), "0-30:3"), ([1, 2, 5], "1-2,5"), ([], "")])
+def test_sacct_writes_the_waiting_tasks_of_an_array_as_they_were_asked_for(tasks, text):
+    job = wire.DbJob(array_job_id=7, array_task_str=f"0x{sum(1 << each for each in tasks):X}", array_max_tasks=2)
+    assert job_name(job) == f"7_[{text}%2]"
+
+
+def test_an_exported_shell_function_passes_the_programs_of_install_links(tmp_path, monkeypatch):
+    (python := tmp_path / "python").write_text(f"#!{sys.executable} -S\nimport os; print(*os.environ)")
+    python.chmod(0o755)
+    monkeypatch.setattr(sys, "executable", str(python))
+    install_links._write_clients(tmp_path)
+    assert b"BASH_FUNC_ml%%" in subprocess.check_output([tmp_path / "sbatch"], env={"BASH_FUNC_ml%%": "() { :; }"})

@@ -8,13 +8,13 @@ from typing import Any, NamedTuple
 
 from flurm.accounting.tres import amounts
 from flurm.bridge import states
+from flurm.bridge.task_lists import as_written
 from flurm.bridge.times import full_span
 from flurm.client import jobs, texts
 from flurm.client.accounting.amounts import FITTING, amount
 from flurm.client.accounting.asking import Accounts
 from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
 from flurm.client.accounting.table import Column
-from flurm.core.jobs.targets import describe
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
 from protocol.dbd_constants import DbJobFlag
@@ -90,7 +90,8 @@ class Line(NamedTuple):
 def job_name(job: DbJob) -> str:
     """`7`, `7_3`, `7_[4-9]` or `7+1`."""
     if job.array_task_str:
-        return f"{job.array_job_id}_[{describe(int(job.array_task_str, 16), job.array_max_tasks)}]"
+        throttle = f"%{job.array_max_tasks}" if job.array_max_tasks else ""
+        return f"{job.array_job_id}_[{as_written(job.array_task_str)}{throttle}]"
     if job.array_task_id != NO_VAL:
         return f"{job.array_job_id}_{job.array_task_id}"
     return f"{job.het_job_id}+{job.het_job_offset}" if job.het_job_id else str(job.jobid)

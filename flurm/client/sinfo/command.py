@@ -120,7 +120,7 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
 
         listing(controller, header=not request.has("noheader"))
         return
-    flags = int(ShowFlag.ALL) if request.has("all") else 0
+    flags = int(ShowFlag.ALL) if request.has("all") or request.has("partition") else 0
     if any(map(request.has, ("Format", "json", "yaml"))):  # these may show GresUsed
         flags |= ShowFlag.DETAIL
     is_wide = clusters.wants_federation("sinfo", request.options, controller)

@@ -280,7 +280,8 @@ def _given(request: Request, name: str, default: str) -> str:
 
 
 def _show_flags(request: Request) -> int:
-    more = (ShowFlag.ALL if request.has("all") else 0) | (ShowFlag.DETAIL if request.has("details") else 0)
+    shows_hidden = request.has("all") or request.has("partitions")
+    more = (ShowFlag.ALL if shows_hidden else 0) | (ShowFlag.DETAIL if request.has("details") else 0)
     return int(ShowFlag.LOCAL | more)
 
 
