@@ -43,6 +43,12 @@ def test_the_short_commands_in_a_pipeline(site):
     assert site.tries("flurm run 'echo unseen; exit 3' >&- 2>&-") == Outcome("", "", 3)
 
 
+@thorough_only
+def test_a_step_is_killed_when_the_reader_of_its_output_leaves(site):
+    done = site.tries("flurm srun yes | head -1")
+    assert (done.stdout, done.exit) == ("y\n", 137)
+
+
 def test_an_array_is_waited_for_whole_and_read_by_task(site):
     job = batch(site, "-a 0-2%1 --wrap 'echo task $SLURM_ARRAY_TASK_ID; exit $SLURM_ARRAY_TASK_ID'")
     assert site.does(f"flurm logs -f {job}_2") == "task 2\n"
