@@ -238,7 +238,7 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sacct -o state%x", "Invalid width"),
         ("sacctmgr -i modify qos high set grptres=cpu=many", "expected a count"),
         ("sprio 7", "-j names jobs"),
-        ("sprio -j 7_1", "Invalid job id"),
+        ("sprio -j seven", "Invalid job id"),
         ("sshare bob", "-u names users"),
     ],
 )
