@@ -45,7 +45,7 @@ def test_the_short_commands_in_a_pipeline(site):
 
 @thorough_only
 def test_a_step_is_killed_when_the_reader_of_its_output_leaves(site):
-    done = site.tries("flurm srun yes | head -1")
+    done = site.tries("set -o pipefail; flurm srun yes | head -1")
     assert (done.stdout, done.exit) == ("y\n", 137)
 
 
