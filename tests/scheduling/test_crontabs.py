@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from flurm.bridge.jobs.crontabs import recurrence_of
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.client.errors import CommandError
 from flurm.client.scrontab.table import jobs_of
@@ -14,6 +15,7 @@ from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import KillFlag, MessageType
 from protocol.errno import Errno
+from protocol.wire import Bits
 from tests.scheduling.site import ALICE, BOB, Site
 
 ON, WRITE = "ScronParameters=enable", MessageType.REQUEST_UPDATE_CRONTAB
@@ -92,3 +94,15 @@ def test_it_is_not_cancelled_by_the_way():
 def test_a_bad_line_is_named(line):
     with pytest.raises(CommandError, match="line 2: "):
         crontab(f"A=b\n{line}\n")
+
+
+@pytest.mark.parametrize(("weekdays", "mask"), [("7", 0x01), ("5-7", 0x61), ("*/2", 0x2B)])
+def test_an_entry_is_sent_as_slurms_scrontab_sends_it(weekdays, mask):
+    """That of 24.11. A slurmctld refuses other sizes, and knows Sunday as 0 alone."""
+    entry = next(jobs_of(f"0 0 1 1 {weekdays} true", "/tmp")).crontab_entry
+    sent = entry.minute, entry.hour, entry.day_of_month, entry.month, entry.day_of_week
+    assert sent == (Bits(61, 1), Bits(25, 1), Bits(32, 2), Bits(13, 2), Bits(8, mask))
+
+
+def test_sunday_may_come_as_the_seventh_day():
+    assert recurrence_of(wire.CronEntry(1, day_of_week=Bits(8, 1 << 7))).weekdays & 1

@@ -25,9 +25,10 @@ _WORDS = {
     "@fika": "0 15 * * *", "@teatime": "0 16 * * *",
 }  # fmt: skip
 _FIELDS = (
-    (0, 59, ""), (0, 23, ""), (1, 31, ""), (1, 12, "jan feb mar apr may jun jul aug sep oct nov dec"),
-    (0, 7, "sun mon tue wed thu fri sat"),
+    (0, 59, 61, ""), (0, 23, 25, ""), (1, 31, 32, ""), (1, 12, 13, "jan feb mar apr may jun jul aug sep oct nov dec"),
+    (0, 7, 8, "sun mon tue wed thu fri sat"),
 )  # fmt: skip
+"""The least and the most of each, how many bits slurmctld insists on, and the names of its numbers."""
 _ENTRY = re.compile(r"(@\w+|(?:\S+\s+){4}\S+)\s+(\S.*)")
 _VARIABLE = re.compile(r"""([A-Za-z_]\w*)\s*=\s*(["']?)(.*)\2""")
 _RANGE = re.compile(r"(?:\*|(\w{1,3})(?:-(\w{1,3}))?)(?:/([1-9]\d?))?", re.ASCII)
@@ -64,12 +65,14 @@ def _job(line: str, options: dict[str, str | None], first: int, last: int) -> Jo
         settled({}, options), Script(f"#!/bin/sh\n{entry[2]}\n", entry[2].split()[0], []), "scrontab", time.time()
     )
     wild = sum(flag for flag, field in zip(CronFlag, fields, strict=True) if field in ("*", "*/1"))
+    fields[-1] = fields[-1].replace("*/", "1/")  # Slurm takes every other day of the week from Monday on
     minutes, hours, days, months, weekdays = (_bits(field, *kind) for field, kind in zip(fields, _FIELDS, strict=True))
+    weekdays = Bits(weekdays.size, weekdays.mask % 128 | weekdays.mask >> 7)  # both 0 and 7 are Sunday
     job.crontab_entry = CronEntry(1, wild, minutes, hours, days, months, weekdays, entry[1], first, last)
     return job
 
 
-def _bits(field: str, least: int, most: int, names: str) -> Bits:
+def _bits(field: str, least: int, most: int, size: int, names: str) -> Bits:
     numbers = {text: n for n in range(least, most + 1) for text in (str(n), f"{n:02}")}
     numbers |= {name: n for n, name in enumerate(names.split(), least)}
     mask = 0
@@ -80,4 +83,4 @@ def _bits(field: str, least: int, most: int, names: str) -> Bits:
         if found is None or low is None or high is None or low > high:
             raise ValueError(f"{part}: expected *, a number from {least} to {most}, or a range of them")
         mask |= sum(1 << each for each in range(low, high + 1, int(found[3] or 1)))
-    return Bits(most + 2, mask)
+    return Bits(size, mask)
