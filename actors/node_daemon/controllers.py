@@ -16,7 +16,7 @@ from actors.node_daemon.settings import VERSIONS
 from flurm.net import rpc
 from protocol.auth import FrameSigner
 from protocol.constants import MessageType
-from protocol.errno import Errno
+from protocol.errno import Errno, errno_text
 from protocol.exchange import make_request
 from protocol.messages.replies import ReturnCode
 from protocol.schema import Record
@@ -141,6 +141,12 @@ class Controllers:
 def retry_delay_s(failures: int, most_s: float) -> float:
     """How long to wait after so many failures in a row: twice as long each time, however long they stay away."""
     return min(FIRST_RETRY_S * (1 << min(failures - 1, 30)), most_s)
+
+
+def refusal(code: int | None) -> str:
+    """What the log says of a controller's error number."""
+    said = f"the controller answered {code}: {errno_text(code or 0)}"
+    return said + "; compare the clocks and the keys" * (code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
 
 
 def return_code(answer: rpc.Answer) -> int | None:

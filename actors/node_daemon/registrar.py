@@ -15,7 +15,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import Controllers, retry_delay_s, return_code
+from actors.node_daemon.controllers import Controllers, refusal, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.registration import left_out, registration, shape
 from actors.node_daemon.settings import Settings
@@ -142,7 +142,7 @@ class Registrar(GenServer[NodeEnvironment]):
             return
         code = return_code(answer)
         if code:
-            self._retry_later(f"the controller answered {code}", state)
+            self._retry_later(refusal(code), state)
             return
         if not state.registered or state.failures:
             address = state.controllers.addresses[0]

@@ -18,7 +18,7 @@ import msgspec
 import structlog
 
 from actors.node_daemon import messages as m
-from actors.node_daemon.controllers import Controllers, retry_delay_s, return_code
+from actors.node_daemon.controllers import Controllers, refusal, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
 from flurm.net import rpc
 from flurm.otp import GenServer, NoReply, Ok
@@ -150,5 +150,5 @@ def deliver(report: m.Report, controllers: Controllers) -> Delivered:
         log.exception("report crashed", job=report.job_id, report=report.name)
         return Delivered(report.job_id, False, repr(error))
     code = return_code(answer)
-    reason = f"the controller answered {code}"
+    reason = refusal(code)
     return Delivered(report.job_id, code in SETTLED, reason, refused=code in REFUSED)

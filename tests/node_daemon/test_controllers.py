@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.node_daemon.controllers import Controllers
+from actors.node_daemon.controllers import Controllers, refusal
 from flurm.net import rpc
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MessageType
@@ -22,3 +22,8 @@ def test_a_report_that_a_controller_may_yet_read_goes_on_under_its_name(monkeypa
     with pytest.raises(rpc.Unreachable):
         controllers.call(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT, BatchComplete(job_id=7))
     assert (len(sent), len(set(sent))) == (3, different)
+
+
+def test_a_refusal_is_logged_in_words():
+    assert refusal(1007).endswith("1007: Protocol authentication error; compare the clocks and the keys")
+    assert refusal(2018).endswith("2018: Invalid node name specified")
