@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import errno
 import json
+import os
 import socket
 from pathlib import Path
 from typing import Any
@@ -57,6 +59,13 @@ def command(config_path: Path | None, as_json: bool) -> None:
         raise click.exceptions.Exit(1)
 
 
+def page_advice(failure: str) -> str:
+    """What to do where the controller could not listen for its page."""
+    if failure == os.strerror(errno.EADDRNOTAVAIL):
+        return "set http_host to an address of this host, and start again"
+    return "free the port or name another, and start again"
+
+
 def page_of(status: dict[str, Any]) -> str | None:
     """Where a browser finds the controller's page, or why it does not; None where the configuration wants none."""
     address, failure = status.get("page"), status.get("page_failure")
@@ -64,7 +73,7 @@ def page_of(status: dict[str, Any]) -> str | None:
         return None
     host, _, port = address.rpartition(":")
     if failure is not None:
-        return f"none, and no metrics: http_port = {port}: {failure}; free the port or name another, and start again"
+        return f"none, and no metrics: http_port = {port}: {failure}; {page_advice(failure)}"
     own = socket.gethostname()
     here = {"127.0.0.1": "localhost", "0.0.0.0": own, "[::]": own}  # noqa: S104 what http_host may name
     return f"http://{here.get(host, host)}:{port}/"

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import socket
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from flurm.cli.doctor import clocks, cluster, machine, names, place
+from flurm.cli.status import page_of
 from flurm.config import load
 from tests.application.controllers import write_config
 from tests.ports import free_ports
@@ -197,3 +199,8 @@ def test_a_controller_that_was_started_as_slurmctld_is_looked_at_by_its_slurm_co
     monkeypatch.delenv("FLURM_CONF", raising=False)
     monkeypatch.setenv("SLURM_CONF", str(conf))
     assert place.Place(None).config.state_dir == f"{tmp_path}/state/flurm"
+
+
+def test_a_page_whose_address_the_host_lacks_needs_no_other_port():
+    said = page_of({"page": "127.0.0.1:9090", "page_failure": os.strerror(errno.EADDRNOTAVAIL)})
+    assert "set http_host" in said and "free the port" not in said

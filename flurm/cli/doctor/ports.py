@@ -10,6 +10,7 @@ import psutil
 
 from flurm.cli.doctor.findings import Finding, failure, ok, warning
 from flurm.cli.doctor.place import Place
+from flurm.cli.status import page_advice
 from flurm.config import Config
 from flurm.console.visible import visible
 from flurm.net.ports import listening
@@ -24,7 +25,7 @@ def check(place: Place) -> Iterator[Finding]:
     listed = ", ".join(f"{port} ({key})" for key, _, port in wanted)
     if place.status is not None:
         if reason := place.status.get("page_failure"):
-            yield _no_page(f"http_port {config.http_port}: {reason}", "free it or name another, and start again")
+            yield _no_page(f"http_port {config.http_port}: {reason}", page_advice(reason))
         else:
             yield ok(f"held by the running controller, pid {place.status['pid']}: {listed}")
     elif place.is_served and not place.is_node_alone and len(place.addresses) == 1:
