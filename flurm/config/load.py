@@ -220,7 +220,7 @@ class _Loader:
             folder = config.tmp_fs_of(config.slurmd.node_name, machine.hostname)
             machine = msgspec.structs.replace(machine, tmp_disk_mib=disk_mib(folder))
         try:
-            return nodes.local_node(machine, config.slurmd, self.warnings)
+            return nodes.local_node(machine, config.slurmd, config.slurmctld_host, self.warnings)
         except ValueError as wrong:
             raise self.file.error(str(wrong), ("slurmd",)) from None
 

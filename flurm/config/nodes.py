@@ -59,7 +59,7 @@ def _processors(name: str, given: Mapping[str, Any], warnings: list[str]) -> dic
     }
 
 
-def local_node(machine: Machine, slurmd: SlurmdConfig, warnings: list[str]) -> NodeConfig:
+def local_node(machine: Machine, slurmd: SlurmdConfig, controller_host: str, warnings: list[str]) -> NodeConfig:
     """Return this host as a node: its hardware, with what [flurm.slurmd] says laid over it."""
     shape = {
         "cpus": slurmd.cpus,
@@ -74,7 +74,8 @@ def local_node(machine: Machine, slurmd: SlurmdConfig, warnings: list[str]) -> N
     given |= {"boards": slurmd.boards or 1, "real_memory_mib": memory}
     given |= {"tmp_disk_mib": machine.tmp_disk_mib if slurmd.tmp_disk is None else slurmd.tmp_disk}
     given |= {"features": slurmd.features, "gres": slurmd.gres, "weight": slurmd.weight}
-    given |= {"hostname": machine.hostname, "address": "127.0.0.1"}
+    is_ipv6_alone = ":" in controller_host and controller_host != "::"  # such a host may have no 127.0.0.1
+    given |= {"hostname": machine.hostname, "address": "::1" if is_ipv6_alone else "127.0.0.1"}
     return node(slurmd.node_name, given, slurmd.slurmd_port, warnings)
 
 

@@ -14,6 +14,7 @@ from pathlib import Path
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import is_loopback
 from flurm.config.records import bracketed
+from flurm.net.ports import listening
 from flurm.node import spool
 from flurm.portable import processes
 from flurm.storage import owner_lock, trusted_paths
@@ -89,7 +90,7 @@ def check(config: Config) -> None:
         return
     port = port_of(config, own.node_name)
     try:
-        socket.create_server((loopback_of(config), port)).close()
+        listening(loopback_of(config), port).close()
     except OSError as error:
         raise port_refused(config, port, error) from error
 

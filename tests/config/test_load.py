@@ -298,3 +298,8 @@ def test_the_defaults_need_no_working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(gone)
     gone.rmdir()
     assert Path(load(None).state_dir).is_absolute()
+
+
+@pytest.mark.parametrize(("host", "address"), [("::1", "::1"), ("::", "127.0.0.1"), ("localhost", "127.0.0.1")])
+def test_the_node_of_a_controller_on_ipv6_alone_needs_no_ipv4(tmp_path, host, address):
+    assert loaded(tmp_path, f'[flurm]\nslurmctld_host = "{host}"\n').node("box").address == address
