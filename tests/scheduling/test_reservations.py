@@ -205,6 +205,23 @@ def test_licenses_that_are_tracked_are_among_its_tres():
     assert listed(site, 0)[0].tres_str == "license/sim=2"
 
 
+@pytest.mark.parametrize(
+    ("length", "start_h", "hours"),
+    [("end", 3, (3, 4)), ("end", 0, (0, 4)), ("end", 5, None), ("duration", 3, (3, 5)), ("duration", 5, (5, 7))],
+)
+def test_another_start_keeps_the_end_or_the_duration_whichever_was_given_last(length, start_h, hours):
+    site = Site()
+    site.reserve(in_s=2 * 3600, nodes="n1")
+    now_s = site.now_s
+    given = {"end": Wish(end_s=now_s + 4 * 3600), "duration": Wish(duration_s=2 * 3600)}
+    for wish in (given["end"], given[length]):
+        assert site.do(c.Reserve(0, "r", wish, now_s=now_s)) == Done()
+    answer = site.do(c.Reserve(0, "r", Wish(now_s + start_h * 3600), now_s=now_s))
+    assert answer == Done() if hours else answer.code is Refusal.INVALID_TIME_VALUE
+    (shown,) = listed(site, 0)
+    assert [shown.start_time, shown.end_time] == [now_s + hour * 3600 for hour in hours or (2, 4)]
+
+
 def test_an_end_in_the_past_is_refused_and_ends_no_job():
     site = Site()
     site.reserve(nodes="n1")

@@ -90,7 +90,8 @@ def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:
         if start_s < now_s - LATE_S and not (new.has("FORCE_START") and new.period_s):
             raise _Refused(Refusal.INVALID_TIME_VALUE)
         new = new.with_(utc_offset_s=wish.utc_offset_s, lead_s=max(0, start_s - now_s))
-    length_s = new.end_s - new.start_s if wish.duration_s is None else wish.duration_s
+    kept_s = new.end_s - (start_s if new.has_fixed_end else new.start_s)
+    length_s = kept_s if wish.duration_s is None else wish.duration_s
     end_s = wish.end_s or start_s + length_s + wish.longer_s
     if wish.end_s and wish.end_s < now_s - 60 and new.has_begun:  # a slip in the date would end its jobs
         raise _Refused(Refusal.INVALID_TIME_VALUE)
