@@ -122,6 +122,7 @@ def test_our_sshare_prints_what_slurms_prints():
         for command in (
             "sshare",
             "sshare -alPm",
+            "sshare -ahP",
             "sshare -U -u bob",
             "sshare -a -u bob -u root",
             "sshare -A physics -n -o user,id,levelfs,grptresraw",

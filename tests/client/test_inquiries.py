@@ -36,6 +36,7 @@ def test_every_command_helps(capsys, name):
         ("srun -J --help true", None),
         ("sbatch -- --help", None),
         ("squeue -h", None),
+        ("sshare -ahP", None),
         ("sacct --helpformat", None),
     ],
 )

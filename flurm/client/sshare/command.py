@@ -21,6 +21,7 @@ __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
     *table.LAYOUTS,
+    flag("noheader", "h"),  # no longer in Slurm's manual, but still in its sshare and in exporters
     *DOCUMENTS,
     flag("all", "a"),
     flag("Users", "U"),
