@@ -7,10 +7,13 @@ import pytest
 
 from flurm.client.errors import CommandError, Refused
 from flurm.client.scontrol.command import run
-from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType
+from flurm.client.scontrol.pairs import Pair
+from flurm.client.scontrol.show_cluster import node_text
+from flurm.client.scontrol.update_node import node_change
+from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.field_constants import UpdateMode
-from protocol.messages import Allocation, JobInfo, JobInfoResponse, SuspendExcUpdate
+from protocol.messages import Allocation, JobInfo, JobInfoResponse, NodeInfo, SuspendExcUpdate
 
 
 def answering(answer):
@@ -108,3 +111,22 @@ def test_time_is_added_to_the_limit_of_the_task_or_part_that_is_named():
     assert shifted("7+1", "TimeLimit+=5", *parts) == [105]
     with pytest.raises(CommandError, match="several time limits"):
         shifted("7", "TimeLimit+=5", *tasks)
+
+
+def test_commands_on_the_standard_input_do_not_seem_to_be_carried_out():
+    with pytest.raises(CommandError, match="name a command"):
+        run([], answering(None))
+
+
+@pytest.mark.parametrize(("typed", "sent"), [('"fan 2"', "fan 2"), ('no "scratch" here', 'no "scratch" here')])
+def test_a_reason_loses_the_quotes_that_no_shell_has_taken_off(typed, sent):
+    assert node_change(Pair("nodename", "n1"), [Pair("reason", typed)]).reason == sent
+
+
+@pytest.mark.parametrize(
+    ("state", "shown"),
+    [(NodeState.DOWN, ["NextState=DOWN"]), (NodeStateFlag.RESUME, ["NextState=RESUME"]), (NO_VAL, [])],
+)
+def test_a_node_shows_what_it_will_be_after_its_reboot(state, shown):
+    node = NodeInfo(name="n1", node_state=NodeState.IDLE | NodeStateFlag.REBOOT_REQUESTED, next_state=state)
+    assert [word for word in node_text(node, (), one_line=True).split() if "Next" in word] == shown

@@ -69,11 +69,13 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
 
         print(VERSION_TEXT)
         return 0
-    if not words or "help" in named or words[0] == "help":
+    if "help" in named or words[:1] == ["help"]:
         from flurm.client.help import help_text
 
         print(help_text("scontrol"))
         return 0
+    if not words:
+        raise CommandError("scontrol: error: name a command, as none is read from the standard input; see --help")
     if named.keys() & {"json", "yaml"}:
         from flurm.client.scontrol.documents import print_document
 

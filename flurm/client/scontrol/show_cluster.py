@@ -15,6 +15,8 @@ from protocol.constants import (
     NO_VAL16,
     NO_VAL64,
     SHARED_FORCE,
+    NodeState,
+    NodeStateFlag,
     PartitionFlag,
     PreemptMode,
 )
@@ -24,6 +26,8 @@ from protocol.messages import NodeInfo, PartitionInfo
 __all__ = ["node_text", "partition_text", "partitions_of"]
 
 _SLURMD_PORT = 6818
+_REBOOTS = NodeStateFlag.REBOOT_REQUESTED | NodeStateFlag.REBOOT_ISSUED
+_NEXT_STATES: dict[int, str] = {NodeState.DOWN: "DOWN", NodeStateFlag.RESUME: "RESUME"}
 
 
 def partitions_of(parts: Sequence[PartitionInfo]) -> dict[str, list[str]]:
@@ -73,6 +77,8 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
         f"State={state} ThreadsPerCore={node.threads} TmpDisk={node.tmp_disk} Weight={node.weight}"
         f" Owner={owner} MCS_label={node.mcs_label or 'N/A'}"
     )
+    if node.node_state & _REBOOTS and node.next_state in _NEXT_STATES:
+        yield f"NextState={_NEXT_STATES[node.next_state]}"
     if partitions:
         yield f"Partitions={','.join(partitions)} "
     yield f"BootTime={moment(node.boot_time, 'None')} SlurmdStartTime={moment(node.slurmd_start_time, 'None')}"

@@ -43,6 +43,11 @@ def _put_state(record: NodeUpdate, pair: Pair, key: str) -> None:
     record.node_state = _STATES.get(lowered) or matching[0]
 
 
+def _put_reason(record: NodeUpdate, pair: Pair, key: str) -> None:
+    """Programs that start scontrol without a shell quote it all the same."""
+    record.reason = pair.value.removeprefix('"').removesuffix('"')
+
+
 def _put_resume_after(record: NodeUpdate, pair: Pair, key: str) -> None:
     """Seconds; -1 takes it back."""
     if pair.value == "-1":
@@ -61,7 +66,7 @@ _KEYS: dict[str, Setter] = {
     "InstanceT[ype]": text("instance_type"),
     "NodeA[ddr]": text("node_addr"),
     "NodeH[ostName]": text("node_hostname"),
-    "R[eason]": text("reason"),
+    "R[eason]": _put_reason,
     "Res[umeAfter]": _put_resume_after,
     "S[tate]": _put_state,
     "W[eight]": integer("weight", NO_VAL - 1),
