@@ -53,3 +53,9 @@ def test_variables_stand_for_options_that_are_not_typed(monkeypatch):
 def test_of_me_and_a_user_the_last_counts():
     assert scancel.understand(["--me", "-u", "daemon"]).options["user"] == "1"
     assert scancel.understand(["-u", "daemon", "--me"]).options["user"] == str(os.getuid())
+
+
+def test_accounts_and_qos_may_be_named_in_capitals(monkeypatch):
+    monkeypatch.setattr(LISTED[1], "account", "lab")
+    monkeypatch.setattr(LISTED[1], "qos", "normal")
+    assert cancelled("-A", "LAB", "-q", "Normal") == ["7_1"]

@@ -236,8 +236,8 @@ def _fits(options: dict[str, str | None], job: JobInfo) -> bool:
         (uid is None or job.user_id == uid)
         and _is(options, "name", job.name)
         and _is(options, "partition", job.partition)
-        and _is(options, "account", job.account)
-        and _is(options, "qos", job.qos)
+        and _is_in_any_case(options, "account", job.account)
+        and _is_in_any_case(options, "qos", job.qos)
         and _is(options, "reservation", job.resv_name)
         and _is(options, "wckey", job.wckey)
         and (not states or job.job_state & 0xFF in [job_state_named(each) for each in states.split(",")])
@@ -246,6 +246,10 @@ def _fits(options: dict[str, str | None], job: JobInfo) -> bool:
 
 def _is(options: dict[str, str | None], name: str, value: str | None) -> bool:
     return name not in options or options[name] == value
+
+
+def _is_in_any_case(options: dict[str, str | None], name: str, value: str | None) -> bool:
+    return name not in options or (value is not None and (options[name] or "").lower() == value.lower())
 
 
 def _names_of(job: JobInfo) -> set[str]:
