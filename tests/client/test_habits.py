@@ -191,3 +191,33 @@ def test_an_exported_shell_function_passes_the_programs_of_install_links(tmp_pat
     monkeypatch.setattr(sys, "executable", str(python))
     install_links._write_clients(tmp_path)
     assert b"BASH_FUNC_ml%%" in subprocess.check_output([tmp_path / "sbatch"], env={"BASH_FUNC_ml%%": "() { :; }"})
+
+
+def test_sbatch_knows_the_names_of_options_that_slurms_manual_leaves_out():
+    assert submitted("--tasks-per-node=3", "--wrap=true").ntasks_per_node == 3
+    assert submitted("--tasks=3", "--wrap=true").ntasks_per_node == 3
+    assert parts.read(["--cluster=far", "true"])[0].given == [("clusters", "far")]
+
+
+def test_whole_asks_for_what_a_step_has_anyway():
+    assert parts.read(["--whole", "true"])[0].given == [("whole", None)]
+    assert step_of(whole=None).flags & StepFlag.WHOLE
+    assert not step_of(whole=None, cpus_per_task="1").flags & StepFlag.WHOLE
+    for other in ("exact", "exclusive"):
+        with pytest.raises(CommandError, match=f"--whole and --{other}"):
+            step_of(whole=None, **{other: None})
+
+
+@pytest.mark.parametrize(
+    ("inherited", "typed", "nodes"),
+    [
+        ({"nodes": "3", "ntasks": "6"}, {}, 3),
+        ({"nodes": "3", "ntasks": "6"}, {"ntasks": "2"}, 2),
+        ({"nodes": "3", "ntasks": "6"}, {"nodes": "1"}, 1),
+        ({"nodes": "3"}, {"exclude": "n1"}, 2),
+        ({}, {"ntasks": "6"}, 1),
+    ],
+)
+def test_a_node_that_a_step_names_is_one_of_as_many_as_its_job_has(inherited, typed, nodes):
+    asked = step_of(inherited, nodelist="n2", **typed)
+    assert (asked.node_list, asked.min_nodes) == ("n2", nodes)

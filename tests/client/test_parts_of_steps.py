@@ -128,3 +128,23 @@ def test_tasks_and_nodes_are_counted_through():
 def test_mpi_is_refused_where_two_parts_share_a_node():
     with pytest.raises(CommandError, match="different nodes"):
         mpi.check("pmi2", whole.layout_of([layout("n1", [0]), layout("n1", [0])]), VOICE)
+
+
+@pytest.mark.parametrize(
+    ("line", "kept"),
+    [
+        ("-n1 -w n[1-2]", "n1"),
+        ("-n2 -N1 -w n3,n2", "n3"),
+        ("-N1-2 -w n1,n1,n2,n3", "n1,n2"),
+        ("-N2 -w n1,n2,n1", "n1,n2,n1"),
+        ("-N1 -m arbitrary -w n1,n2", "n1,n2"),
+    ],
+)
+def test_of_more_named_nodes_than_it_may_have_a_step_takes_the_first(line, kept):
+    assert parts_of(f"{line} a")[0].options["nodelist"] == kept
+
+
+def test_parts_that_name_their_nodes_leave_the_others_to_each_other(monkeypatch):
+    monkeypatch.setenv("SLURM_JOB_NUM_NODES", "2")
+    got = [wire.Allocation(job_id=7, node_list="n[1-2]", node_cnt=2)]
+    assert [each.options["nodes"] for each in parts_of("-w n1 a : -w n2 b", got)] == ["1", "1"]

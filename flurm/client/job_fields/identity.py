@@ -161,7 +161,7 @@ FIELDS = (
         show=also("Reason", text=lambda job, view: jobs.reason(job).replace(" ", "_"))),
     JobField("dependency", option=takes("dependency", "d"), update=Update("D[ependency]"),
         squeue=Column("DEPENDENCY", "E"), show=also("Dependency")),
-    JobField("cluster", "clusters", option=takes("clusters", "M", "clusters", variable="SBATCH_CLUSTERS"),
+    JobField("cluster", "clusters", option=takes("clusters", "M", "clusters", "cluster", variable="SBATCH_CLUSTERS"),
         squeue=Column("CLUSTER", write=or_na)),
     JobField("fed_origin_str", squeue=Column("ORIGIN", write=lambda name: name or "NA")),
     JobField("job_id", squeue=Column("ORIGIN_RAW", write=lambda number: str(number >> 26 or "NA"))),

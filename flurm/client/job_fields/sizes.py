@@ -149,7 +149,7 @@ FIELDS = (
         update=Update("ReqS[ockets]", count),
         squeue=Column("SOCKETS_PER_NODE", "H", star, words="sockets", order=True),
         show=line("Socks/Node", star)),
-    JobField("ntasks_per_node", option=takes("ntasks_per_node"), read=count,
+    JobField("ntasks_per_node", option=takes("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node"), read=count,
         update=Update("Ta[sksPerNode]", count),
         squeue=Column("NTASKS_PER_NODE", write=or_na16, words="ntpernode"),
         show=also("NtasksPerN:B:S:C", text=_tasks_per)),

@@ -39,7 +39,7 @@ _OF_SRUN = (
     takes("ntasks", "n", variable="SLURM_NTASKS SLURM_NPROCS"),
     takes("ntasks_per_core", variable="SLURM_NTASKS_PER_CORE"),
     takes("ntasks_per_gpu", variable="SLURM_NTASKS_PER_GPU"),
-    takes("ntasks_per_node", variable="SLURM_NTASKS_PER_NODE"),
+    takes("ntasks_per_node", "", "ntasks-per-node", "tasks-per-node", variable="SLURM_NTASKS_PER_NODE"),
     takes("output", "o", variable="SRUN_OUTPUT SLURM_STDOUTMODE"),
     flag("overlap", variable="SLURM_OVERLAP"),
     flag("preserve_env", "E"),
@@ -53,6 +53,7 @@ _OF_SRUN = (
     flag("test_only"),
     flag("unbuffered", "u", variable="SLURM_UNBUFFEREDIO"),
     takes("wait", "W", variable="SLURM_WAIT"),
+    flag("whole"),
 )
 OPTIONS = options_with(_OF_SRUN, "SLURM")
 OF_ALL_PARTS = {

@@ -16,6 +16,7 @@ from typing import NamedTuple
 from flurm.client import federation, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.job_fields.layout import is_arbitrary
 from flurm.client.options import Given, parse
 from flurm.client.sbatch.request import Options
 from flurm.client.srun import launch, step
@@ -26,6 +27,7 @@ from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import ShowFlag
 from protocol.errno import Errno
+from protocol.hostlist import HostlistError, expand, fold
 
 __all__ = ["Part", "Written", "agreed", "alone", "job_id_of", "job_of", "read", "within"]
 
@@ -81,7 +83,8 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
                 raise voice.failure(f"Part {group} of the job has ended")
             variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
             options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
-            parts.append(Part(step.within(got[group], options, dict(given), voice), command, variables, group))
+            own = step.within(got[group], options, dict(given), voice, is_part=len(written) > len(got) == 1)
+            parts.append(Part(own, command, variables, group))
     if got[1:] and len({each.group for each in parts}) < len(parts):
         raise voice.failure("A part of the job is named twice: one srun runs one command in each")
     if parts[1:] and not got[1:] and (needed := sum(map(_least_nodes, parts))) > got[0].node_cnt:
@@ -157,4 +160,19 @@ def _final(part: Part, voice: Voice) -> Options:
     if "pty" in options and not os.isatty(0):
         voice.complain("Not using a pseudo-terminal, disregarding --pty option")
         del options["pty"]
-    return with_enough_tasks(launch.with_tasks_of_programs(part.command, options, voice), voice)
+    counted = with_enough_tasks(launch.with_tasks_of_programs(part.command, options, voice), voice)
+    return _with_few_enough_names(counted, voice)
+
+
+def _with_few_enough_names(options: Options, voice: Voice) -> Options:
+    """The options with the first of the named nodes, where these are more than -N or the tasks allow."""
+    try:
+        named = list(dict.fromkeys(expand(options.get("nodelist"))))
+    except HostlistError:  # is complained of where the job is described
+        return options
+    bounds = ((options.get("nodes") or "").rpartition("-")[2], options.get("ntasks") or "")
+    most = min((int(each) for each in bounds if each.isdecimal()), default=0)
+    if not 0 < most < len(named) or is_arbitrary(options):
+        return options
+    voice.tell(f"Warning: {len(named)} nodes are named for a step of at most {most}, taking {fold(named[:most])}")
+    return {**options, "nodelist": ",".join(named[:most])}

@@ -39,15 +39,25 @@ _AS_THE_JOBS = (
 """Fields that a step has under the same name as a job."""
 
 
-def within(got: wire.Allocation, options: Options, typed: Collection[str], voice: Voice) -> Options:
-    """The options of a step in a job that is there: unless it is told, it has all nodes that it may have."""
+def within(
+    got: wire.Allocation, options: Options, typed: Collection[str], voice: Voice, *, is_part: bool = False
+) -> Options:
+    """The options of a step in a job that is there: unless it is told, it has all nodes that it may have.
+
+    Nodes that it names are among as many as the job's variables count. It has just those where there are no such
+    variables, or where it `is_part` of a step whose other parts need nodes of the same job.
+    """
     found = dict(options)
     if "interactive" in options:
         return found | {"nodes": "1", "ntasks": "1"}
     tasks, per_node = number(options, "ntasks", voice), number(options, "ntasks_per_node", voice)
+    if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
+        raise voice.failure(f"--whole and --{other} exclude each other")
     if "nodes" not in typed:
         allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
-        nodes = len(set(expand(options.get("nodelist")))) or max(1, allowed)
+        named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
+        at_least = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
+        nodes = max(named, at_least) if named else max(1, allowed)
         is_packed = (
             tasks and "nodelist" not in options and (options.get("distribution") or "").lower().endswith(",pack")
         )
