@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import os
 from pathlib import Path
 
 import click
@@ -37,6 +38,6 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         except OSError:
             everyday.say(f"job {name} is left to itself: `flurm logs {name}` shows its output")
             raise
-    if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED):
+    if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
         everyday.say(f"job {following.summary(job)}")
     return following.status_of(job)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import shlex
 import time
 from collections.abc import Callable, Sequence
@@ -31,12 +32,22 @@ OPTIONS = (
 """Those of sbatch's that are about the job."""
 _OF_SBATCH_ALONE = ("test_only", "wait", "uid", "gid", "wrap")
 """What a script's lines may say, and is not done here."""
+_PLAIN_WORDS = re.compile(r"""(?:[\w \t./=:,@%+~-]|'[^']*'|"[^"`$\\]*")+""")
+"""A line that is one command, and nothing more."""
+_OF_THE_SHELL = re.compile(
+    r"[.:[]|alias|builtin|cd|command|declare|echo|eval|exec|exit|export|false|hash|kill|printf|pwd|read|set|source"
+    r"|test|time|times|trap|true|type|ulimit|umask|unset|wait|\w+=.*",
+    re.DOTALL,
+)
 
 
 def script_of(command: Sequence[str], *, is_line: bool) -> Script:
     """The script that runs a program with its arguments, or the line for the shell that is the one word."""
     line = command[0] if is_line else shlex.join(command)
-    return Script(f"#!/bin/sh\n{line}\n", Path(command[0].split()[0]).name, [])
+    first = line.split()[0] if is_line else command[0]
+    if _is_a_program(first) and (not is_line or _PLAIN_WORDS.fullmatch(line)):
+        line = f"exec {line}"  # the shell would die of a signal that the program handles, and the job with it
+    return Script(f"#!/bin/sh\n{line}\n", Path(first).name, [])
 
 
 def described(script: Script, given: Given, submit_line: str, controller: Controller) -> JobDescription:
@@ -62,3 +73,8 @@ def submit(
         lambda: controller.fetch(SubmitResponse, MessageType.REQUEST_SUBMIT_BATCH_JOB, job), say, patience_s
     )
     return answer.job_id, (answer.job_submit_user_msg or "").splitlines()
+
+
+def _is_a_program(word: str) -> bool:
+    """Neither one of the shell's own commands, nor a variable that is set, nor a function as `module` is."""
+    return not _OF_THE_SHELL.fullmatch(word) and f"BASH_FUNC_{word}%%" not in os.environ

@@ -1,0 +1,32 @@
+"""From a command and its keywords to the job that is sent."""
+
+import subprocess
+
+import pytest
+
+from flurm.api.options import described
+from flurm.client.connection import Controller
+from protocol.auth import NoneSigner
+
+
+def job_of(command, after=(), **options):
+    return described(command, options, {}, Controller([], NoneSigner(0, 0, "here")), after)
+
+
+def started(command, tmp_path):
+    (script := tmp_path / "script").write_text(job_of(command).script)
+    return subprocess.Popen(["/bin/sh", script], stdout=subprocess.PIPE, text=True)
+
+
+@pytest.mark.parametrize("command", [["readlink", "/proc/self"], "readlink --no-newline /proc/self"])
+def test_a_single_program_takes_the_place_of_the_shell_which_would_die_of_its_signals(command, tmp_path):
+    with started(command, tmp_path) as script:
+        assert int(script.stdout.read()) == script.pid
+
+
+@pytest.mark.parametrize(
+    "command", [["exit", "3"], "exit 3", ["A=3", "sh", "-c", "exit $A"], "sleep 0; exit 3", "sleep 0\nexit 3"]
+)
+def test_what_only_a_shell_can_do_is_left_to_it(command, tmp_path):
+    with started(command, tmp_path) as script:
+        assert script.wait() == 3
