@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import sys
-import threading
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -34,8 +33,6 @@ _BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS f
 _BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
 _MOMENTS = ("begin", "deadline")
 _SPANS = ("time", "time_min", "delay_boot")
-_umask = threading.Lock()
-"""To read the umask is to set it and to put it back."""
 
 
 def described(
@@ -59,8 +56,7 @@ def described(
         ["flurm.submit", *(f"--{dest.replace('_', '-')}={value or ''}".rstrip("=") for dest, value in typed)]
     )
     try:
-        with _umask:
-            job = submitting.described(script, typed, line, controller)
+        job = submitting.described(script, typed, line, controller)
     except (CommandError, UsageError) as error:
         raise ValueError(plain(error)) from None
     check_forgotten(earlier, controller)

@@ -1,6 +1,9 @@
 """From a command and its keywords to the job that is sent."""
 
+import os
+import signal
 import subprocess
+import threading
 
 import pytest
 
@@ -30,3 +33,28 @@ def test_a_single_program_takes_the_place_of_the_shell_which_would_die_of_its_si
 def test_what_only_a_shell_can_do_is_left_to_it(command, tmp_path):
     with started(command, tmp_path) as script:
         assert script.wait() == 3
+
+
+@pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+def test_a_fork_can_submit_though_another_thread_was_about_to(monkeypatch):
+    inside, go_on = threading.Event(), threading.Event()
+
+    def slowly(*_):
+        if not inside.is_set():
+            inside.set()
+            go_on.wait()
+
+    monkeypatch.setattr("flurm.client.clusters.first_other", slowly)
+    (thread := threading.Thread(target=job_of, args=("true",))).start()
+    inside.wait()
+    if not (child := os.fork()):
+        try:
+            signal.signal(signal.SIGALRM, signal.SIG_DFL)
+            signal.alarm(10)
+            job_of("true")
+            os._exit(0)
+        finally:
+            os._exit(1)
+    go_on.set()
+    thread.join()
+    assert os.waitpid(child, 0)[1] == 0

@@ -9,6 +9,7 @@ import os
 import re
 import resource
 import socket
+import threading
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -29,6 +30,9 @@ _FROM_OPTIONS = {
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
 _LOGIN = re.compile(r"\d*[LSls]?")
 _OF_ITS_SIZE = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_")
+_umask = threading.Lock()
+"""To read the umask is to set it and to put it back: no other thread reads it meanwhile, and none forks."""
+os.register_at_fork(before=_umask.acquire, after_in_parent=_umask.release, after_in_child=_umask.release)
 
 
 def for_another_job(environment: Mapping[str, str]) -> dict[str, str]:
@@ -73,8 +77,9 @@ def own_variables(options: Mapping[str, str | None], job_name: str, tasks: int |
     own = asked_variables(options, job_name, tasks)
     if "get_user_env" not in options and "export_file" not in options:
         own |= _limits(options)
-    mask = os.umask(0o022)
-    os.umask(mask)
+    with _umask:
+        mask = os.umask(0o022)
+        os.umask(mask)
     own |= {
         "SLURM_PRIO_PROCESS": str(os.getpriority(os.PRIO_PROCESS, 0)),
         "SLURM_SUBMIT_DIR": str(Path.cwd()),
