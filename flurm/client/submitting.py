@@ -16,6 +16,7 @@ from flurm.client.hostfiles import with_hostfiles
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.options import Given, maybe, takes
 from flurm.client.sbatch.directives import from_script
+from flurm.client.sbatch.environment import without_tasks
 from flurm.client.sbatch.options import from_environment, settled
 from flurm.client.sbatch.request import Script, describe
 from protocol.constants import MessageType
@@ -61,7 +62,7 @@ def described(script: Script, given: Given, submit_line: str, controller: Contro
     options = with_hostfiles(settled(weaker, dict(given)), "sbatch")
     if other := clusters.first_other(options.get("clusters"), controller):
         raise CommandError(f"{script.name}: '{other}' is another cluster: sbatch alone submits there")
-    return describe(options, script, submit_line, time.time())
+    return describe(options, script, submit_line, time.time(), without_tasks(os.environ))
 
 
 def submit(

@@ -58,3 +58,12 @@ def test_a_fork_can_submit_though_another_thread_was_about_to(monkeypatch):
     go_on.set()
     thread.join()
     assert os.waitpid(child, 0)[1] == 0
+
+
+def test_a_job_from_within_a_job_is_not_told_the_tasks_of_that_one(monkeypatch):
+    outer = {"SLURM_NTASKS": "3", "SLURM_NPROCS": "3", "SLURM_NTASKS_PER_NODE": "3", "SLURM_CPUS_PER_TASK": "8"}
+    outer |= {"SLURM_CPU_BIND": "quiet,mask_cpu:0xf0"}
+    for name, value in {**outer, "SLURM_JOB_ID": "7", "SLURM_STEP_ID": "0"}.items():
+        monkeypatch.setenv(name, value)
+    told = dict(each.split("=", 1) for each in job_of("srun hostname", cpus=2).environment)
+    assert {name: told[name] for name in outer if name in told} == {"SLURM_CPUS_PER_TASK": "2"}

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from flurm.client.errors import CommandError
 
-__all__ = ["asked_variables", "exported", "for_another_job", "from_file", "own_variables"]
+__all__ = ["asked_variables", "exported", "for_another_job", "from_file", "own_variables", "without_tasks"]
 
 _LIMITS = ("CPU", "FSIZE", "DATA", "STACK", "CORE", "RSS", "NPROC", "NOFILE", "MEMLOCK", "AS")
 _UNLIMITED = (1 << 64) - 1
@@ -30,6 +30,10 @@ _FROM_OPTIONS = {
 _WORD = re.compile(r"""(?:'[^']*'|"[^"]*"|[^,])+""")
 _LOGIN = re.compile(r"\d*[LSls]?")
 _OF_ITS_SIZE = ("SLURM_GPUS", "SLURM_CPUS_PER_GPU", "SLURM_NTASKS_PER_GPU", "SLURM_MEM_PER_")
+_OF_ITS_TASKS = (
+    "SLURM_NTASKS", "SLURM_NPROCS", "SLURM_CPUS_PER_TASK", "SLURM_TRES_PER_TASK", "SLURM_THREADS_PER_CORE",
+    "SLURM_DISTRIBUTION", "SLURM_DIST_PLANESIZE",
+)  # fmt: skip
 _umask = threading.Lock()
 """To read the umask is to set it and to put it back: no other thread reads it meanwhile, and none forks."""
 os.register_at_fork(before=_umask.acquire, after_in_parent=_umask.release, after_in_child=_umask.release)
@@ -38,6 +42,16 @@ os.register_at_fork(before=_umask.acquire, after_in_parent=_umask.release, after
 def for_another_job(environment: Mapping[str, str]) -> dict[str, str]:
     """Within a job, without what tells of its GPUs and memory: srun would ask the next job for those."""
     stale = _OF_ITS_SIZE if "SLURM_JOB_ID" in environment else ()
+    return {name: value for name, value in environment.items() if not name.startswith(stale)}
+
+
+def without_tasks(environment: Mapping[str, str]) -> dict[str, str]:
+    """Within a job, without what tells of its tasks, and of the CPUs that this one is bound to. sbatch hands these on,
+    as Slurm's does, and srun then asks the next job for them."""
+    stale = (
+        *(_OF_ITS_TASKS if "SLURM_JOB_ID" in environment else ()),
+        *(["SLURM_CPU_BIND"] if "SLURM_STEP_ID" in environment else ()),
+    )
     return {name: value for name, value in environment.items() if not name.startswith(stale)}
 
 

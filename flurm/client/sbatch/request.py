@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from flurm.client import plugins
@@ -46,15 +47,21 @@ def without_environment(options: Options, script: Script, submit_line: str, now_
     return job
 
 
-def describe(options: Options, script: Script, submit_line: str, now_s: float) -> JobDescription:
-    """The job description for these options. Raises CommandError for what makes no sense."""
+def describe(
+    options: Options, script: Script, submit_line: str, now_s: float, callers: Mapping[str, str] | None = None
+) -> JobDescription:
+    """The job description for these options; `callers` stands for this process's variables.
+
+    Raises CommandError for what makes no sense.
+    """
     job = without_environment(options, script, submit_line, now_s)
+    callers = os.environ if callers is None else callers
     tasks = job.num_tasks if job.bitflags & JobFlag.NTASKS_SET else None
     told = dict(each.split("=", 1) for each in job.environment if each)
     if (file := options.get("export_file")) is not None:
         theirs = from_file(file) if options.get("export") != "NONE" else {}
     else:
-        theirs = exported(for_another_job(os.environ) if script.text else os.environ, options.get("export"))
+        theirs = exported(for_another_job(callers) if script.text else callers, options.get("export"))
     variables = theirs | own_variables(options, job.name or "", tasks) | told
     job.environment = [f"{key}={value}" for key, value in variables.items()]
     plugins.present().put_into(job)
