@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import math
 import os
+import re
 import sys
+import textwrap
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -131,7 +133,7 @@ def _script(command: Command) -> Script:
         path = Path(command).absolute()
         script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
-        script = Script(command.lstrip(), "sbatch", [])
+        script = Script(_unindented(command), "sbatch", [])
     else:
         script = _running(command)
     if not script.text.startswith("#!"):
@@ -144,6 +146,16 @@ def _script(command: Command) -> Script:
     if len(parts_of(script.text)) > 1:
         raise ValueError(f"{script.name}: a heterogeneous job is submitted with sbatch")
     return script
+
+
+def _unindented(text: str) -> str:
+    """A script in triple quotes has the indentation of the program around it, and an indented #SBATCH is a comment."""
+    if text[: text.index("#!")].endswith((" ", "\t")):
+        text = textwrap.dedent(text)
+        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", text)  # a here-document at the margin keeps all as it is
+        assert head is not None
+        text = re.sub(r"(?m)^[ \t]+", "", head[0]) + text[head.end() :]
+    return text.lstrip()
 
 
 def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:

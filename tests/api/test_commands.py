@@ -67,3 +67,16 @@ def test_a_job_from_within_a_job_is_not_told_the_tasks_of_that_one(monkeypatch):
         monkeypatch.setenv(name, value)
     told = dict(each.split("=", 1) for each in job_of("srun hostname", cpus=2).environment)
     assert {name: told[name] for name in outer if name in told} == {"SLURM_CPUS_PER_TASK": "2"}
+
+
+def test_the_options_of_a_script_that_is_indented_as_a_whole_count():
+    job = job_of("""
+        #!/bin/sh
+        #SBATCH --cpus-per-task=3
+
+        #SBATCH --job-name=mine
+        true
+        #SBATCH --job-name=late
+    """)
+    assert (job.cpus_per_task, job.name) == (3, "mine")
+    assert job_of("#!/bin/sh\n #SBATCH --job-name=off\n").name == "sbatch"
