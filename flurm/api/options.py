@@ -52,6 +52,8 @@ def described(
         check_cluster(each, controller)
     if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in earlier]:
         also = [_text("dependency", more)] if (more := options.get("dependency")) else []
+        if any("?" in each for each in also):
+            raise ValueError(f"after cannot go with dependency={more!r}: any one of them all would start the job")
         options = {"kill_on_invalid_dep": True, **options, "dependency": [":".join(["afterok", *before]), *also]}
     script, typed = _script(command), given(options)
     line = " ".join(

@@ -80,3 +80,8 @@ def test_the_options_of_a_script_that_is_indented_as_a_whole_count():
     """)
     assert (job.cpus_per_task, job.name) == (3, "mine")
     assert job_of("#!/bin/sh\n #SBATCH --job-name=off\n").name == "sbatch"
+
+
+def test_after_is_refused_beside_dependencies_of_which_one_would_do():
+    with pytest.raises(ValueError, match="any one"):
+        job_of("true", after=7, dependency="afterok:8?afterok:9")
