@@ -96,7 +96,7 @@ class Crew:
         hired = self._hired.get(int(line.receive()))
         if hired is None or hired.sent_away.is_set():
             return
-        line.send(json.dumps([sys.version_info[:2], [str(Path(each).absolute()) for each in sys.path]]).encode())
+        line.send(json.dumps(sys.version_info[:2]).encode())
         line.receive()
         hired.has_worked = True
         hired.lines.add(line)
@@ -107,14 +107,16 @@ class Crew:
             self._news.set()
 
     def _give_calls(self, hired: _Hired, line: Line) -> None:
-        known = b""
+        known = known_path = b""
         while call := self.backlog.take(lambda: hired.dismissed_s is None):
             if line.is_closed():
                 self.backlog.put_back(call)
                 return
             hired.busy.add(line)
+            path = _search_path()
             try:
-                line.send(b"" if call.function is known else call.function, call.arguments)
+                function = b"" if call.function is known else call.function
+                line.send(b"" if path == known_path else path, function, call.arguments)
                 answer = line.receive(), line.receive()
             except (OSError, MemoryError):
                 self._lost(call, hired)
@@ -122,7 +124,7 @@ class Crew:
             finally:
                 hired.needed_s = time.monotonic()
                 hired.busy.discard(line)
-            known = call.function
+            known, known_path = call.function, path
             try:
                 call.settle(*answer, f"in job {hired.job}")
             finally:
@@ -251,6 +253,14 @@ class Crew:
     def _break(self, why: Exception) -> None:
         self.backlog.close(BrokenExecutor(f"this executor has no workers any more: {why}"))
         self.backlog.give_up(why)
+
+
+def _search_path() -> bytes:
+    """`sys.path` as JSON. A relative entry means what it did when Python first looked there, also after a chdir."""
+    found = [getattr(sys.path_importer_cache.get(each), "path", each) for each in sys.path if isinstance(each, str)]
+    with contextlib.suppress(OSError):  # the directory is gone
+        found = [each if each.startswith("/") else str(Path(each).absolute()) for each in found]
+    return json.dumps(found).encode()
 
 
 def _info(job: Job) -> JobInfo | None:

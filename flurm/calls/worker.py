@@ -1,10 +1,10 @@
 """A worker: `python -m flurm.calls.worker`, told by a variable whom to ask for calls.
 
     worker    its job's number among the executor's
-    program   its version of Python, and its sys.path
-    worker    an empty frame, where it can work with these
-    program   a function, or nothing for the one before; its arguments          again and again,
-    worker    the result, or the exception; the traceback, empty for a result   until the program hangs up
+    program   its version of Python
+    worker    an empty frame, where it can work with that
+    program   its sys.path; a function; each empty for the one before; arguments   again and again,
+    worker    the result, or the exception; the traceback, empty for a result      until the program hangs up
 
 Calls run in a child. Its parent replaces one that a call has killed, and kills one whose program has gone.
 """
@@ -73,13 +73,12 @@ def _introduced(line: Line, number: int) -> bool:
     """Whether the program has a use for this worker."""
     try:
         line.send(str(number).encode())
-        version, path = json.loads(bytes(line.receive()))
+        version = json.loads(bytes(line.receive()))
         if version != list(sys.version_info[:2]):
             sys.exit(f"flurm: functions of Python {version[0]}.{version[1]} do not run in {sys.version.split()[0]}")
         line.send(b"")
     except OSError:
         return False
-    sys.path[:] = dict.fromkeys([*path, *sys.path])
     return True
 
 
@@ -110,6 +109,8 @@ def _serve(line: Line) -> NoReturn:
     packed, function, pid = memoryview(b""), None, os.getpid()
     try:
         while True:
+            if path := line.receive():
+                sys.path[:] = dict.fromkeys([*json.loads(bytes(path)), *sys.path])
             if new := line.receive():
                 packed, function = new, None
             arguments = line.receive()

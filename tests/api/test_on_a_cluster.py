@@ -494,3 +494,15 @@ def test_workers_that_no_node_is_large_enough_for_are_told_of(cluster, caplog):
         future = executor.submit(int)
         until(lambda: "until its partition is changed: PartitionConfig" in caplog.text)
         assert future.cancel()
+
+
+@thorough_only
+def test_a_worker_follows_the_path_of_the_program_which_may_have_left_its_directory(cluster, tmp_path, monkeypatch):
+    (tmp_path / "added").mkdir()
+    (tmp_path / "added" / "added_later.py").write_text("def seven():\n    return 7\n")
+    with flurm.Executor(1) as executor:
+        executor.submit(abs, -1).result()
+        monkeypatch.syspath_prepend("added")
+        seven = __import__("added_later").seven
+        monkeypatch.chdir("added")
+        assert executor.submit(seven).result() == 7
