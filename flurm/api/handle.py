@@ -148,13 +148,20 @@ class Job:
         ask = following.records_of if over and len(over) == len(self._seen) else following.known_of
         try:
             with asking(self._controller, self):
-                self._seen = over | {each.job_id: each for each in ask(str(self), self._controller)}
+                self._seen = over | {each.job_id: each for each in ask(self._narrowest(), self._controller)}
         except NoSuchJob:
             if self._was_cancelled and self.task_id is not None and not over:
                 self._seen = {0: self._struck_out(self.task_id)}
             elif ask is following.known_of:
                 raise
         return list(self._seen.values())
+
+    def _narrowest(self) -> str:
+        """Its name; of a task with a record of its own that one's number, for `12_3` brings all records of 12."""
+        own = (
+            key for key, each in self._seen.items() if each.array_task_id == self.task_id and key not in (0, self.id)
+        )
+        return str(self if self.task_id is None else next(own, self))
 
     def _struck_out(self, task_id: int) -> wire.JobInfo:
         """A task that is cancelled while it waits among others gets no record of its own: one like theirs."""
@@ -164,8 +171,8 @@ class Job:
         )  # fmt: skip
 
     def _infos(self) -> list[JobInfo]:
-        found = (info for record in self._records() for info in job_infos(record))
-        return sorted((each for each in found if self.task_id in (None, each.task_id)), key=lambda it: it.task_id or 0)
+        found = (info for record in self._records() for info in job_infos(record, self.task_id))
+        return sorted(found, key=lambda it: it.task_id or 0)
 
     def _with_a_script(self) -> wire.JobInfo:
         records = self._records()

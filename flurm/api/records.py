@@ -71,13 +71,15 @@ class NodeInfo:
     features: tuple[str, ...]
 
 
-def job_infos(job: wire.JobInfo) -> Iterator[JobInfo]:
-    """The job; of an array's tasks that have not begun, which share a record, each."""
+def job_infos(job: wire.JobInfo, only: int | None = None) -> Iterator[JobInfo]:
+    """The job; of an array's tasks that have not begun, which share a record, each, or `only` this one."""
     own = None if job.array_task_id == NO_VAL or not job.array_job_id else job.array_task_id
     has = dict(each.partition("=")[::2] for each in (job.tres_alloc_str or job.tres_req_str or "").split(","))
     has_begun, is_over = bool(job.nodes) and not jobs.is_pending(job), jobs.is_over(job)
     reason = jobs.reason(job)
     for task_id in jobs.task_ids(job.array_task_str) if job.array_task_str else [own]:
+        if only not in (None, task_id):
+            continue
         yield JobInfo(
             id=job.job_id if task_id is None else job.array_job_id,
             task_id=task_id,

@@ -21,7 +21,7 @@ from flurm.calls.line import Broken, Line
 from flurm.client.connection import Controller
 from protocol import messages as wire
 from protocol.auth import NoneSigner
-from protocol.constants import NO_VAL
+from protocol.constants import NO_VAL, JobState
 from tests.api import manual
 from tests.ports import free_ports
 from tests.thorough import thorough_only
@@ -185,3 +185,17 @@ def test_a_failure_comes_back_from_a_worker_with_its_job_and_its_notes():
     error.add_note("in job 8")
     again = pickle.loads(pickle.dumps(error))
     assert (str(again), again.info, again.__notes__) == (str(error), error.info, ["in job 8"])
+
+
+def test_a_task_is_asked_for_without_the_rest_of_its_array():
+    class Site:
+        def fetch(self, _, __, request):
+            asked.append(request.job_id)
+            return wire.JobInfoResponse(jobs=[each for each in records if request.job_id in (7, each.job_id)])
+
+    asked = []
+    waiting = wire.JobInfo(job_id=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="1-2")
+    records = [waiting, wire.JobInfo(job_id=8, array_job_id=7, array_task_id=0, job_state=JobState.RUNNING)]
+    assert [task.state for task in flurm.Job(Site(), 7).tasks()] == ["RUNNING", "PENDING", "PENDING"]
+    assert asked == [7, 8, 7, 7]
+    assert [each.task_id for each in job_infos(waiting, only=2)] == [2]
