@@ -155,7 +155,12 @@ def _limit(unset: float, endless: float, number_of: Callable[[Any], float], *, a
 
 
 def _whole_limit(bits: int) -> Value:
-    return _limit((1 << bits) - 2, (1 << bits) - 1, lambda given: whole(given, 0, (1 << bits) - 3))
+    endless = (1 << bits) - 1
+
+    def number_of(given: Any) -> int:
+        return endless if str(given) in ("-1", str(endless)) else whole(given, 0, endless - 2)
+
+    return _limit(endless - 1, endless, number_of)
 
 
 def _listed(given: Any, scene: Scene) -> list[str]:

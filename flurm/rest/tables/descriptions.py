@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Any
 
+from flurm.config.values import memory_mib
 from flurm.rest.kinds import (
     BOOL,
     COMMAS,
@@ -68,6 +69,17 @@ def _rlimit(name: str) -> Put:
             _tell(job, f"SLURM_RLIMIT_{name.upper()}", most)
 
     return put
+
+
+def _node_counts(given: Any, scene: Scene) -> str:
+    """A text, or the least and the most in a list, as versions before v0.0.39 had it."""
+    return "-".join(TEXTS.read(given, scene))
+
+
+def _memory(given: Any, scene: Scene) -> Any:
+    """MiB, or a text with a unit as sbatch's --mem takes it."""
+    has_unit = isinstance(given, str) and given[:1].isdecimal()
+    return LIMIT64.read(memory_mib(given) if has_unit else given, scene)
 
 
 def _put_nodes(job: JobDescription, text: str) -> None:
@@ -133,6 +145,8 @@ def _no_crontab(job: JobDescription, given: Any) -> None:
 
 
 _ENVIRONMENT = TEXTS._replace(read=_environment)
+_MEMORY = LIMIT64._replace(read=_memory)
+_WARNING = SIGNAL._replace(read=lambda given, scene: 0 if given == "" else SIGNAL.read(given, scene))
 _NICE = U32._replace(read=lambda given, _: NICE_OFFSET + whole(given, -_MOST_NICE, _MOST_NICE))
 
 DESCRIPTION = Shape(
@@ -226,13 +240,13 @@ DESCRIPTION = Shape(
     Row("user_id", USER),
     Row("wait_all_nodes", BOOL),
     Row("kill_warning_flags", words.KILL, "warn_flags"),
-    Row("kill_warning_signal", SIGNAL, "warn_signal"),
+    Row("kill_warning_signal", _WARNING, "warn_signal"),
     Row("kill_warning_delay", LIMIT16, "warn_time"),
     Row("current_working_directory", TEXT, "work_dir"),
     Row("cpus_per_task", U16),
     Row("minimum_cpus", U32, "min_cpus"),
     Row("maximum_cpus", U32, "max_cpus"),
-    Row("nodes", TEXT, put=_put_nodes),
+    Row("nodes", TEXT._replace(read=_node_counts), put=_put_nodes),
     Row("minimum_nodes", U32, "min_nodes"),
     Row("maximum_nodes", U32, "max_nodes"),
     Row("minimum_boards_per_node", U16, "boards_per_node"),
@@ -246,8 +260,8 @@ DESCRIPTION = Shape(
     Row("tasks_per_board", U16, "ntasks_per_board"),
     Row("ntasks_per_tres", U16),
     Row("minimum_cpus_per_node", U16, "pn_min_cpus"),
-    Row("memory_per_cpu", LIMIT64, put=_put_memory(MEM_PER_CPU)),
-    Row("memory_per_node", LIMIT64, put=_put_memory(0)),
+    Row("memory_per_cpu", _MEMORY, put=_put_memory(MEM_PER_CPU)),
+    Row("memory_per_node", _MEMORY, put=_put_memory(0)),
     Row("temporary_disk_per_node", U32, "pn_min_tmp_disk"),
     Row("selinux_context", TEXT, "req_context"),
     Row("required_switches", LIMIT32, "req_switch"),
@@ -267,11 +281,13 @@ DESCRIPTION = Shape(
 
 def completed(job: JobDescription) -> JobDescription:
     """A new job's description with what sbatch would add: flags for what is left open, variables for the script."""
+    job.partition = job.partition or None
     left_open = {"ACCT": job.account, "PART": job.partition, "QOS": job.qos, "WCKEY": job.wckey}
     job.bitflags |= sum(c.JobFlag[f"USE_DEFAULT_{name}"] for name, value in left_open.items() if not value)
     told = {
         "SLURM_JOB_NAME": (job.name, None),
         "SLURM_NTASKS": (job.num_tasks, NO_VAL),
+        "SLURM_NPROCS": (job.num_tasks, NO_VAL),
         "SLURM_CPUS_PER_TASK": (job.cpus_per_task, c.NO_VAL16),
         "SLURM_NTASKS_PER_NODE": (job.ntasks_per_node, c.NO_VAL16),
         "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
