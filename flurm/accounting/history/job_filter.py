@@ -97,7 +97,7 @@ def _times(cond: DbJobCond) -> Iterator[Any]:
         yield (job.end + 0 >= start_s) & (job.submit < end_s)  # a sum has no index: that of the ids is the better one
     else:
         yield job.end >= start_s
-        if not cond.state_list:
+        if not cond.state_list and end_s != t.NEVER:  # a time without end has those too that may not start yet
             yield job.eligible.between(1, end_s - 1)
     if cond.state_list:
         yield sa.or_(sa.false(), *(_was(state, start_s, end_s) for state in numbers(cond.state_list)))

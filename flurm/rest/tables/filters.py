@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Any
 
-from flurm.rest.kinds import BOOL, GROUP, PAST, TEXT, TEXTS, U32, USER, Value, texts_of
+from flurm.rest.kinds import BOOL, GROUP, PAST, TEXT, TEXTS, U32, USER, Value, texts_of, whole
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Row, Shape
 from flurm.rest.tables import words
@@ -65,6 +65,13 @@ def _put_not_truncated(cond: wire.DbJobCond, is_wished: int) -> None:
     cond.flags = cond.flags & ~JobCondFlag.NO_TRUNC | JobCondFlag.NO_TRUNC * is_wished
 
 
+def _put_submit_time(cond: wire.DbJobCond, since_s: int) -> None:
+    cond.usage_start = since_s
+    cond.flags |= JobCondFlag.NO_DEFAULT_USAGE
+
+
+_EXIT_CODE = U32._replace(read=lambda given, _: whole(given, 0, 0xFF) << 8)
+"""The history has it as a wait status."""
 _USAGE = Row("usage_end", PAST), Row("usage_start", PAST)
 
 JOBS = Shape(
@@ -80,7 +87,7 @@ JOBS = Shape(
     _started("scheduled_by_backfill", DbJobFlag.BACKFILL),
     _started("job_started", DbJobFlag.START_R),
     _started("job_altered", DbJobFlag.ALTERED),
-    Row("exit_code", U32, "exitcode"),
+    Row("exit_code", _EXIT_CODE, "exitcode"),
     *_wish("show_duplicates", JobCondFlag.DUP),
     *_wish("skip_steps", JobCondFlag.NO_STEP),
     Row("disable_truncate_usage_time", BOOL, put=_put_not_truncated),
@@ -100,7 +107,7 @@ JOBS = Shape(
     Row("state", _numbers(_state), "state_list"),
     Row("step", _each(job_named), "step_list"),
     Row("end_time", PAST, "usage_end"),
-    Row("submit_time", PAST, "usage_start"),
+    Row("submit_time", PAST, put=_put_submit_time),
     Row("start_time", PAST, "usage_start"),
     Row("node", TEXT, "used_nodes"),
     Row("users", _numbers(USER.read), "userid_list"),
