@@ -68,8 +68,10 @@ _NOT_THERE = (Errno.ESLURM_INVALID_NODE_NAME, Errno.ESLURM_INVALID_PARTITION_NAM
 def routes(system: ControllerSystem) -> list[Route]:
     """For TCP and the users' socket."""
     methods = ["GET", "POST", "DELETE"]
+    areas = {area: Rest(system) for area in ("slurm", "slurmdb", "util")}
+    roots = "/", "//"  # an address that ends with a slash, joined to a path that begins with one
     return [
-        *(Route(f"/{area}/{{rest:path}}", Rest(system), methods=methods) for area in ("slurm", "slurmdb", "util")),
+        *(Route(f"{root}{area}/{{rest:path}}", areas[area], methods=methods) for root in roots for area in areas),
         *(Route(path, _description) for path in _DESCRIPTIONS),
     ]
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import Any
 
 from flurm.net.persistent import TurnedDown
@@ -28,7 +29,7 @@ _MAY_BE_EMPTY = ("flags", "partition")
 
 def find(method: str, path: str) -> tuple[str, int, Operation, str]:
     """The area, the version and the operation of a request, and what its path names. Raises Failure."""
-    area, version_name, rest = [*path.strip("/").split("/", 2), "", ""][:3]
+    area, version_name, rest = [*re.sub("/+", "/", path).strip("/").split("/", 2), "", ""][:3]
     if (version := versions.BY_NAME.get(version_name)) is None:
         raise Failure(f"the versions are {', '.join(versions.BY_NAME)}", Errno.ESLURM_REST_UNKNOWN_URL)
     fitting = [each for each in AREAS.get(area, ()) if each.since <= version and _fits(each.path, rest)]
