@@ -92,6 +92,9 @@ def _put_user(call: Call, user: wire.DbUser) -> None:
     for account in user.coord_accts or ():
         _add_coordinator(call, account.name, wire.DbCoord(name, account.direct))
     changed = replace(user, name=user.old_name and user.name, old_name=None, assoc_list=None, wckey_list=None)
+    if user.default_acct and not call.listed(ASSOCIATIONS.question, wire.DbAssocCond(user_list=[name])):
+        call.scene.warn(f"{name} has no association yet: the account of the first will be the default", "default")
+        changed.default_acct = None
     _change(call, Dbd.DBD_MODIFY_USERS, wire.DbdModifyUsers(USERS.named(name), changed))
 
 
@@ -207,10 +210,19 @@ def _amend_many(call: Call) -> Result:
     return _amend(call, call.body.job_id_list, call.body.job_rec)
 
 
+def _check_accounts(call: Call, names: Iterable[str]) -> None:
+    """The keeper passes over one that there is not."""
+    for name in names:
+        if not _is_there(call, ACCOUNTS, name):
+            raise Failure(f"there is no account {name[:64]!r}", Errno.ESLURM_INVALID_ACCOUNT, "association_condition")
+
+
 def _add_everywhere(number: int, key: str) -> Callable[[Call], Result]:
     def function(call: Call) -> Result:
         if not (call.body.cond.acct_list if key == "accounts" else call.body.cond.user_list):
             raise Failure(f"expected {key} in association_condition", source="association_condition")
+        if key == "users":
+            _check_accounts(call, call.body.cond.acct_list or ())
         if (answer := _change(call, number, call.body)) is None:
             call.scene.warn("nothing was added")
         _commit(call)
