@@ -1,0 +1,83 @@
+"""What portals and workflow tools send to slurmrestd, beside what its description asks for."""
+
+from __future__ import annotations
+
+import time
+
+import pytest
+
+from flurm.rest.scene import Scene
+from flurm.rest.tables import filters
+from flurm.rest.tables.descriptions import DESCRIPTION, completed
+from protocol.constants import INFINITE, MEM_PER_CPU
+from tests.application.controllers import until
+from tests.rest.served import SLURM, SLURMDB
+
+
+def scene() -> Scene:
+    return Scene(45, lambda number, cond: [])
+
+
+@pytest.mark.parametrize(
+    ("given", "asked"),
+    [
+        ({"memory_per_node": "4G"}, {"pn_min_memory": 4096}),
+        ({"memory_per_node": "1500K"}, {"pn_min_memory": 2}),
+        ({"memory_per_cpu": "1gb"}, {"pn_min_memory": MEM_PER_CPU | 1024}),
+        ({"time_limit": -1}, {"time_limit": INFINITE}),
+        ({"time_limit": {"set": True, "number": -1}}, {"time_limit": INFINITE}),
+        ({"time_limit": 4294967295}, {"time_limit": INFINITE}),
+        ({"nodes": [1, 2]}, {"min_nodes": 1, "max_nodes": 2}),
+        ({"nodes": [2]}, {"min_nodes": 2, "max_nodes": 2}),
+        ({"partition": ""}, {"partition": None}),
+        ({"kill_warning_signal": ""}, {"warn_signal": 0}),
+        ({"tasks": 2, "environment": ["A=1"]}, {"environment": ["A=1", "SLURM_NTASKS=2", "SLURM_NPROCS=2"]}),
+    ],
+    ids=str,
+)
+def test_a_job_is_read_as_by_slurmrestd(given, asked):
+    job = completed(DESCRIPTION.read(given, scene()))
+    assert {field: getattr(job, field) for field in asked} == asked
+
+
+def test_a_path_may_have_a_slash_too_many(served):
+    for path in (f"/{SLURM}/ping", f"{SLURM}//ping", f"/{SLURMDB}/tres"):
+        assert served.door().ask("GET", path).status == 200, path
+    assert served.door().ask("DELETE", f"{SLURM}/job//").status == 404
+
+
+def test_the_history_is_asked_for_an_exit_code_as_it_shows_it():
+    assert filters.JOBS.read({"exit_code": "3"}, scene()).exitcode == 3 << 8
+
+
+def test_a_held_job_is_found_by_its_submit_time(served):
+    since_s, job_id = int(time.time()) - 9, served.submit(hold=True)
+
+    def found(query):
+        return [each["job_id"] for each in served.door().ask("GET", f"{SLURMDB}/{query}").json["jobs"]]
+
+    until(lambda: found(f"job/{job_id}"), 60)
+    assert found(f"jobs?submit_time={since_s}") == [job_id]
+    assert found(f"jobs?start_time={since_s}&usage_time_as_submit_time=true") == [job_id]
+    assert found(f"jobs?start_time={since_s}") == []
+
+
+def test_a_user_with_a_default_account_is_added_before_his_association(served):
+    ask, user = served.door().ask, {"users": [{"name": "bin", "default": {"account": "root"}}]}
+    for _ in range(2):
+        answer = ask("POST", f"{SLURMDB}/users", user)
+        assert answer.status == 200
+        assert "no association yet" in answer.json["warnings"][0]["description"]
+    assert ask("POST", f"{SLURMDB}/associations", {"associations": [{"account": "root", "user": "bin"}]}).status == 200
+    assert ask("GET", f"{SLURMDB}/user/bin?with_assocs=true").json["users"][0]["default"]["account"] == "root"
+    assert ask("POST", f"{SLURMDB}/users", {"users": [{"name": "bin", "default": {"account": "other"}}]}).status == 422
+
+
+def test_nobody_seems_to_be_added_to_an_account_that_there_is_not(served):
+    def add(*accounts):
+        body = {"association_condition": {"accounts": accounts, "users": ["sys"]}}
+        return served.door().ask("POST", f"{SLURMDB}/users_association", body)
+
+    for accounts in (["typo"], ["root", "typo"]):
+        assert [each["description"] for each in add(*accounts).json["errors"]] == ["there is no account 'typo'"]
+    assert [add("Root").status, add("root").status] == [200, 200]
