@@ -2,8 +2,8 @@
 
 One thread, the foreman, submits jobs while calls wait, looks how they stand, and dismisses those that have nothing to
 do. Each worker has a thread that gives it calls. A job that has ended is replaced, by the time limit for instance; not
-one that never had a worker, as the next would fare no better, nor one that somebody has cancelled. When there may be
-none any more, the calls fail.
+one that somebody has cancelled, nor one that never had a worker, as the next would fare no better, unless it was
+preempted or its node has failed. When there may be none any more, the calls fail.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import contextlib
 import itertools
 import json
 import os
+import re
 import sys
 import threading
 import time
@@ -28,6 +29,7 @@ from flurm.calls.line import Line
 from flurm.client import following
 from flurm.client.connection import Controller
 from flurm.threads import name_of
+from protocol.errno import Errno
 
 __all__ = ["Crew"]
 
@@ -39,6 +41,10 @@ RARELY_S = 5.0
 """The cluster is asked about the jobs this often when nothing happens."""
 ONE_BY_ONE = 4
 """More jobs than these are asked for by one request."""
+AT_THE_LIMIT_S = 10.0
+"""Where the user may have no more jobs, another is submitted after so long, or when one of these has ended."""
+_FOR_GOOD = re.compile(r"Partition|BadConstraints|Invalid|.*NotAllowed|QOSMin|(QOS|Assoc)Max\w+Per(Job|Node)")
+"""Reasons to wait that no other job's end takes away."""
 
 
 @dataclass(eq=False)
@@ -66,6 +72,7 @@ class Crew:
         self._numbers = itertools.count()
         self._news = threading.Event()
         self._told: set[str] = set()
+        self._at_the_limit_until_s = 0.0
         self._foreman: threading.Thread | None = None
 
     @property
@@ -173,7 +180,7 @@ class Crew:
                 if not hired.busy and time.monotonic() > max(hired.dismissed_s, hired.needed_s) + 2 * LEAVING_S:
                     del self._hired[number]  # no controller answers; its workers will find nobody, and end
         with contextlib.suppress(Unreachable):
-            while len(self._staying()) < self._wanted():
+            while len(self._staying()) < self._wanted() and time.monotonic() >= self._at_the_limit_until_s:
                 self._take_on()
 
     def _staying(self) -> list[_Hired]:
@@ -192,7 +199,10 @@ class Crew:
             del self._hired[number]
             if isinstance(error, Unreachable):
                 raise
-            self._do_with(len(self._staying()), error)
+            if self._hired and isinstance(error, Refused) and error.number == Errno.ESLURM_ACCOUNTING_POLICY:
+                self._at_the_limit_until_s = time.monotonic() + AT_THE_LIMIT_S
+            else:
+                self._do_with(len(self._staying()), error)
 
     def _dismiss(self) -> bool:
         """Whether a job was dismissed just now."""
@@ -225,9 +235,9 @@ class Crew:
             elif hired.dismissed_s is not None and self._is_to_be_cancelled(hired, hired.dismissed_s, info):
                 with contextlib.suppress(Refused):
                     hired.job.cancel()
-            elif info.reason and info.reason.startswith("Partition") and info.reason not in self._told:
+            elif info.reason and _FOR_GOOD.match(info.reason) and info.reason not in self._told:
                 self._told.add(info.reason)
-                log.warning("job %s for workers waits until its partition is changed: %s", hired.job, info.reason)
+                log.warning("job %s for workers cannot start as the cluster is set up: %s", hired.job, info.reason)
 
     def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
         if hired.busy:
@@ -235,13 +245,13 @@ class Crew:
         return info.started is None or time.monotonic() > max(dismissed_s, hired.needed_s) + LEAVING_S
 
     def _has_ended(self, hired: _Hired, job: Job, info: JobInfo | None) -> None:
-        was_dismissed = hired.dismissed_s is not None
+        was_dismissed, self._at_the_limit_until_s = hired.dismissed_s is not None, 0.0
         self._send_away(hired, at_once=True)
         if was_dismissed:
             return
         if info is not None and info.state == "CANCELLED":
             self._do_with(self._most - 1, WorkerLost(f"job {job}, which had workers, was cancelled"))
-        elif not hired.has_worked:
+        elif not hired.has_worked and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
             how = "has ended" if info is None else f"is {info.state}"
             self._do_with(self._most - 1, WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
 

@@ -81,6 +81,7 @@ class Executor(concurrent.futures.Executor):
         script = _script(str(python), controller.config, is_one_job, keeps_output="output" in options)
         self._after = after = list(several(after))
         self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, after)
+        job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # SBATCH_* may have said so
         with asking(controller):
             nodes = load_nodes(controller)
             room = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
@@ -177,6 +178,8 @@ def _check(max_workers: int | None, retries: int, options: Mapping[str, Value], 
         raise ValueError("with ntasks or nodes the workers are the tasks of one job: leave max_workers out")
     if "array" in options:
         raise ValueError("workers are no array: max_workers says how many there are")
+    if "signal" in options:
+        raise ValueError("a signal would end the workers: a program that saves its work on one is for flurm.submit")
 
 
 def _script(python: str, config: Config, is_one_job: bool, *, keeps_output: bool) -> str:

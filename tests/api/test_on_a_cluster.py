@@ -492,7 +492,7 @@ def test_a_job_that_cannot_open_its_files_says_which(cluster):
 def test_workers_that_no_node_is_large_enough_for_are_told_of(cluster, caplog):
     with flurm.Executor(cpus=64) as executor:
         future = executor.submit(int)
-        until(lambda: "until its partition is changed: PartitionConfig" in caplog.text)
+        until(lambda: "as the cluster is set up: PartitionConfig" in caplog.text)
         assert future.cancel()
 
 

@@ -1,0 +1,79 @@
+"""What an executor does about jobs that are refused, wait, or end before they have a worker."""
+
+import dataclasses
+from types import SimpleNamespace
+
+import pytest
+
+import flurm
+from flurm.api import executor
+from flurm.api.backlog import Call
+from flurm.api.crew import Crew
+from flurm.api.records import job_infos
+from flurm.client.connection import Controller
+from protocol import messages as wire
+from protocol.auth import NoneSigner
+from protocol.errno import Errno
+
+
+class Site:
+    """Takes `room` jobs at a time; a crew has two calls for it."""
+
+    def __init__(self, most, room=9):
+        self.infos, self.room = [], room
+        self.crew = Crew(self, self.hire, most, retries=0)
+        self.calls = [Call(b"", b""), Call(b"", b"")]
+        for call in self.calls:
+            self.crew.add(call)
+        self.crew._round()
+
+    def hire(self, _):
+        if sum(each.exit_code is None for each in self.infos) >= self.room:
+            raise flurm.Refused("too many", Errno.ESLURM_ACCOUNTING_POLICY)
+        self.infos.append(next(job_infos(wire.JobInfo(job_id=(index := len(self.infos))))))
+        return SimpleNamespace(id=index, info=lambda: self.infos[index], cancel=lambda: None)
+
+    def changes(self, index, **fields):
+        self.infos[index] = dataclasses.replace(self.infos[index], **fields)
+        self.crew._round()
+
+
+@pytest.mark.parametrize("state", ["PREEMPTED", "NODE_FAIL"])
+def test_a_job_that_loses_its_node_before_it_has_a_worker_is_replaced(state):
+    site = Site(most=1)
+    site.changes(0, state=state, exit_code=1)
+    assert [job.id for job in site.crew.jobs] == [1]
+
+
+def test_a_limit_on_submitted_jobs_holds_an_executor_back_only_while_it_is_reached():
+    site = Site(most=2, room=1)
+    site.room = 2
+    site.changes(0, state="PREEMPTED", exit_code=1)
+    assert len(site.crew.jobs) == 2
+
+
+def test_calls_are_refused_where_there_is_room_for_no_job():
+    assert isinstance(Site(most=2, room=0).calls[0].future.exception(0), flurm.Refused)
+
+
+@pytest.mark.parametrize(
+    ("reason", "is_told"),
+    [("QOSMaxWallDurationPerJobLimit", True), ("AssocMaxGRESPerJob", True), ("QOSMaxJobsPerUserLimit", False)],
+)
+def test_a_limit_that_a_job_will_never_meet_is_told(reason, is_told, caplog):
+    Site(most=1).changes(0, reason=reason)
+    assert (reason in caplog.text) == is_told
+
+
+def test_variables_of_the_shell_make_workers_no_array_and_send_them_no_signal(monkeypatch):
+    monkeypatch.setenv("SBATCH_ARRAY_INX", "1-5")
+    monkeypatch.setenv("SBATCH_SIGNAL", "B:USR1@60")
+    monkeypatch.setattr(executor, "connected", lambda _: controller)
+    monkeypatch.setattr(executor, "load_nodes", lambda _: [])
+    monkeypatch.setattr(executor, "Door", lambda *_: SimpleNamespace(close=lambda: None))
+    controller = Controller([], NoneSigner(0, 0, "here"))
+    controller.variables = {}
+    with flurm.Executor() as made:
+        assert (made._job.array_inx, made._job.warn_signal) == (None, 0)
+    with pytest.raises(ValueError, match="would end the workers"):
+        flurm.Executor(signal="USR1@60")
