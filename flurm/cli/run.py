@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
+import signal
 from pathlib import Path
 
 import click
@@ -11,6 +11,7 @@ import click
 from flurm.cli import everyday
 from flurm.cli.main import config_option
 from flurm.client import following, jobs
+from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from protocol.constants import JobState
 
@@ -29,9 +30,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         try:
             job = following.show_output(name, controller, everyday.say, follows=True)
         except (KeyboardInterrupt, BrokenPipeError) as why:
-            everyday.say(f"cancelling job {name}")
-            with contextlib.suppress(Refused):  # it is over already
-                following.kill(name, controller)
+            _cancel(name, controller)
             if isinstance(why, BrokenPipeError):
                 raise
             return 130
@@ -41,3 +40,16 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     if jobs.base(job) not in (JobState.COMPLETE, JobState.FAILED) or os.WIFSIGNALED(job.exit_code & 0xFFFF):
         everyday.say(f"job {following.summary(job)}")
     return following.status_of(job)
+
+
+def _cancel(name: str, controller: Controller) -> None:
+    """Ctrl-C often comes twice: from an impatient hand, or from the terminal and from a program that hands it on."""
+    before = signal.signal(signal.SIGINT, signal.SIG_IGN)
+    try:
+        everyday.say(f"cancelling job {name}")
+        following.kill(name, controller)
+    except Refused as error:
+        if error.passes:  # else it is over already
+            everyday.say(f"job {name} may go on, try `flurm cancel {name}`: {error}")
+    finally:
+        signal.signal(signal.SIGINT, before)

@@ -1,0 +1,57 @@
+"""`flurm run`, `submit` and `wait`, with a controller that is made up."""
+
+import contextlib
+import signal
+
+import pytest
+from click.testing import CliRunner
+
+from flurm.cli import everyday, run, submit, wait
+from flurm.client import following, submitting
+from flurm.client.connection import Controller
+from flurm.client.errors import Refused
+from protocol.auth import NoneSigner
+from protocol.errno import Errno
+
+
+def interrupted(*_, **__):
+    raise KeyboardInterrupt
+
+
+@pytest.fixture(autouse=True)
+def site(monkeypatch):
+    controller = Controller([], NoneSigner(0, 0, "here"))
+    monkeypatch.setattr(everyday, "cluster", lambda _: contextlib.nullcontext(controller))
+    monkeypatch.setattr(submitting, "submit", lambda *_: (7, []))
+    monkeypatch.setattr(following, "show_output", interrupted)
+    monkeypatch.setattr(following, "end_of", interrupted)
+    before = signal.signal(signal.SIGINT, signal.default_int_handler)
+    yield
+    signal.signal(signal.SIGINT, before)
+
+
+def test_a_second_ctrl_c_does_not_save_the_job(monkeypatch):
+    killed = []
+    monkeypatch.setattr(following, "kill", lambda name, _: signal.raise_signal(signal.SIGINT) or killed.append(name))
+    assert (CliRunner().invoke(run.command, ["true"], standalone_mode=False).return_value, killed) == (130, ["7"])
+
+
+def test_a_job_that_could_not_be_cancelled_is_said_to_go_on(monkeypatch):
+    def away(*_):
+        raise Refused(Errno.ESLURM_IN_STANDBY_MODE)
+
+    monkeypatch.setattr(following, "kill", away)
+    assert "job 7 may go on" in CliRunner().invoke(run.command, ["true"]).output
+
+
+def test_ctrl_c_while_waiting_is_no_failure_of_a_job():
+    assert CliRunner().invoke(wait.command, ["7"], standalone_mode=False).return_value == 130
+
+
+@pytest.mark.parametrize(
+    ("words", "is_told"), [(["./job.sh", "a"], True), (["bash job.sh"], True), (["cat", "job.sh"], False)]
+)
+def test_that_the_lines_of_a_batch_script_do_not_count_is_told(words, is_told, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --gpus=1\ntrue\n")
+    assert ("#SBATCH lines" in CliRunner().invoke(submit.command, words).output) == is_told
