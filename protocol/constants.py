@@ -376,6 +376,8 @@ class ShowFlag(IntFlag):
     SIBLING = 32
     FEDERATION = 64
     FUTURE = 128
+    STRUCK_OUT = 0x8000
+    """FLURM's own, of one array: also a record with the id 0 for its cancelled tasks that have none."""
 
 
 class JobShared(IntEnum):

@@ -71,17 +71,20 @@ class Cluster:
         *,
         user: str | int | None = None,
         state: str | Iterable[str] | None = None,
-        name: str | None = None,
-        partition: str | None = None,
+        name: str | Iterable[str] | None = None,
+        partition: str | Iterable[str] | None = None,
     ) -> list[JobInfo]:
         """Everybody's jobs that are not over, by number; with `state`, those in such a state, "all" for any."""
         is_wanted, controller = _in_state(state), connected(self.config)
+        names = None if name is None else {name} if isinstance(name, str) else set(name)
+        partitions = None if partition is None else set(_words(partition))
         with asking(controller):
             records = following.all_of(controller, None if user is None else _uid(user))
         found = (
             info
             for job in records
-            if is_wanted(job) and name in (None, job.name) and partition in (None, *(job.partition or "").split(","))
+            if is_wanted(job) and (names is None or job.name in names)
+            if partitions is None or partitions.intersection(_words(job.partition or ""))
             for info in job_infos(job)
         )
         return sorted(found, key=lambda info: (info.id, info.task_id or 0))
@@ -135,10 +138,14 @@ def _uid(user: str | int) -> int:
         raise ValueError(f"there is no user {user!r}") from None
 
 
+def _words(some: str | Iterable[str]) -> Iterable[str]:
+    return some.split(",") if isinstance(some, str) else some
+
+
 def _in_state(state: str | Iterable[str] | None) -> Callable[[wire.JobInfo], bool]:
     if state is None:
         return lambda job: not jobs.is_over(job)
-    words = [word.upper() for word in (state.split(",") if isinstance(state, str) else state)]
+    words = [word.upper() for word in _words(state)]
     if "ALL" in words:
         return lambda job: True
     wanted = set()

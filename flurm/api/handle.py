@@ -10,15 +10,14 @@ import time
 from collections.abc import Iterator
 from typing import Any, Literal
 
-import msgspec
-
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
 from flurm.api.records import JobInfo, job_infos
 from flurm.client import federation, following, jobs, submitting
 from flurm.client.connection import Controller
+from flurm.client.struck_out import NO_RECORD, Roll, standing_for, tasks_asked_for
 from protocol import messages as wire
-from protocol.constants import JobState, KillFlag
+from protocol.constants import KillFlag
 from protocol.errno import Errno
 
 __all__ = ["Job", "Lines", "Stream", "Waiting", "check_cluster", "last_words", "log", "submitted"]
@@ -36,6 +35,7 @@ class Job:
         self.id, self.task_id = id, task_id
         self._controller = controller
         self._seen: dict[int, wire.JobInfo] = {}
+        self._roll = Roll()
         self._was_cancelled = False
 
     def __str__(self) -> str:
@@ -88,6 +88,7 @@ class Job:
         """One task of an array."""
         task = Job(self._controller, self.id, task_id)
         task._seen = {key: each for key, each in self._seen.items() if each.array_task_id == task_id}
+        task._roll = self._roll.of_task(task_id)
         return task
 
     def wait(self, timeout: float | None = None, *, check: bool = False) -> int:
@@ -148,27 +149,19 @@ class Job:
         ask = following.records_of if over and len(over) == len(self._seen) else following.known_of
         try:
             with asking(self._controller, self):
-                self._seen = over | {each.job_id: each for each in ask(self._narrowest(), self._controller)}
+                found = self._roll.called(self._narrowest(), self._controller, ask)
+            self._seen = over | {each.job_id: each for each in found}
         except NoSuchJob:
             if self._was_cancelled and self.task_id is not None and not over:
-                self._seen = {0: self._struck_out(self.task_id)}
+                self._seen = {NO_RECORD: standing_for({self.task_id}, Job(self._controller, self.id)._records()[0])}
             elif ask is following.known_of:
                 raise
         return list(self._seen.values())
 
     def _narrowest(self) -> str:
         """Its name; of a task with a record of its own that one's number, for `12_3` brings all records of 12."""
-        own = (
-            key for key, each in self._seen.items() if each.array_task_id == self.task_id and key not in (0, self.id)
-        )
+        own = (key for key in self._seen if key not in (NO_RECORD, self.id))
         return str(self if self.task_id is None else next(own, self))
-
-    def _struck_out(self, task_id: int) -> wire.JobInfo:
-        """A task that is cancelled while it waits among others gets no record of its own: one like theirs."""
-        return msgspec.structs.replace(
-            Job(self._controller, self.id)._records()[0], array_task_id=task_id, array_task_str=None, nodes=None,
-            job_state=JobState.CANCELLED, state_reason=0, state_desc=None, exit_code=0, batch_host=None, end_time=0,
-        )  # fmt: skip
 
     def _infos(self) -> list[JobInfo]:
         found = (info for record in self._records() for info in job_infos(record, self.task_id))
@@ -225,7 +218,9 @@ class Lines:
     def __init__(self, job: Job, stream: Stream) -> None:
         self.is_over = False
         self._job, self._stream, self._output = job, stream, following.Output(job._controller)
-        self._decoder, self._begun = codecs.getincrementaldecoder("utf-8")(errors="replace"), ""
+        self._decoder = codecs.getincrementaldecoder("utf-8")(errors="replace")
+        self._begun: list[str] = []
+        """The pieces of a line that is not finished, which may be huge."""
 
     def news(self) -> Iterator[str]:
         """The lines that were finished since the last time; at the end also one that was not."""
@@ -234,10 +229,13 @@ class Lines:
         except Unreachable:
             return
         for piece in self._job._news(self._output, self._stream, record):
-            *lines, self._begun = (self._begun + self._decoder.decode(piece)).split("\n")
-            yield from (f"{line}\n" for line in lines)
+            *ends, rest = self._decoder.decode(piece).split("\n")
+            for end in ends:
+                begun, self._begun = self._begun, []
+                yield "".join([*begun, end, "\n"])
+            self._begun += [rest] if rest else []
         self.is_over = jobs.is_over(record)
-        if self.is_over and (rest := self._begun + self._decoder.decode(b"", final=True)):
+        if self.is_over and (rest := "".join([*self._begun, self._decoder.decode(b"", final=True)])):
             yield rest
 
 
@@ -247,7 +245,9 @@ def submitted(job: wire.JobDescription, controller: Controller, patience_s: floa
         job_id, said = submitting.submit(job, controller, log.warning, patience_s)
     for line in said:
         log.warning("job %d: %s", job_id, line)
-    return Job(controller, job_id)
+    handle = Job(controller, job_id)
+    handle._roll = Roll(tasks_asked_for(job))
+    return handle
 
 
 def check_cluster(named: object, controller: Controller) -> None:

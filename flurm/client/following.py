@@ -18,12 +18,15 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
+import msgspec
+
 from flurm.bridge import states
 from flurm.client import federation, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.nodes import Nodes
+from flurm.client.struck_out import Roll
 from flurm.client.texts import user_name
 from flurm.node import filenames
 from flurm.node.outputs import PIECE
@@ -199,7 +202,7 @@ class Output:
         if isinstance(answer, wire.ForwardData):
             self._node_gives = True
             return answer.data, True
-        path = _path(job, stream)
+        path = _path(job, stream, self._nodes)
         if isinstance(answer, Refused) and answer.number in (errno.ESPIPE, *(() if must else _NOT_YET)):
             return b"", False
         try:
@@ -213,13 +216,15 @@ class Output:
         return b"", False
 
 
-def _path(job: wire.JobInfo, stream: str) -> Path:
+def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
     names = LaunchSpec(
         job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
         array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
         std_out=(job.std_err if stream == "stderr" else job.std_out) or "",
     )  # fmt: skip
-    return Path(job.work_dir or "", filenames.expand(filenames.stdout_pattern(names), names, job.batch_host or ""))
+    pattern = filenames.stdout_pattern(names)
+    host = nodes.first_host if nodes and re.search("%[0-9]*N", pattern) else job.batch_host or ""
+    return Path(job.work_dir or "", filenames.expand(pattern, names, host))
 
 
 def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
@@ -230,8 +235,10 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
     found: dict[int, wire.JobInfo] = {}
     for source in sources:
         for job in source(int(named[1])):
-            if named[2] is None or int(named[2]) in (job.array_task_id, *jobs.task_ids(job.array_task_str or "0x0")):
+            if named[2] is None:
                 found.setdefault(job.job_id, job)
+            elif (task_id := int(named[2])) in (job.array_task_id, *jobs.task_ids(job.array_task_str or "0x0")):
+                found.setdefault(job.job_id, msgspec.structs.replace(job, array_task_id=task_id, array_task_str=None))
         is_array = named[2] is None and any(job.array_job_id == int(named[1]) for job in found.values())
         if found and not (is_array and all(map(jobs.is_over, found.values()))):
             break
@@ -241,7 +248,7 @@ def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wir
 
 
 def _shown(job_id: int, controller: Controller) -> list[wire.JobInfo]:
-    asked = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL))
+    asked = wire.JobIdRequest(job_id=job_id, show_flags=int(ShowFlag.ALL | ShowFlag.STRUCK_OUT))
     try:
         found = controller.fetch(wire.JobInfoResponse, MessageType.REQUEST_JOB_INFO_SINGLE, asked).jobs
     except Refused as error:
@@ -259,14 +266,15 @@ def _remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
 
 def _looks(names: list[str], controller: Controller) -> Iterator[dict[str, list[wire.JobInfo]]]:
     """The records by name, ever more rarely, until the caller has taken all out. Controllers may be away meanwhile."""
-    waited = {name: known_of(name, controller) for name in names}
+    rolls = {name: Roll() for name in names}
+    waited = {name: rolls[name].called(name, controller, known_of) for name in names}
     for pause_s in pauses():
         yield waited
         if not waited:
             return
         time.sleep(pause_s)
         try:
-            waited = {name: known_of(name, controller) for name in waited}
+            waited = {name: rolls[name].called(name, controller, known_of) for name in waited}
         except Refused as error:
             if not error.passes:
                 raise

@@ -12,11 +12,16 @@ from protocol.constants import NO_VAL, DbdMessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import expand
 
-__all__ = ["remembered"]
+__all__ = ["recorded", "remembered"]
 
 
 def remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
     """The records of a job or an array that are over, as the controller had them; none where no history answers."""
+    return [job for job in recorded(job_id, controller) if jobs.is_over(job)]
+
+
+def recorded(job_id: int, controller: Controller) -> list[wire.JobInfo]:
+    """The same, with those that are not over."""
     try:
         with accounts("sacct", controller) as history:
             asked = wire.DbJobCond(
@@ -24,10 +29,9 @@ def remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
                 flags=JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC,
                 step_list=[wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)],
             )
-            found = [_as_shown(each, history) for each in history.items(DbdMessageType.DBD_GET_JOBS_COND, asked)]
+            return [_as_shown(each, history) for each in history.items(DbdMessageType.DBD_GET_JOBS_COND, asked)]
     except CommandError:
         return []
-    return [job for job in found if jobs.is_over(job)]
 
 
 def _as_shown(job: wire.DbJob, history: Accounts) -> wire.JobInfo:

@@ -7,6 +7,7 @@ import re
 import socket
 import subprocess
 import sys
+import time
 from concurrent.futures import ThreadPoolExecutor
 from datetime import datetime, timedelta
 from pathlib import Path
@@ -19,6 +20,8 @@ from flurm.api.options import described, given
 from flurm.api.records import job_infos, node_info
 from flurm.calls.line import Broken, Line
 from flurm.client.connection import Controller
+from flurm.client.following import Output
+from flurm.client.steps.nodes import Nodes
 from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.constants import NO_VAL, JobState
@@ -199,3 +202,29 @@ def test_a_task_is_asked_for_without_the_rest_of_its_array():
     assert [task.state for task in flurm.Job(Site(), 7).tasks()] == ["RUNNING", "PENDING", "PENDING"]
     assert asked == [7, 8, 7, 7]
     assert [each.task_id for each in job_infos(waiting, only=2)] == [2]
+
+
+def test_jobs_are_listed_by_several_names_and_partitions(monkeypatch):
+    records = [wire.JobInfo(job_id=n, name=f"j{n}", partition=each) for n, each in enumerate(["a", "b,c", "d"])]
+    monkeypatch.setattr("flurm.api.cluster.connected", lambda _: None)
+    monkeypatch.setattr("flurm.client.following.all_of", lambda *_: records)
+    for filters in ({"partition": ["a", "c"]}, {"partition": "a,b"}, {"name": ["j0", "j1"]}):
+        assert [each.id for each in flurm.jobs(**filters)] == [0, 1]
+
+
+def test_a_line_in_many_pieces_is_put_together_once(monkeypatch):
+    job, pieces = flurm.Job(None, 7), [b"a\nb", *[b"x" * 1000] * 20_000, b"\xc3", b"\xa4\n\nc"]
+    monkeypatch.setattr(job, "_with_a_script", lambda: wire.JobInfo(job_state=JobState.COMPLETE))
+    monkeypatch.setattr(job, "_news", lambda *_: pieces)
+    monkeypatch.setattr("flurm.client.following.Output", lambda _: None)
+    began_s = time.process_time()
+    assert [(len(line), line[-2:]) for line in job.follow()] == [(2, "a\n"), (20_000_003, "ä\n"), (1, "\n"), (1, "c")]
+    assert time.process_time() - began_s < 2
+
+
+def test_a_file_that_is_named_after_its_host_is_found_where_the_node_has_another_name(tmp_path, monkeypatch):
+    (tmp_path / "rack7.log").write_text("here")
+    monkeypatch.setattr(Nodes, "ask", lambda *_: None)
+    monkeypatch.setattr(Nodes, "_told_of", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org"))
+    job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
+    assert list(Output(None).news(job, "stdout", must=True)) == [b"here"]

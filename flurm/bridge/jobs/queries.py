@@ -14,7 +14,7 @@ from flurm.bridge.shown import steps as show_steps
 from flurm.bridge.shown.kept import View
 from flurm.bridge.shown.which_jobs import in_listing_order, is_revoked
 from flurm.config.accounting import has_extern_steps
-from flurm.core.jobs.arrays import records_of, records_with
+from flurm.core.jobs.arrays import cancelled_of, records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS
 from flurm.core.outcome import is_operator
 from flurm.core.records.buffers import Stage
@@ -88,7 +88,9 @@ def job_info_single(request: wire.JobIdRequest, context: Context) -> Answer:
     """Who knows a job's id is shown it in a hidden partition as well."""
     show_flags = rights.shown(context, request.show_flags)
     jobs = [job for job in _seen(context, _job_id(request)) if request.show_flags & ShowFlag.ALL or not is_revoked(job)]
-    return _jobs(context, jobs, show_flags) if jobs else _NO_SUCH_JOB
+    if jobs and show_flags & ShowFlag.STRUCK_OUT:
+        jobs += [job.with_(id=0, script=jobs[0].script) for job in cancelled_of(context.cluster, _job_id(request))]
+    return _jobs(context, jobs, show_flags & ~int(ShowFlag.STRUCK_OUT)) if jobs else _NO_SUCH_JOB
 
 
 def job_user_info(request: wire.UserJobsRequest, context: Context) -> Answer:

@@ -48,6 +48,13 @@ class Nodes:
             return min(min(spoken, default=VERSION), NEWEST)
         return VERSION
 
+    @cached_property
+    def first_host(self) -> str:
+        """The short host name of the first, which is what `%N` means in the name of a file."""
+        with contextlib.suppress(Refused):
+            return (self._told_of(self.names[0]).node_hostname or self.names[0]).partition(".")[0]
+        return self.names[0]
+
     def among(self, names: Sequence[str]) -> Nodes:
         """Some of them, spoken to in the same release."""
         some = copy.copy(self)
