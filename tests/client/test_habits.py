@@ -18,7 +18,7 @@ from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
 from flurm.node.filenames import expand, names_in
 from protocol import messages as wire
-from protocol.constants import ShowFlag, StepFlag
+from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno
 from tests.client.test_sbatch import Submissions
 from tests.client.test_scancel_choice import Listing
@@ -221,3 +221,24 @@ def test_whole_asks_for_what_a_step_has_anyway():
 def test_a_node_that_a_step_names_is_one_of_as_many_as_its_job_has(inherited, typed, nodes):
     asked = step_of(inherited, nodelist="n2", **typed)
     assert (asked.node_list, asked.min_nodes) == ("n2", nodes)
+
+
+@pytest.mark.parametrize(
+    ("hint", "cores", "threads"),
+    [
+        ("nomultithread,memory_bound", 1, 1),
+        ("NoMultithread", NO_VAL16, 1),
+        ("memory_bound,multithread", 1, NO_VAL16),
+        ("multithread,nomultithread", NO_VAL16, 1),
+    ],
+)
+def test_hints_come_in_lists_where_the_last_decides_about_threads(hint, cores, threads):
+    job = submitted(f"--hint={hint}", "--wrap=true")
+    assert (job.cores_per_socket, job.threads_per_core) == (cores, threads)
+    told = [each for each in job.environment if "_PER_CORE=" in each]
+    assert ("SLURM_THREADS_PER_CORE=1" in told, len(told)) == (threads == 1, 1)
+
+
+def test_processors_are_held_at_one_speed_by_naming_it_twice():
+    job = submitted("--cpu-freq=2000000-2000000:performance", "--wrap=true")
+    assert (job.cpu_freq_min, job.cpu_freq_max) == (2000000, 2000000)

@@ -63,15 +63,18 @@ _SAID_MORE_EXACTLY = ("extra_node_info", "ntasks_per_core", "threads_per_core", 
 
 
 def _put_hint(job: JobDescription, options: Options) -> None:
-    """A hint stands for other options, and counts for nothing beside them."""
+    """A hint stands for other options, and counts for nothing beside them. The last one decides about threads."""
     if (hint := options.get("hint")) is None:
         return
-    if hint not in _HINTS:
-        raise CommandError(f'sbatch: error: unrecognized --hint argument "{hint}", see --hint=help')
+    meant: dict[str, int] = {}
+    for word in hint.split(","):
+        if word.lower() not in _HINTS:
+            raise CommandError(f'sbatch: error: unrecognized --hint argument "{word}", see --hint=help')
+        meant = {name: value for name, value in meant.items() if name == "cores_per_socket"} | _HINTS[word.lower()]
     if any(name in options for name in _SAID_MORE_EXACTLY):
         return
     tell(job, SLURM_HINT=hint)
-    for name, value in _HINTS[hint].items():
+    for name, value in meant.items():
         setattr(job, name, value)
         if name != "cores_per_socket":
             tell(job, **{f"SLURM_{name.upper()}": str(value)})
@@ -164,7 +167,7 @@ def _put_speed(job: JobDescription, options: Options) -> None:
     speeds = [_speed(each) for each in (least, most) if each]
     if governor and span and not dash:
         raise _wrong_speed(f"gov on cpu-frec ({governor}) illegal without max")
-    if dash and speeds[0] >= speeds[-1]:
+    if dash and speeds[0] > speeds[-1]:
         raise _wrong_speed(f"min cpu-frec ({least}) must be < max cpu-freq ({most})")
     if dash:
         job.cpu_freq_min = speeds[0]
