@@ -9,6 +9,7 @@ from flurm.cli import install_links
 from flurm.client.errors import CommandError, Refused
 from flurm.client.sacct.fields import job_name
 from flurm.client.sbatch import command as sbatch
+from flurm.client.scontrol import command as scontrol
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun import command as srun
@@ -242,3 +243,10 @@ def test_hints_come_in_lists_where_the_last_decides_about_threads(hint, cores, t
 def test_processors_are_held_at_one_speed_by_naming_it_twice():
     job = submitted("--cpu-freq=2000000-2000000:performance", "--wrap=true")
     assert (job.cpu_freq_min, job.cpu_freq_max) == (2000000, 2000000)
+
+
+@pytest.mark.parametrize("what", ["hostnames", "hostlist", "hostlistsorted"])
+def test_an_empty_list_of_workers_is_not_taken_for_the_nodes_of_the_job(monkeypatch, capsys, what):
+    monkeypatch.setenv("SLURM_JOB_NODELIST", "n[1-2]")
+    assert scontrol.run(["show", what, ""], Listing) == 0
+    assert not capsys.readouterr().out.strip()

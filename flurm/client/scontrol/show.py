@@ -233,10 +233,16 @@ def ping(words: list[str], controller: Ask) -> int:
 
 
 def _hostnames(which: str | None) -> int:
-    text = which or os.environ.get("SLURM_JOB_NODELIST") or os.environ.get("SLURM_NODELIST") or _from_stdin()
-    for name in _expanded(text):
+    for name in _expanded(_hosts_meant(which)):
         print(name)
     return 0
+
+
+def _hosts_meant(which: str | None) -> str:
+    """The list that is given, also an empty one; else the job's, else that of the input."""
+    if which is not None:
+        return which
+    return os.environ.get("SLURM_JOB_NODELIST") or os.environ.get("SLURM_NODELIST") or _from_stdin()
 
 
 def _from_stdin() -> str:
@@ -247,7 +253,7 @@ def _from_stdin() -> str:
 
 def _hostlist(*, in_order: bool) -> Callable[[str | None], int]:
     def command(which: str | None) -> int:
-        text = which or os.environ.get("SLURM_JOB_NODELIST") or _from_stdin()
+        text = _hosts_meant(which)
         if text.startswith(("/", ".")):
             try:
                 text = ",".join(text_of(Path(text).read_bytes()).split())
