@@ -13,8 +13,8 @@ def speak_utf8() -> None:
     """Begin this program anew in that mode where it takes that, and have it print whatever it is given."""
     if sys.getfilesystemencoding() != "utf-8" and "utf8" not in sys._xoptions:
         os.execv(sys.executable, [sys.orig_argv[0], "-X", "utf8", *sys.orig_argv[1:]])  # noqa: S606 this program
-    for name in ("stdout", "stderr"):
-        if getattr(sys, name) is None:  # closed by who has started it
-            setattr(sys, name, open(os.devnull, "w"))  # noqa: SIM115
+    for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
+        if getattr(sys, name) is None:  # closed by who has started it: the next socket would get its number
+            setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
     if isinstance(sys.stdout, io.TextIOWrapper):  # PYTHONIOENCODING counts even in that mode
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")

@@ -23,6 +23,7 @@ from protocol.constants import NO_VAL16, ShowFlag, StepFlag
 from protocol.errno import Errno
 from tests.client.test_sbatch import Submissions
 from tests.client.test_scancel_choice import Listing
+from tests.thorough import thorough_only
 
 
 def submitted(*words):
@@ -250,3 +251,9 @@ def test_an_empty_list_of_workers_is_not_taken_for_the_nodes_of_the_job(monkeypa
     monkeypatch.setenv("SLURM_JOB_NODELIST", "n[1-2]")
     assert scontrol.run(["show", what, ""], Listing) == 0
     assert not capsys.readouterr().out.strip()
+
+
+@thorough_only
+def test_no_socket_takes_the_place_of_an_input_that_was_closed():
+    code = "import os, socket, flurm.utf8; flurm.utf8.speak_utf8(); kept = socket.socket(); os.read(0, 1)"
+    assert subprocess.run(["/bin/sh", "-c", '"$@" <&-', "-", sys.executable, "-c", code], check=False).returncode == 0
