@@ -98,6 +98,12 @@ def step_of(inherited=(), **typed):
     return step.request_for(described(options, "step", [], voice), got, options, voice)
 
 
+def test_nodes_and_tasks_for_each_count_for_more_than_the_tasks_of_the_job():
+    assert step_of({"ntasks": "8"}, nodes="2", ntasks_per_node="1").num_tasks == 2
+    assert step_of({"ntasks": "8", "nodes": "2"}, ntasks_per_node="1").num_tasks == 8
+    assert step_of(ntasks="8", nodes="2", ntasks_per_node="1").num_tasks == 8
+
+
 def test_a_step_with_gres_none_does_not_take_the_cards_of_its_job():
     assert (step_of(gres="NONE").tres_per_node, step_of().tres_per_node) == ("none", None)
     asked = step_of({"gpus_per_node": "2", "gpus": "6"}, gres="none")
