@@ -12,7 +12,7 @@ from protocol.codec import decode_body
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.versions import Version
 from tests.bridge.sent import ask
-from tests.core.world import World
+from tests.core.world import ALICE, World
 
 
 class Site:
@@ -62,6 +62,17 @@ def test_flurm_tells_of_it_who_comes_later():
     site = Site(is_slurm=False)
     site.world.kill(f"{site.id}_[1-2]")
     assert [flurm.Job(site, site.id, task).state for task in range(4)] == ["RUNNING", *["CANCELLED"] * 2, "PENDING"]
+
+
+@pytest.mark.parametrize(("uid", "is_told"), [(ALICE, True), (ALICE + 1, False)])
+def test_where_jobs_are_private_no_stranger_is_told_of_it(uid, is_told):
+    site = Site(is_slurm=False)
+    site.world.kill(f"{site.id}_2")
+    context = Context(site.world.cluster, Version.V22_05, uid, uid, 1, Config(slurm={"PrivateData": "jobs"}))
+    kind, _ = ask(
+        MessageType.REQUEST_JOB_INFO_SINGLE, wire.JobIdRequest(job_id=site.id, show_flags=ShowFlag.STRUCK_OUT), context
+    )
+    assert (kind == MessageType.RESPONSE_JOB_INFO) is is_told
 
 
 def test_a_task_that_is_cancelled_while_it_is_waited_for_is_told_by_its_own_name(site, monkeypatch):
