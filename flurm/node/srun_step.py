@@ -32,7 +32,6 @@ from flurm.node.pmi import PmiServer
 from flurm.node.stepd import OUT_OF_MEMORY, StepManager
 from flurm.node.streams import Streams
 from flurm.node.terminal import Window, open_terminal, resize
-from flurm.portable.processes import is_child
 from protocol.io_packets import PacketType
 
 __all__ = ["SrunStep"]
@@ -208,8 +207,9 @@ class SrunStep(StepManager):
             if child.plan["stderr"] is None and child.stderr >= 0:
                 os.close(child.stderr)  # or its stream would never end
                 child.stderr = -1
-        while any(is_child(child.labeller) for child in self.tasks) and not self.ending.is_defied:
-            self._serve()
+        labellers = {child.labeller for child in self.tasks if child.labeller}
+        while labellers and labellers.intersection(self.ending.everyone()) and not self.ending.is_defied:
+            self._serve(20)  # on a Mac they are no children of this process, and their end wakes nobody
         super()._clean_up()
         give_up_s = None
         while not self.streams.is_done or self.streams.has_stragglers:

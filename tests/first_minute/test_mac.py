@@ -110,7 +110,16 @@ def test_several_controllers_are_refused(mac, tmp_path):
 def test_steps_have_their_input_output_and_labels(mac):
     assert sorted(mac.flurm("srun", "-n2", "-O", "--label", "echo", "hi").splitlines()) == ["0: hi", "1: hi"]
     mac.flurm("srun", "--label", "-o", "labelled%t", "echo", "hi")
-    assert until(lambda: (mac.folder / "labelled0").read_text(), PATIENCE_S) == "0: hi\n"
+    assert (mac.folder / "labelled0").read_text() == "0: hi\n"
+
+
+@thorough_only
+def test_a_step_lasts_until_its_labelled_lines_are_in_their_file(mac):
+    os.mkfifo(mac.folder / "slow0")
+    slowly = "exec <slow0; until [ -e written ]; do sleep 0.1; done; sleep 2; wc -l"
+    with subprocess.Popen(["timeout", "90", "sh", "-c", slowly], cwd=mac.folder, stdout=subprocess.PIPE) as reader:
+        mac.flurm("srun", "--label", "-o", "slow%t", "sh", "-c", "seq 12000; touch written")
+        assert int(reader.stdout.read()) == 12000
 
 
 @thorough_only

@@ -11,7 +11,7 @@ else:
     from flurm.portable.processes import elsewhere as _system  # type: ignore[no-redef]
 
 __all__ = [
-    "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_socket", "has_variable", "is_child",
+    "MAX_RSS_BYTES", "Facts", "Use", "children_of", "facts_of", "has_open", "has_socket", "has_variable",
     "moved_by", "name_of", "numbers", "orphans_of", "own_memory_of", "reap", "signal_one", "use_of", "user_of",
 ]  # fmt: skip
 
@@ -23,7 +23,6 @@ facts_of = _system.facts_of
 has_open = _system.has_open
 has_socket = _system.has_socket
 has_variable = _system.has_variable
-is_child = _system.is_child
 moved_by = _system.moved_by
 name_of = _system.name_of
 numbers = _system.numbers

@@ -117,12 +117,6 @@ def moved_by(pid: int) -> tuple[int, int]:
     return 0, 0
 
 
-def is_child(pid: int) -> bool:
-    """Whether this is a child that has not ended."""
-    facts = facts_of(pid)
-    return facts is not None and facts.parent == os.getpid()
-
-
 def reap() -> tuple[int, int, resource.struct_rusage, tuple[int, int]] | None:
     """A child that has ended. Raises ChildProcessError where there is no child at all."""
     pid, status, used = os.wait4(-1, os.WNOHANG)

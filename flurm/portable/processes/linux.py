@@ -147,15 +147,6 @@ def moved_by(pid: int) -> tuple[int, int]:
     return counts[b"rchar"], counts[b"wchar"]
 
 
-def is_child(pid: int) -> bool:
-    """Whether this is a child that has not been reaped yet."""
-    try:
-        os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT)
-    except OSError:
-        return False
-    return True
-
-
 def reap() -> tuple[int, int, resource.struct_rusage, tuple[int, int]] | None:
     """A child that has ended: its number, wait status, what it has used, and the bytes that it has read and written.
 
