@@ -52,6 +52,26 @@ def test_a_cluster_goes_on_elsewhere_from_a_backup_that_was_taken_while_it_ran(c
         assert proof.read_text() == "it ran\n"
 
 
+@thorough_only
+def test_a_job_that_has_ended_since_the_backup_waits_for_its_release_after_a_restore_with_a_hold(tmp_path):
+    file, runs, go = tmp_path / "b.tar.gz", tmp_path / "runs", tmp_path / "go"
+    with Daemons() as cluster:
+        cluster.await_node()
+        job = cluster.client.submit(f"echo run >> {runs}; until [ -e {go} ]; do sleep 0.1; done")
+        cluster.await_that("its first run", runs.exists)
+        assert cluster.run("backup", "create", str(file)).returncode == 0
+        go.touch()
+        cluster.await_end({job})
+        stop(cluster)
+        assert cluster.run("backup", "restore", "--force", "--hold", str(file)).returncode == 0
+        cluster.start()
+        cluster.await_that("its hold", lambda: cluster.run("squeue", "-ho", "%T %r").stdout == "PENDING JobHeldUser\n")
+        assert runs.read_text() == "run\n"
+        assert cluster.run("scontrol", "release", str(job)).returncode == 0
+        cluster.await_end({job})
+        assert runs.read_text() == "run\nrun\n"
+
+
 def test_the_documented_script_makes_a_backup(cluster, tmp_path):
     page = (Path(__file__).parents[2] / "docs" / "operations.md").read_text()
     script = page.split("```bash\n#!/bin/bash\n", 1)[1].split("```", 1)[0]
