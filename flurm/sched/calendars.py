@@ -12,6 +12,7 @@ from flurm.core.jobs import recurring, suspension
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.crontabs import Recurrence
+from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import Reservation
 from flurm.core.reservations.upkeep import tended
 
@@ -25,12 +26,20 @@ def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReserv
     if changed := {each.name: offset for each, offset in offsets if tended(cluster, each, now_s, offset) != each}:
         yield TendReservations(changed, now_s=now_s)
     entries = (each for user_id in sorted(cluster.crontabs) for each in recurring.jobs_of(cluster, user_id))
-    if begins := {
-        job.id: next_s(when, max(now_s, job.spec.begin_s)) for job, when in entries if job.id in cluster.ended
-    }:
-        yield Recur(begins, now_s=now_s)
+    begins = ((job.id, _new_begin_s(cluster, job, when, now_s)) for job, when in entries)
+    if new := {job_id: begin_s for job_id, begin_s in begins if begin_s is not None}:
+        yield Recur(new, now_s=now_s)
     if cluster.machine_version >= 2 and suspension.turns(cluster, now_s):
         yield TakeTurns(now_s=now_s)
+
+
+def _new_begin_s(cluster: Cluster, job: Job, when: Recurrence, now_s: int) -> int | None:
+    """None where the job of an entry keeps the time that it has."""
+    if job.id in cluster.ended:
+        return next_s(when, max(now_s, job.spec.begin_s))
+    if recurring.was_queued_ahead_of(job, now_s) and (begin_s := next_s(when, now_s)) < job.spec.begin_s:
+        return begin_s
+    return None
 
 
 def utc_offset_s(moment_s: int) -> int:

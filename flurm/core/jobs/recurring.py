@@ -12,6 +12,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.crontabs import Crontab, Recurrence
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
+from flurm.core.records.reservations import CORRECTION_S
 from flurm.core.records.tables import put
 
 
@@ -45,11 +46,21 @@ def jobs_of(cluster: Cluster, user_id: int) -> Iterator[tuple[Job, Recurrence]]:
             yield job, recurrence
 
 
+def was_queued_ahead_of(job: Job, now_s: int) -> bool:
+    """Whether it waits for a time that was found by a clock which has been corrected since, or may be."""
+    return job.is_pending and min(job.queued_s or job.submit_s, job.spec.begin_s) > now_s + CORRECTION_S
+
+
 def recur(cluster: Cluster, command: Recur) -> Outcome:
     """Have jobs that have ended wait for their next time; one whose partitions are gone has none."""
     for job_id, begin_s in command.begins.items():
         job = cluster.jobs.get(job_id)
-        if job is None or not job.recurs or job_id not in cluster.ended:
+        if job is None or not job.recurs:
+            continue
+        if was_queued_ahead_of(job, command.now_s):
+            sooner = job.with_(spec=job.spec.with_(begin_s=begin_s), eligible_s=begin_s, start_s=0)
+            cluster = put(cluster, sooner).with_(jobs_changed_s=command.now_s)
+        if job_id not in cluster.ended:
             continue
         job = lifecycle.without_lost_partitions(cluster, job)
         if job.partition in cluster.partitions and not job.spec.deadline_s and begin_s:

@@ -13,6 +13,8 @@ from flurm.core.records.record import Record
 
 DAY_S = 24 * 3600
 PERIODS_S = {"HOURLY": 3600, "DAILY": DAY_S, "WEEKDAY": DAY_S, "WEEKEND": DAY_S, "WEEKLY": 7 * DAY_S}
+CORRECTION_S = 3 * 3600
+"""A clock that goes back by more was wrong: what recurs goes by the new time. After less, nothing happens twice."""
 Window = tuple[int, int]
 """A start and an end."""
 
@@ -62,6 +64,10 @@ class Reservation(Record, frozen=True):
     has_begun: bool = False
     changed_s: int = 0
     """When it last got other nodes or users while it was under way: the history has a row from then on."""
+    moved_s: int = 0
+    """When it last moved on to its next time."""
+    first: tuple[int, int] | None = None
+    """The `start_s` and `utc_offset_s` that it was given, once it has moved on."""
 
     def __post_init__(self) -> None:
         if self.cores:
@@ -94,6 +100,21 @@ class Reservation(Record, frozen=True):
         while self.has("WEEKDAY" if self._is_weekend(self.start_s + later_s) else "WEEKEND"):
             later_s += period_s
         return self.start_s + later_s, self.end_s + later_s
+
+    def is_ahead_of(self, now_s: int) -> bool:
+        """Whether it has moved on by a clock that has been corrected since."""
+        return bool(self.period_s) and self.moved_s > now_s + CORRECTION_S
+
+    def moved_on(self, now_s: int) -> "Reservation | None":
+        """At its next time, if it repeats; after a correction of the clock that is counted from its first."""
+        first = start_s, offset_s = self.first or (self.start_s, self.utc_offset_s)
+        since, after_s = self, max(now_s, self.end_s)
+        if self.is_ahead_of(now_s):
+            since = self.with_(start_s=start_s, end_s=start_s + self.end_s - self.start_s, utc_offset_s=offset_s)
+            after_s = now_s
+        if not self.period_s or (window := since.window(after_s)) is None:
+            return None
+        return since.with_(start_s=window[0], end_s=window[1], has_begun=False, changed_s=0, moved_s=now_s, first=first)
 
     def _is_weekend(self, moment_s: int) -> bool:
         return (moment_s + self.utc_offset_s) // DAY_S % 7 in (2, 3)  # the epoch began on a Thursday

@@ -89,7 +89,7 @@ def _with_times(new: Reservation, wish: Wish, now_s: int) -> Reservation:
             raise _Refused(Refusal.RESERVATION_STARTED)
         if start_s < now_s - LATE_S and not (new.has("FORCE_START") and new.period_s):
             raise _Refused(Refusal.INVALID_TIME_VALUE)
-        new = new.with_(utc_offset_s=wish.utc_offset_s, lead_s=max(0, start_s - now_s))
+        new = new.with_(utc_offset_s=wish.utc_offset_s, lead_s=max(0, start_s - now_s), moved_s=0, first=None)
     kept_s = new.end_s - (start_s if new.has_fixed_end else new.start_s)
     length_s = kept_s if wish.duration_s is None else wish.duration_s
     end_s = wish.end_s or start_s + length_s + wish.longer_s

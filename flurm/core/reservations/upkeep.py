@@ -27,6 +27,8 @@ def tend(cluster: Cluster, command: TendReservations) -> Outcome:
 
 def tended(cluster: Cluster, known: Reservation, now_s: int, utc_offset_s: int) -> Reservation | None:
     """What it is to be now, where clocks have this offset at its start; None where its time is over."""
+    if known.is_ahead_of(now_s):
+        return None
     if known.period_s >= DAY_S and not known.has_begun and utc_offset_s != known.utc_offset_s:
         shift_s = known.utc_offset_s - utc_offset_s
         return known.with_(start_s=known.start_s + shift_s, end_s=known.end_s + shift_s, utc_offset_s=utc_offset_s)
@@ -82,24 +84,22 @@ def store(cluster: Cluster, new: Reservation, now_s: int) -> Outcome:
 def end(cluster: Cluster, known: Reservation, now_s: int) -> Outcome:
     """End its time, and the jobs that run in it. Unless it comes again, those that wait for it are held."""
     effects: list[Effect] = []
-    window = known.window(max(now_s, known.end_s)) if known.period_s else None
+    again = known.moved_on(now_s)
     for job in list(jobs_in(cluster, known.name)):
         if job.state is JobState.PENDING:
-            cluster = cluster if window else put(cluster, _left_behind(job, known))
+            cluster = cluster if again else put(cluster, _left_behind(job, known))
         elif not known.has("FLEX"):
-            over = job if window else job.with_(spec=job.spec.with_(reservation=None))
+            over = job if again else job.with_(spec=job.spec.with_(reservation=None))
             cluster, _, more = lifecycle.finish(cluster, over, "time out", now_s, reason=Reason.TIME_LIMIT)
             effects += more
-        elif not window:  # it runs on, and has nothing to do with a later one of this name
+        elif not again:  # it runs on, and has nothing to do with a later one of this name
             cluster = put(cluster, _left_behind(job, known))
     if known.has_begun:
         cluster = _run(cluster, cluster.scheduling.reservation_epilog, known, now_s)
     table = cluster.reservations.delete(known.name)
-    if window is not None:
-        again = known.with_(
-            id=cluster.next_reservation, start_s=window[0], end_s=window[1], has_begun=False, changed_s=0
-        )
-        table, cluster = table.set(known.name, again), cluster.with_(next_reservation=again.id + 1)
+    if again is not None:
+        table = table.set(known.name, again.with_(id=cluster.next_reservation))
+        cluster = cluster.with_(next_reservation=cluster.next_reservation + 1)
     return _changed(cluster.with_(reservations=table, jobs_changed_s=now_s), now_s, *effects)
 
 
