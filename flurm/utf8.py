@@ -4,6 +4,7 @@ On the wire texts are UTF-8, and what is none stays as it is. Python does the sa
 locale; in any other, `ä` would reach a job as other bytes than were typed.
 """
 
+import fcntl
 import io
 import os
 import sys
@@ -16,5 +17,7 @@ def speak_utf8() -> None:
     for name, mode in (("stdin", "r"), ("stdout", "w"), ("stderr", "w")):
         if getattr(sys, name) is None:  # closed by who has started it: the next socket would get its number
             setattr(sys, name, open(os.devnull, mode))  # noqa: SIM115
+    if fcntl.fcntl(2, fcntl.F_GETFL) & os.O_ACCMODE == os.O_RDONLY:  # where it was closed, bash puts its script there
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
     if isinstance(sys.stdout, io.TextIOWrapper):  # PYTHONIOENCODING counts even in that mode
         sys.stdout.reconfigure(encoding="utf-8", errors="surrogateescape")

@@ -260,6 +260,13 @@ def test_an_empty_list_of_workers_is_not_taken_for_the_nodes_of_the_job(monkeypa
 
 
 @thorough_only
+def test_what_is_said_to_a_closed_stderr_fails_nothing_behind_a_script_of_bash(tmp_path):
+    code = "import sys, flurm.utf8; flurm.utf8.speak_utf8(); print(1, file=sys.stderr)"
+    (launcher := tmp_path / "launcher").write_text(f"exec {sys.executable} -c '{code}'")
+    assert subprocess.run(["/bin/sh", "-c", f"bash {launcher} 2>&-"], check=False).returncode == 0
+
+
+@thorough_only
 def test_no_socket_takes_the_place_of_an_input_that_was_closed():
     code = "import os, socket, flurm.utf8; flurm.utf8.speak_utf8(); kept = socket.socket(); os.read(0, 1)"
     assert subprocess.run(["/bin/sh", "-c", '"$@" <&-', "-", sys.executable, "-c", code], check=False).returncode == 0
