@@ -13,10 +13,12 @@ from typing import TextIO
 
 from flurm.os_errors import told
 
-__all__ = ["BROKEN_PIPE", "is_stuck", "to_the_end", "told_of_output"]
+__all__ = ["BROKEN_PIPE", "INTERRUPTED", "is_stuck", "to_the_end", "told_of_output"]
 
 BROKEN_PIPE = 128 + 13
 """Exit status of a program that SIGPIPE has ended."""
+INTERRUPTED = 128 + 2
+"""The same for Ctrl-C."""
 
 
 def to_the_end(program: Callable[[], int]) -> int:

@@ -1,7 +1,7 @@
 """The `flurm` command: start, look at and stop a controller, and FLURM's own client commands.
 
 Each command lives in a file of its own and is imported when it is called, so that `flurm squeue` does not wait for what
-only the daemon needs. Exit status: 0 done, 1 failed, 2 wrong usage.
+only the daemon needs. Exit status: 0 done, 1 failed, 2 wrong usage, 130 interrupted.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import click
 
 from flurm import __version__
 from flurm.collector import spare_the_collector
-from flurm.streams import BROKEN_PIPE, is_stuck, to_the_end, told_of_output
+from flurm.streams import BROKEN_PIPE, INTERRUPTED, is_stuck, to_the_end, told_of_output
 from flurm.utf8 import speak_utf8
 
 CLIENT_COMMANDS = (
@@ -194,8 +194,8 @@ def _run(arguments: list[str]) -> int:
     except click.ClickException as error:
         error.show()
         return 1
-    except click.Abort:
-        return 1
+    except click.Abort as why:
+        return INTERRUPTED if isinstance(why.__cause__, KeyboardInterrupt) else 1
     except BrokenPipeError:
         return BROKEN_PIPE  # whoever read has seen enough
     except OSError as error:

@@ -13,6 +13,7 @@ from flurm.cli.main import config_option
 from flurm.client import following, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.streams import INTERRUPTED
 from protocol.constants import JobState
 
 
@@ -33,7 +34,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
             _cancel(name, controller)
             if isinstance(why, BrokenPipeError):
                 raise
-            return 130
+            return INTERRUPTED
         except OSError:
             everyday.say(f"job {name} is left to itself: `flurm logs {name}` shows its output")
             raise

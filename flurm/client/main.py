@@ -19,7 +19,7 @@ from flurm.client.hints import for_people
 from flurm.client.options import UsageError, parse
 from flurm.client.version import VERSION_TEXT
 from flurm.collector import spare_the_collector
-from flurm.streams import BROKEN_PIPE, to_the_end, told_of_output
+from flurm.streams import BROKEN_PIPE, INTERRUPTED, to_the_end, told_of_output
 from protocol.hostlist import HostlistError
 
 if TYPE_CHECKING:
@@ -83,7 +83,7 @@ def _run(name: str, argv: list[str], controller: _Once) -> int:
         print(f"{name}: fatal: {told_of_output(error)}", file=sys.stderr)
         return 1
     except KeyboardInterrupt:
-        return 130
+        return INTERRUPTED
 
 
 def _without_config(name: str, argv: list[str]) -> list[str]:

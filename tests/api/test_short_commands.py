@@ -6,7 +6,7 @@ import signal
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import everyday, run, submit, wait
+from flurm.cli import everyday, main, run, submit
 from flurm.client import following, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
@@ -44,8 +44,10 @@ def test_a_job_that_could_not_be_cancelled_is_said_to_go_on(monkeypatch):
     assert "job 7 may go on" in CliRunner().invoke(run.command, ["true"]).output
 
 
-def test_ctrl_c_while_waiting_is_no_failure_of_a_job():
-    assert CliRunner().invoke(wait.command, ["7"], standalone_mode=False).return_value == 130
+@pytest.mark.parametrize("words", [["wait", "7"], ["logs", "-f", "7"]])
+def test_ctrl_c_while_waiting_is_no_failure_of_a_job(words, monkeypatch):
+    monkeypatch.setattr(main, "spare_the_collector", lambda: None)
+    assert main.main(words) == 130
 
 
 @pytest.mark.parametrize(
