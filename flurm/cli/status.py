@@ -6,6 +6,7 @@ import errno
 import json
 import os
 import socket
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -14,8 +15,15 @@ import click
 from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
 from flurm.cli.waiting import what_for
+from flurm.config import Config
 
 INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
+_FAILURES = (
+    ("log_failure", "disk", "takes no commands, so this controller keeps nothing new: "),
+    ("snapshot_failure", "snapshots", "fail, so the log grows and starts take longer: "),
+    ("checkpoint_failure", "checkpoints", "fail, so there is no new one to restore: "),
+    ("scheduler_failure", "scheduler", ""),
+)
 
 
 @click.command(name="status")
@@ -28,35 +36,32 @@ def command(config_path: Path | None, as_json: bool) -> None:
     if as_json:
         click.echo(json.dumps(status, indent=2))
     else:
-        click.echo(f"cluster     {status['cluster']} ({status['status']})")
-        role = status.get("consensus", "unknown")
-        click.echo(f"controller  {status['controller']} on {status['address']}, pid {status['pid']}, {role}")
-        click.echo(f"up          {status['uptime_s']:.0f} s, version {status['version']}")
-        if native := status.get("native_core"):
-            click.echo(f"native core {native}")
-        if nodes := status.get("nodes"):
-            click.echo(f"nodes       {nodes['up']} up, {nodes['down']} down, {nodes['total']} in all")
-        for what, count in status.get("unconfined", {}).items():
-            click.echo(f"no cgroups  for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}")
-        if jobs := status.get("jobs"):
-            click.echo(f"jobs        {jobs['running']} running, {jobs['pending']} pending")
-        click.echo(f"state       {status['state_dir']}")
-        if where := page_of(status):
-            click.echo(f"page        {where}")
-        if awaited := what_for(status, config):
-            click.echo(f"waits       {awaited}")
-        if failure := status.get("log_failure"):
-            click.echo(f"disk        takes no commands, so this controller keeps nothing new: {failure}")
-        if failure := status.get("snapshot_failure"):
-            click.echo(f"snapshots   fail, so the log grows and starts take longer: {failure}")
-        if failure := status.get("checkpoint_failure"):
-            click.echo(f"checkpoints fail, so there is no new one to restore: {failure}")
-        if failure := status.get("scheduler_failure"):
-            click.echo(f"scheduler   {failure}")
-        for work, why in status.get("failing", {}).items():
-            click.echo(f"failing     {work}: {why}")
+        for label, text in _lines(status, config):
+            click.echo(f"{label:11} {text}")
     if status["status"] != "healthy":
         raise click.exceptions.Exit(1)
+
+
+def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
+    role = status.get("consensus", "unknown")
+    yield "cluster", f"{status['cluster']} ({status['status']})"
+    yield "controller", f"{status['controller']} on {status['address']}, pid {status['pid']}, {role}"
+    yield "up", f"{status['uptime_s']:.0f} s, version {status['version']}"
+    if native := status.get("native_core"):
+        yield "native core", native
+    if nodes := status.get("nodes"):
+        yield "nodes", f"{nodes['up']} up, {nodes['down']} down, {nodes['total']} in all"
+    for what, count in status.get("unconfined", {}).items():
+        yield "no cgroups", f"for {what} on {count} node{'s' * (count > 1)}: {INSTEAD[what]}"
+    if jobs := status.get("jobs"):
+        yield "jobs", f"{jobs['running']} running, {jobs['pending']} pending"
+    yield "state", status["state_dir"]
+    if where := page_of(status):
+        yield "page", where
+    if awaited := what_for(status, config):
+        yield "waits", awaited
+    yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
+    yield from (("failing", f"{work}: {why}") for work, why in status.get("failing", {}).items())
 
 
 def page_advice(failure: str) -> str:

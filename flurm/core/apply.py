@@ -22,21 +22,25 @@ from flurm.core.buffers import stages as buffer_stages
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
 from flurm.core.jobs import (
     accounts,
-    control,
     dependents,
+    kills,
     lifecycle,
     parts,
     plans,
     recurring,
+    requeues,
     step_ends,
     step_times,
     steps,
     submission,
     suspension,
+    top,
+    updates,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
+from flurm.core.nodes import updates as node_updates
 from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome
 from flurm.core.policy import priority, usage
@@ -58,11 +62,11 @@ def _of_a_federation(cluster: Cluster, command: c.Hear | c.Delivered | c.TendFed
 
 RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.SubmitJob: submission.submit,
-    c.UpdateJob: control.update,
-    c.KillJob: control.kill,
-    c.KillJobs: control.kill_many,
-    c.RequeueJob: control.requeue,
-    c.TopJobs: control.top,
+    c.UpdateJob: updates.update,
+    c.KillJob: kills.kill,
+    c.KillJobs: kills.kill_many,
+    c.RequeueJob: requeues.requeue,
+    c.TopJobs: top.top,
     c.CreateStep: steps.create,
     c.StepLaunched: steps.launched,
     c.CallWaitingSteps: step_ends.call_more,
@@ -94,7 +98,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.RegisterNode: nodes.register,
     c.NodesResponded: nodes.responded,
     c.NodesMissing: nodes.missing,
-    c.UpdateNode: nodes.update,
+    c.UpdateNode: node_updates.update,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
     c.CreatePartition: partitions.create,

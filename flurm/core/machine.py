@@ -47,20 +47,20 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 """By number, without gaps. Version 1 is `flurm.core.apply.RULES` alone; in version 2 these ask for it:
 
 - a dependency that has failed stays so when the job that it is about is forgotten (`flurm.core.jobs.dependencies`);
-- who holds his job while the administrator holds it does not make that hold his own (`flurm.core.jobs.control`);
+- who holds his job while the administrator holds it does not make that hold his own (`flurm.core.jobs.updates`);
 - each task of an array waits for its own counterpart (`--dependency=aftercorr`, `flurm.core.jobs.dependencies`);
 - a singleton waits for whole submissions, and for later ones that run (the same);
-- a job is requeued without a reservation that is gone, and not into such a partition (`flurm.core.jobs.control`);
+- a job is requeued without a reservation that is gone, and not into such a partition (`flurm.core.jobs.requeues`);
 - the batch script runs where --batch wants it, and no longer than to the job's deadline (`flurm.core.jobs.plans`);
-- jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.control`);
+- jobs that `scontrol top` names keep the order in which they are named (`flurm.core.jobs.top`);
 - a node that is down keeps its reason when it is undrained, and one that cannot have a state keeps no other from it
-  (`flurm.core.nodes.registration`);
+  (`flurm.core.nodes.updates`);
 - a node that is undrained is no longer failing, and one that is in service is given no reason (the same);
-- several nodes get a list of addresses or host names one each (`flurm.core.nodes.registration`);
+- several nodes get a list of addresses or host names one each (`flurm.core.nodes.updates`);
 - a node that is named twice is changed once (the same);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
-- `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.control`);
+- `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
 - of a job's partitions only the first one's default time counts (the same);
@@ -70,7 +70,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);
 - a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
-- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.registration`);
+- to resume a node takes back the reboot that it waits for (`flurm.core.nodes.updates`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - a run that fails is told under FAIL also where the job is requeued (the same);
 - a mail about tasks that have never begun has their array's number (the same);
@@ -79,8 +79,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
 - a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
-  (`flurm.core.jobs.control`, `flurm.core.jobs.lifecycle`);
-- a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.control`);
+  (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
+- a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
@@ -89,17 +89,17 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);
 - job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
 - a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
-- a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.control`);
+- a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.updates`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - room for a submission, and dependencies that lead nowhere, are looked at when they are applied
-  (`flurm.core.jobs.submission`, `flurm.core.jobs.control`);
+  (`flurm.core.jobs.submission`, `flurm.core.jobs.updates`);
 - a plan heeds partitions, accounts, throttles and jobs that were changed since it was made (`flurm.core.jobs.plans`);
 - an array is not forgotten when a task of it has just been requeued (`flurm.core.jobs.lifecycle`);
 - a held job notes how one has ended that it depends on, before that is forgotten (`flurm.core.jobs.dependents`);
 - an id that a job waits for is not given again (`flurm.core.records.tables`);
 - a job that runs or is requeued no longer names partitions that are gone (`flurm.core.jobs.lifecycle`);
-- `scontrol top` lowers no job that is still COMPLETING, and keeps nice values in range (`flurm.core.jobs.control`);
+- `scontrol top` lowers no job that is still COMPLETING, and keeps nice values in range (`flurm.core.jobs.top`);
 - `scontrol top` moves the records of the tasks that it names, and all parts of a job, past all others (the same);
 - a new throttle is also that of an array's ended tasks (the same);
 - the mail about an array tells of tasks that were out of time, or preempted (`flurm.core.around.mail`);

@@ -60,6 +60,11 @@ def is_coordinator(cluster: Cluster, user_id: int, job: Job) -> bool:
     return user is not None and cluster.registry.coordinates(user, here, job.spec.account or "")
 
 
+def may_touch(cluster: Cluster, job: Job, user_id: int) -> bool:
+    """Whether a user may change a job: its owner, operators, and coordinators of its account."""
+    return job.spec.user_id == user_id or is_operator(cluster, user_id) or is_coordinator(cluster, user_id, job)
+
+
 def may_act_as(cluster: Cluster, user_id: int, job: Job) -> bool:
     """Whether he may have files read and written as the job's owner."""
     return job.spec.user_id == user_id or is_super_user(cluster, user_id)

@@ -19,10 +19,9 @@ from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, Suspend
 from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
-from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.targets import Target, parse_target, together
-from flurm.core.outcome import is_operator
+from flurm.core.outcome import is_operator, may_touch
 from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal

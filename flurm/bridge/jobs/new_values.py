@@ -8,8 +8,8 @@ import re
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import each_record_of, tasks_of
-from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target
+from flurm.core.outcome import may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job

@@ -12,8 +12,8 @@ from flurm.bridge.shown.resources import node_list
 from flurm.core.effects import Rejected
 from flurm.core.jobs import entitlement
 from flurm.core.jobs.arrays import label
-from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.defaults import lacks_its_least_time, with_defaults
+from flurm.core.outcome import may_touch
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from flurm.sched.admission import with_members

@@ -13,9 +13,8 @@ from flurm.config.from_slurm import node_line
 from flurm.config.nodes import MOST_MEMORY_MIB
 from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
 from flurm.core.effects import Done, Rejected
-from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import Target
-from flurm.core.outcome import is_super_user
+from flurm.core.outcome import is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node, NodeFacts

@@ -7,7 +7,7 @@ from flurm.core.commands import KillJob, Offered, Updated
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.federation import post
 from flurm.core.federation.post import federation_of, tie_of
-from flurm.core.jobs import control, submission
+from flurm.core.jobs import kills, submission, updates
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
@@ -139,7 +139,7 @@ def signalled(cluster: Cluster, job: Job, word: Signal, now_s: int) -> Outcome:
     if word.requeues:  # its run is not the job's last: nobody gets mail about its end
         job = job.with_(tie=tie_of(job).with_(requeue="free"), spec=job.spec.with_(mail_type=0))
     kill = KillJob(0, Target(job.id), word.signal, word.batch_only, word.whole_job, word.steps_only, now_s=now_s)
-    cluster, _, effects = control.kill(put(cluster, job), kill)
+    cluster, _, effects = kills.kill(put(cluster, job), kill)
     job = cluster.jobs[job.id]
     if job.state.is_finished and tie_of(job).phase is Phase.OFFERED:
         cluster = told_over(cluster, job, Ended(job.id, job.state, 0, now_s))
@@ -155,7 +155,7 @@ def updated(cluster: Cluster, job: Job | None, word: Updated) -> Outcome:
             cluster, word.change if isinstance(word.change, Rejected) else Rejected(Refusal.INVALID_JOB_ID)
         )
     else:
-        outcome = control.update(cluster, word.change.with_(target=Target(job.id)))
+        outcome = updates.update(cluster, word.change.with_(target=Target(job.id)))
     refusal = outcome.reply.code if isinstance(outcome.reply, Rejected) else None
     cluster = post.send(outcome.cluster, origin_of(word.job_id), Amended(word.job_id, refusal))
     return Outcome(cluster, effects=outcome.effects)

@@ -15,10 +15,10 @@ from flurm.core.effects import Effect, Rejected, Result, Results, Submitted
 from flurm.core.federation import copies, origin, post
 from flurm.core.federation.post import federation_of, tie_of
 from flurm.core.federation.viable import are_members, viable
-from flurm.core.jobs import control
+from flurm.core.jobs import kills
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.machine import Rule
-from flurm.core.outcome import Outcome, is_operator, rejected
+from flurm.core.outcome import Outcome, is_operator, may_touch, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -85,7 +85,7 @@ def kill(rule: Rule, cluster: Cluster, command: c.KillJob) -> Outcome:
     job = _shared(cluster, command)
     if job is None:
         return rule(cluster, command) if not command.sibling else _not_shared(cluster, command)
-    if not control.may_touch(cluster, job, command.user_id):
+    if not may_touch(cluster, job, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if command.sibling:
         return _take_from(cluster, job, command.sibling)
@@ -105,7 +105,7 @@ def _not_shared(cluster: Cluster, command: c.KillJob) -> Outcome:
 
 
 def _kill_elsewhere(cluster: Cluster, job: Job, word: Signal, now_s: int) -> Outcome:
-    tie, is_kill = tie_of(job), word.signal == control.SIGKILL
+    tie, is_kill = tie_of(job), word.signal == kills.SIGKILL
     if tie.phase is Phase.LENT and not is_kill:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
     if not is_kill or (tie.phase is Phase.AWAY and (word.batch_only or word.steps_only)):
@@ -140,7 +140,7 @@ def kill_many(rule: Rule, cluster: Cluster, command: c.KillJobs) -> Outcome:
         if _shared(cluster, one) is None:
             cluster, reply, more = rule(cluster, command.with_(targets=(target,)))
         else:
-            cluster, reply, more = kill(control.kill, cluster, one)
+            cluster, reply, more = kill(kills.kill, cluster, one)
         code = reply.code if isinstance(reply, Rejected) else None
         results += reply.results if isinstance(reply, Results) else [Result(str(target), code)]
         effects += more
@@ -154,7 +154,7 @@ def requeue(rule: Rule, cluster: Cluster, command: c.RequeueJob) -> Outcome:
         return _not_here(cluster, job)
     if job is None or not (tie := tie_of(job)).is_elsewhere:
         return rule(cluster, command)
-    if not control.may_touch(cluster, job, command.user_id):
+    if not may_touch(cluster, job, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
     if not job.may_begin_anew:
         return rejected(cluster, Refusal.DISABLED)
@@ -170,7 +170,7 @@ def requeue(rule: Rule, cluster: Cluster, command: c.RequeueJob) -> Outcome:
 def update(rule: Rule, cluster: Cluster, command: c.UpdateJob) -> Outcome:
     """The origin decides, and has the copies changed."""
     job = _shared(cluster, command)
-    if job is None or not control.may_touch(cluster, job, command.user_id) or job.state.is_finished:
+    if job is None or not may_touch(cluster, job, command.user_id) or job.state.is_finished:
         return rule(cluster, command)
     if federation_of(cluster).is_foreign(job.id):
         return _not_here(cluster, job)

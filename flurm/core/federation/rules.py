@@ -7,7 +7,7 @@ from flurm.core import commands as c
 from flurm.core.effects import Done, Effect, Rejected, ScheduleSoon, SiblingsChanged
 from flurm.core.federation import awaited, copies, members, orders, origin, post, syncing
 from flurm.core.federation.post import federation_of
-from flurm.core.jobs import control
+from flurm.core.jobs import kills, requeues
 from flurm.core.jobs.targets import Target
 from flurm.core.machine import Rule
 from flurm.core.outcome import Outcome, rejected
@@ -139,10 +139,10 @@ def _at_the_origin(cluster: Cluster, job: Job, sibling: int, word: said.Word, no
             cluster = origin.offer_anew(cluster, job, sibling)
         case said.Signal():
             kill = c.KillJob(word.user_id, target, word.signal, now_s=now_s)
-            return orders.kill(control.kill, cluster, kill)
+            return orders.kill(kills.kill, cluster, kill)
         case said.Requeue() if origin.is_holder(job, sibling):
             requeue = c.RequeueJob(0, target, word.hold, word.special_exit, now_s=now_s)
-            return orders.requeue(control.requeue, cluster, requeue)
+            return orders.requeue(requeues.requeue, cluster, requeue)
     return Outcome(cluster)
 
 

@@ -8,8 +8,8 @@ from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import user_name
 from flurm.core.jobs.arrays import label, tasks_of
-from flurm.core.jobs.control import may_touch
 from flurm.core.jobs.targets import describe
+from flurm.core.outcome import may_touch
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.names import compress
 from flurm.core.records.enums import JobState, Reason

@@ -1,0 +1,140 @@
+"""`scontrol update NodeName=`: an administrator drains and resumes nodes, sets them down, and changes their fields."""
+
+from flurm.core.around.trigger_events import note
+from flurm.core.commands import UpdateNode
+from flurm.core.effects import (
+    Done,
+    Effect,
+    PingNodes,
+    Rejected,
+    Reply,
+    ScheduleSoon,
+)
+from flurm.core.nodes import reboots
+from flurm.core.nodes.numbering import with_members
+from flurm.core.nodes.power import states as power
+from flurm.core.nodes.power.ceiling import Ceiling
+from flurm.core.nodes.registration import clear, set_down
+from flurm.core.outcome import Outcome, is_administrator, rejected
+from flurm.core.places.names import BadNodeList, expand, known_nodes
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState, Refusal
+from flurm.core.records.nodes import Node
+from flurm.core.records.record import as_fields
+from flurm.core.records.tables import put_node
+from flurm.core.records.triggers import TriggerKind
+
+RESUME_IN_TIME = "resume_in_time"
+"""The order for nodes whose ResumeAfter is over."""
+_RESUMABLE = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWER_DOWN | NodeFlag.POWERING_DOWN
+
+
+def update(cluster: Cluster, command: UpdateNode) -> Outcome:
+    """An administrator changes nodes' states and fields; one that cannot have a state keeps no other from it."""
+    if not is_administrator(cluster, command.user_id):
+        return rejected(cluster, Refusal.USER_ID_MISSING)
+    names = known_nodes(cluster, command.names)
+    if names is None:
+        return rejected(cluster, Refusal.INVALID_NODE_NAME)
+    effects: list[Effect] = []
+    reply: Reply = Done()
+    own = _each_its_own(command.changes, len(names)) if cluster.machine_version >= 2 else {}
+    if own is None:
+        return rejected(cluster, Refusal.INVALID_NODE_NAME, "expected one address or host name for each node")
+    if command.state == "power_up" and Ceiling(cluster).bars(cluster.mask_of(names)):
+        return rejected(
+            cluster, Refusal.MAX_POWERED_NODES, "more nodes would be powered up than max_powered_nodes allows"
+        )
+    is_each_once = not own and cluster.machine_version >= 2  # sinfo -N lists a node for each of its partitions
+    for place, name in enumerate(dict.fromkeys(names) if is_each_once else names):
+        node = cluster.nodes[name]
+        if command.state == RESUME_IN_TIME and not 0 < node.resume_s <= command.now_s:
+            continue  # an administrator has come in between
+        if command.state is not None:
+            node = node.with_(resume_s=0)
+        if command.changes:
+            node = node.with_(**as_fields(command.changes) | {field: each[place] for field, each in own.items()})
+        if command.reason is not None:
+            node = node.with_(reason=command.reason or None, reason_s=command.now_s, reason_uid=command.user_id)
+        cluster = put_node(cluster, node)
+        if command.state is not None:
+            changed = _set_state(cluster, node, command)
+            if isinstance(changed, Refusal):
+                if cluster.machine_version < 2:
+                    return rejected(cluster, changed)
+                reply = Rejected(changed)
+                continue
+            cluster, more = changed
+            effects.extend(more)
+    if command.reason and cluster.machine_version >= 2:
+        for node in filter(_is_in_service, [cluster.nodes[name] for name in names]):
+            cluster = put_node(cluster, node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE))
+    if command.changes:
+        cluster = with_members(cluster, command.now_s)
+    if command.state is not None:
+        cluster = note(cluster, TriggerKind.RECONFIG)
+    return Outcome(cluster.with_(nodes_changed_s=command.now_s), reply, (*effects, ScheduleSoon()))
+
+
+def _is_in_service(node: Node) -> bool:
+    """Whether there is nothing that a reason could explain."""
+    is_away = node.state in (NodeState.DOWN, NodeState.FUTURE) or node.sleep or node.reboot is not None
+    return not (is_away or node.flags & _RESUMABLE)
+
+
+def _each_its_own(changes: dict[str, object], count: int) -> dict[str, list[str]] | None:
+    """Addresses and host names that are given as lists; None where such a list is not as long as that of the nodes."""
+    try:
+        lists = {field: expand(str(text)) for field, text in changes.items() if field in ("address", "hostname")}
+    except BadNodeList:
+        return None
+    own = {field: each for field, each in lists.items() if len(each) > 1}
+    return own if all(len(each) == count for each in own.values()) else None
+
+
+def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Cluster, tuple[Effect, ...]] | Refusal:
+    match command.state:
+        case "drain":
+            node = node.with_(flags=node.flags & ~NodeFlag.POWER_DRAIN | NodeFlag.DRAIN)
+        case "undrain":
+            node = node.with_(flags=node.flags & ~(NodeFlag.DRAIN | NodeFlag.POWER_DRAIN))
+            node = node.with_(flags=node.flags & ~NodeFlag.FAIL) if cluster.machine_version >= 2 else node
+        case "fail":
+            node = node.with_(flags=node.flags | NodeFlag.FAIL)
+        case "cancel_reboot":
+            cancelled = reboots.cancel(node)
+            if cancelled is None:
+                return Refusal.INVALID_NODE_STATE
+            node = cancelled
+        case "resume" | "idle" | "resume_in_time":
+            is_to_reboot = node.reboot is not None and cluster.machine_version >= 2
+            if node.state is NodeState.IDLE and not node.flags & _RESUMABLE and not is_to_reboot:
+                is_asked_for = command.state == "idle" and cluster.machine_version >= 2
+                return (cluster, ()) if is_asked_for else Refusal.INVALID_NODE_STATE
+            node = _resumed(power.resumed(reboots.dropped(node)))
+            if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
+                node = node.with_(state=NodeState.UNKNOWN)
+        case "future":
+            if node.jobs or node.completing_jobs:
+                return Refusal.NODES_BUSY
+            return put_node(cluster, _resumed(reboots.dropped(node)).with_(state=NodeState.FUTURE, reason=None)), ()
+        case "no_respond":
+            node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
+        case "down":
+            return set_down(cluster, reboots.dropped(node), None, command.user_id, command.now_s)
+        case str(order) if order in power.ORDERS and cluster.settings.power and node.state is not NodeState.FUTURE:
+            cluster = put_node(cluster, power.ordered(node if order == "power_up" else reboots.dropped(node), order))
+            return clear(cluster, node.name, node.jobs if order == "power_down_force" else (), command.now_s)
+        case _:
+            return Refusal.INVALID_NODE_STATE
+    stays_down = node.state is NodeState.DOWN and cluster.machine_version >= 2
+    if command.state in ("undrain", "resume", "idle", RESUME_IN_TIME) and command.reason is None and not stays_down:
+        node = node.with_(reason=None, reason_s=0, reason_uid=0xFFFFFFFE)
+    return put_node(cluster, node), (PingNodes((node.name,)),)
+
+
+def _resumed(node: Node) -> Node:
+    flags = node.flags & ~(NodeFlag.DRAIN | NodeFlag.FAIL)
+    if node.state is NodeState.DOWN:
+        return node.with_(state=NodeState.IDLE, flags=flags)
+    return node.with_(flags=flags)
