@@ -22,9 +22,9 @@ from flurm.bridge.orders import (
 )
 from flurm.config.debug_levels import LOUDEST
 from flurm.config.texts import with_debug_flags, with_text
-from flurm.console.log_levels import LEVELS
 from flurm.core.effects import Done, NotifyJob, Rejected, Reply
 from flurm.core.records.enums import Refusal
+from flurm.log_levels import LEVELS
 
 __all__ = ["carry_out"]
 

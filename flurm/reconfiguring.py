@@ -22,9 +22,9 @@ from flurm import client_conf
 from flurm.bridge import configure, users
 from flurm.bridge.configure import Reading
 from flurm.config import Config, in_force, validate_for_reconfigure
-from flurm.console.log_levels import LEVELS
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
+from flurm.log_levels import LEVELS
 from flurm.node.companions import check_companions
 
 log = structlog.get_logger(__name__)

@@ -13,7 +13,7 @@ import pytest
 import structlog
 from hypothesis import settings
 
-from flurm.console.log_levels import LEVELS
+from flurm.log_levels import LEVELS
 from tests.thorough import THOROUGH, part_of
 
 settings.register_profile("flurm", deadline=None, derandomize=bool(os.environ.get("CI")))

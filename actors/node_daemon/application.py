@@ -32,6 +32,7 @@ from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of, munge_key_path
 from flurm.config.munge_key import read_key
+from flurm.log_levels import LEVELS
 from flurm.node import predecessor
 from flurm.node.daemon import SpoolLock, port_refused
 from flurm.node.spank.around import Resident
@@ -146,6 +147,7 @@ class NodeDaemon:
             return
         if _is_of_another_key(self.system.env.authority, config):
             log.warning("takes a restart of this node daemon", key="munge_key")
+        LEVELS.set(config.log_level)
         self.system.env.settings = settings
         self.system.env.controllers.renew(settings.controllers, settings.message_timeout_s, settings.connect_s)
         for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):

@@ -10,6 +10,8 @@ from collections.abc import Iterable
 
 from actors.node_daemon.settings import Settings, release_text
 from flurm.bridge.nodes.reports import CONFINES, OF_FLURM, PARTITIONS
+from flurm.config.debug_levels import slurms_level
+from flurm.log_levels import LEVELS
 from flurm.node import inventory
 from flurm.node.cards.card import account_of
 from flurm.node.inventory import Hardware, Vitals
@@ -22,7 +24,6 @@ from protocol.messages.common import StepId
 from protocol.messages.nodes import NodeRegistration, PingResponse, SlurmdStatus
 
 _WANTS_RESPONSE = 2
-_DEBUG_INFO = 3
 
 
 def shape(settings: Settings, machine: Hardware) -> Hardware:
@@ -137,7 +138,7 @@ def status(
     return SlurmdStatus(
         booted=started_s,
         last_slurmctld_msg=heard_s,
-        slurmd_debug=_DEBUG_INFO,
+        slurmd_debug=slurms_level(LEVELS.level),
         actual_cpus=hardware.cpus,
         actual_boards=hardware.boards,
         actual_sockets=hardware.sockets,

@@ -33,7 +33,9 @@ from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.rights import Who, refusal
 from actors.node_daemon.settings import VERSIONS
 from flurm.accounting.registry import shown
+from flurm.config.debug_levels import nearest_level
 from flurm.core.records.registry import FIRST, STANDARD_TRES
+from flurm.log_levels import LEVELS
 from flurm.net import rpc
 from flurm.node import inventory
 from flurm.node.spec import EXTERN_STEP
@@ -175,6 +177,11 @@ def _reconfigure(exchange: Exchange, system: NodeSystem) -> None:
     system.env.reconfigure(exchange.record)
 
 
+def _set_log_level(exchange: Exchange, system: NodeSystem) -> Response:
+    LEVELS.set(nearest_level(exchange.record.debug_level))
+    return code(0)
+
+
 def _shutdown(exchange: Exchange, system: NodeSystem) -> None:
     log.info("shutdown requested", uid=exchange.identity.uid)
     system.env.shutdown()
@@ -219,6 +226,8 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_NETWORK_CALLERID: Served(whose.job_of_connection, Who.ANYBODY, lasts=True),  # of his own jobs
     MessageType.REQUEST_RECONFIGURE: Served(_reconfigure, Who.CONTROLLER),
     MessageType.REQUEST_RECONFIGURE_WITH_CONFIG: Served(_reconfigure, Who.CONTROLLER),
+    MessageType.REQUEST_SET_DEBUG_LEVEL: Served(_set_log_level, Who.CONTROLLER),
+    MessageType.REQUEST_SET_DEBUG_FLAGS: Served(_nothing_to_do, Who.CONTROLLER),  # FLURM logs by module, not by flag
     MessageType.REQUEST_SHUTDOWN: Served(_shutdown, Who.CONTROLLER),
 }
 HOLDERS: dict[int, Callable[[Exchange, NodeSystem], int | None]] = {

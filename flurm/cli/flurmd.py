@@ -55,7 +55,7 @@ class _Command(click.Command):
 @click.option("--conf", default="", metavar="LINE", help="What a dynamic node is, e.g. 'Feature=x Weight=7'.")
 @click.option("--replace", is_flag=True, help="Stop a flurmd that serves the same spool and take over its jobs.")
 def main(
-    config_path: str | None, foreground: bool, bind: str, log_file: str | None, log_level: str | None, replace: bool,
+    config_path: str | None, foreground: bool, bind: str, log_file: str | None, replace: bool,
     dynamic: bool, conf: str, token: str | None,
     **given: Any,
 ) -> None:  # fmt: skip
@@ -77,7 +77,7 @@ def main(
             log_file = log_file or str(Path(config.log_dir) / LOG)
             let_caller_go = detach()
         streams = _log_to(log_file, config)
-        logs.begin(log_level or config.log_level, streams)
+        logs.begin(config.log_level, streams)
         daemon = NodeDaemon(
             read_config, bind=bind, log_file=log_file, replace=replace, joins_with=conf if dynamic else None
         )
@@ -144,6 +144,7 @@ def _overrides(given: dict[str, Any]) -> dict[str, object]:
         "port": "slurmd.slurmd_port",
         "spool_dir": "slurmd.spool_dir",
         "munge_key": "munge_key",
+        "log_level": "log_level",
         "cpus": "slurmd.cpus",
         "memory": "slurmd.memory",
     }

@@ -17,7 +17,7 @@ from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, t
 from flurm.cli.main import config_option
 from flurm.collector import hide_tables
 from flurm.config import ConfigError, find_file
-from flurm.console.log_levels import NAMES
+from flurm.log_levels import NAMES
 from flurm.storage.errors import StorageError
 
 log = structlog.get_logger(__name__)

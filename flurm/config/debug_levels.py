@@ -2,7 +2,7 @@
 
 import flurm.config.show_fields as f
 
-__all__ = ["INFO", "LOUDEST", "nearest_level"]
+__all__ = ["INFO", "LOUDEST", "nearest_level", "slurms_level"]
 
 INFO, LOUDEST = f.LEVELS.words["info"], max(f.LEVELS.words.values())
 _OURS = ("critical", "critical", "error", "info", "info", "debug")
@@ -12,3 +12,8 @@ _OURS = ("critical", "critical", "error", "info", "info", "debug")
 def nearest_level(number: int) -> str:
     """Return our name of Slurm's level."""
     return _OURS[min(max(number, 0), len(_OURS) - 1)]
+
+
+def slurms_level(name: str) -> int:
+    """The lowest of Slurm's levels that has all of ours; its errors have our warnings."""
+    return _OURS.index("error" if name == "warning" else name) or 1

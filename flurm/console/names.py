@@ -26,7 +26,6 @@ from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
 from flurm.console.fleet import Fleet
 from flurm.console.join_tokens import JoinTokens
-from flurm.console.log_levels import LEVELS
 from flurm.console.processes import Observer, Recon, Sys, find
 from flurm.console.refused import Refused
 from flurm.console.releases import Releases
@@ -40,6 +39,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.log_levels import LEVELS
 from flurm.sched.explain import explain
 from protocol.hostlist import fold
 

@@ -15,8 +15,8 @@ from flurm.application import Application, StartFailed
 from flurm.bridge.orders import Reconfigure
 from flurm.cli.common import ask
 from flurm.config import load
-from flurm.console.log_levels import LEVELS
 from flurm.core.effects import Done, Rejected
+from flurm.log_levels import LEVELS
 from flurm.net import rpc
 from flurm.raft.effects import TakeSnapshot
 from flurm.storage.errors import StateDirHeld

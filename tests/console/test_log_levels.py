@@ -8,7 +8,7 @@ import pytest
 import structlog
 
 from flurm.cli.daemons import logs
-from flurm.console.log_levels import LEVELS, Levels
+from flurm.log_levels import LEVELS, Levels
 
 
 @pytest.fixture

@@ -18,8 +18,8 @@ from flurm.cli.daemons.log_limit import Repetitions
 from flurm.cli.daemons.log_relay import Relay
 from flurm.cli.daemons.log_rotation import rotate
 from flurm.config import Config
-from flurm.console.log_levels import LEVELS, NamedLogger, drop_unwanted
 from flurm.console.visible import visible
+from flurm.log_levels import LEVELS, NamedLogger, drop_unwanted
 from flurm.storage import trusted_paths
 
 LAST_LINES_S = 2.0
