@@ -95,14 +95,16 @@ def _real(given: Any) -> float:
 
 
 def _truth(given: Any, scene: Scene | None = None) -> int:
-    """An empty text is true: `?with_deleted` is a wish."""
     word = str(given).lower()
-    if word not in ("true", "yes", "1", "", "false", "no", "0"):
+    if word not in ("true", "yes", "1", "false", "no", "0", ""):
         raise ValueError("expected true or false")
-    return int(word in ("true", "yes", "1", ""))
+    return int(word in ("true", "yes", "1"))
 
 
 def _moment(given: Any, scene: Scene | None = None, *, looks_back: bool = False) -> int:
+    """An empty text is no time."""
+    if given == "":
+        return 0
     if isinstance(given, str) and not given.isdecimal():
         try:
             given = parse_moment(given, time.time(), looks_back=looks_back)
@@ -167,6 +169,11 @@ def _listed(given: Any, scene: Scene) -> list[str]:
     return [_text(each) for each in (given if isinstance(given, list) else [given])]
 
 
+def _joined(given: Any, scene: Scene) -> str | None:
+    """An empty list says nothing; an empty text takes away what there is."""
+    return None if given == [] else ",".join(texts_of(given))
+
+
 def _hosts(given: Any, scene: Scene) -> str | None:
     return ",".join(_listed(given, scene)) or None
 
@@ -197,7 +204,7 @@ PAST = SECONDS._replace(read=lambda given, scene: _moment(given, looks_back=True
 """The same in a question about the history."""
 MOMENT = _limit(NO_VAL64, INFINITE64, _moment, absent=0)
 TEXTS = Value(_STRINGS, lambda value, _: [each or "" for each in value or ()], _listed)
-COMMAS = Value(_STRINGS, lambda value, _: value.split(",") if value else [], lambda given, _: ",".join(texts_of(given)))
+COMMAS = Value(_STRINGS, lambda value, _: value.split(",") if value else [], _joined)
 """A list that the wire has as one text."""
 HOSTS = Value(_STRINGS, lambda value, _: hostlist.expand(value), _hosts)
 USER = Value(_STRING, lambda uid, _: users.user_name(uid) or "", _number_of("user", users.uid_of))

@@ -15,6 +15,7 @@ import errno
 from collections.abc import Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
+from urllib.parse import unquote_plus
 
 import anyio
 import anyio.to_thread
@@ -80,6 +81,15 @@ def _description(request: Request) -> Response:
     from flurm.rest.openapi import document
 
     return Response(document(), media_type=JSON)
+
+
+def _query_of(request: Request) -> dict[str, Any]:
+    """A key that stands more than once has a list; one without `=` is true: `?with_deleted` is a wish."""
+    bare = {
+        unquote_plus(word) for word in request.scope["query_string"].decode("latin-1").split("&") if "=" not in word
+    }
+    values = {key: request.query_params.getlist(key) for key in request.query_params}
+    return {key: each if len(each) > 1 else each[0] or key in bare or "" for key, each in values.items()}
 
 
 def _status_of(number: int, method: str) -> int:
@@ -193,12 +203,9 @@ class _Exchange:
             area, version, operation, name = operations.find(request.method, request.scope["path"])
         except Failure as failure:
             raise TurnedDown(failure.remark.number, str(failure)) from None
-        query = {key: request.query_params.getlist(key) for key in request.query_params}
         call = self._call = Call(version, asker.system.env.config, partial(asker.ask, lazily=True), asker.signer)
         call.name = name
-        result = operations.carry_out(
-            operation, call, {key: each if len(each) > 1 else each[0] for key, each in query.items()}, self._decoded()
-        )
+        result = operations.carry_out(operation, call, _query_of(request), self._decoded())
         if call.scene.errors:
             self.status = _status_of(call.scene.errors[0].number, request.method)
         if self.status != 304:

@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import time
 
 import pytest
 
-from flurm.rest.scene import Scene
+from flurm.rest.scene import Failure, Scene
 from flurm.rest.tables import filters
 from flurm.rest.tables.descriptions import DESCRIPTION, completed
+from flurm.rest.tables.nodes import NODE_UPDATE
+from flurm.rest.tables.partition_changes import PARTITION_CHANGE
+from flurm.rest.tables.reservations import RESERVATION_UPDATE
 from protocol.constants import INFINITE, MEM_PER_CPU
 from tests.application.controllers import until
 from tests.rest.served import SLURM, SLURMDB
@@ -29,6 +34,8 @@ def scene() -> Scene:
         ({"time_limit": 4294967295}, {"time_limit": INFINITE}),
         ({"nodes": [1, 2]}, {"min_nodes": 1, "max_nodes": 2}),
         ({"nodes": [2]}, {"min_nodes": 2, "max_nodes": 2}),
+        ({"hold": "", "requeue": "", "reboot": ""}, {"priority": INFINITE, "requeue": 0, "reboot": 0}),
+        ({"begin_time": "", "deadline": ""}, {"begin_time": 0, "deadline": 0}),
         ({"partition": ""}, {"partition": None}),
         ({"kill_warning_signal": ""}, {"warn_signal": 0}),
         ({"tasks": 2, "environment": ["A=1"]}, {"environment": ["A=1", "SLURM_NTASKS=2", "SLURM_NPROCS=2"]}),
@@ -81,3 +88,36 @@ def test_nobody_seems_to_be_added_to_an_account_that_there_is_not(served):
     for accounts in (["typo"], ["root", "typo"]):
         assert [each["description"] for each in add(*accounts).json["errors"]] == ["there is no account 'typo'"]
     assert [add("Root").status, add("root").status] == [200, 200]
+
+
+@pytest.mark.parametrize(
+    "shape", [DESCRIPTION, NODE_UPDATE, PARTITION_CHANGE, RESERVATION_UPDATE], ids=lambda s: s.name
+)
+def test_an_empty_list_changes_nothing(shape):
+    for row in shape.rows_in(45):
+        if row.kind.schema(45, {}).get("type") == "array":
+            given = functools.reduce(lambda inner, key: {key: inner}, reversed(row.key.split(".")), [])
+            assert shape.read(given, scene()) == shape.make(), row.key
+
+
+def test_an_empty_text_takes_features_away():
+    assert NODE_UPDATE.read({"features": ""}, scene()).features == ""
+
+
+@pytest.mark.parametrize("name", filters.__all__)
+def test_a_blank_filter_chooses_nothing_out(name):
+    shape = getattr(filters, name)
+    own = {"user", "partition"} if shape is filters.ASSOCIATIONS else set()
+    for key in {row.key for row in shape.rows} - own:
+        with contextlib.suppress(Failure):
+            cond = shape.read({key: ""}, scene())
+            for field in cond.__struct_fields__:
+                if field.endswith(("_list", "_start", "_end")) and not field.startswith("has_"):
+                    assert not getattr(cond, field), key
+
+
+def test_a_switch_is_on_without_a_value_and_off_with_an_empty_one(served):
+    def has_associations(query):
+        return bool(served.door().ask("GET", f"{SLURMDB}/account/root?{query}").json["accounts"][0]["associations"])
+
+    assert [has_associations(each) for each in ("with_assocs", "with_assocs=")] == [True, False]

@@ -83,5 +83,5 @@ def _check_nothing_is_dropped(query: dict[str, Any], call: Call) -> None:
     if call.scene.warnings:
         raise Failure(f"nothing was done: {call.scene.warnings.pop(0).description}")
     for key, given in query.items():
-        if key not in _MAY_BE_EMPTY and not texts_of(given):
+        if given is True or (key not in _MAY_BE_EMPTY and not texts_of(given)):
             raise Failure(f"nothing was done: {key} is empty", source=key)

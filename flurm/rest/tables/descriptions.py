@@ -24,6 +24,7 @@ from flurm.rest.kinds import (
     U16,
     U32,
     USER,
+    texts_of,
     whole,
 )  # fmt: skip
 from flurm.rest.scene import Scene
@@ -317,6 +318,6 @@ SIGNALLED = Shape(
     Row("user_id", USER),
     Row("user_name", TEXT),
     Row("wckey", TEXT),
-    Row("nodes", COMMAS, "nodelist"),
+    Row("nodes", COMMAS._replace(read=lambda given, _: ",".join(texts_of(given))), "nodelist"),
     make=signal_request,
 )

@@ -19,8 +19,10 @@ from protocol.dbd_constants import AccountFlag, AssocCondFlag, DbJobFlag, JobCon
 
 __all__ = ["ACCOUNTS", "ASSOCIATIONS", "CLUSTERS", "INSTANCES", "JOBS", "QOS", "USERS", "WCKEYS"]
 
-_NAMES = TEXTS._replace(read=lambda given, _: texts_of(given) or [""])
-"""`user=` means those that have none."""
+_NAMES = TEXTS._replace(read=lambda given, _: texts_of(given) or None)
+"""`account=` leaves it open, as a form does with a field that is blank."""
+_NAMES_OR_NONE = TEXTS._replace(read=lambda given, _: texts_of(given) or [""])
+"""`user=` means the associations that have none."""
 
 
 def _each(read: Callable[[Any, Scene], Any]) -> Value:
@@ -70,7 +72,7 @@ def _put_submit_time(cond: wire.DbJobCond, since_s: int) -> None:
     cond.flags |= JobCondFlag.NO_DEFAULT_USAGE
 
 
-_EXIT_CODE = U32._replace(read=lambda given, _: whole(given, 0, 0xFF) << 8)
+_EXIT_CODE = U32._replace(read=lambda given, _: whole(given or 0, 0, 0xFF) << 8)
 """The history has it as a wait status."""
 _USAGE = Row("usage_end", PAST), Row("usage_start", PAST)
 
@@ -152,10 +154,10 @@ ASSOCIATIONS = Shape(
     *_wish("Exclude limits from parents,without_parent_limits", AssocCondFlag.WOPL, "without_parent_limits"),
     Row("id", _numbers(U32.read), "id_list"),
     Row("parent_account", _NAMES, "parent_acct_list"),
-    Row("partition", _NAMES, "partition_list"),
+    Row("partition", _NAMES_OR_NONE, "partition_list"),
     Row("qos", _numbers(qos_id), "qos_list"),
     *_USAGE,
-    Row("user", _NAMES, "user_list"),
+    Row("user", _NAMES_OR_NONE, "user_list"),
     make=wire.DbAssocCond,
 )
 QOS = Shape(
