@@ -16,7 +16,7 @@ from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
 from protocol.constants import INFINITE, MEM_PER_CPU
 from tests.application.controllers import until
-from tests.rest.served import SLURM, SLURMDB
+from tests.rest.served import SLURM, SLURMDB, USER
 
 
 def scene() -> Scene:
@@ -121,3 +121,10 @@ def test_a_switch_is_on_without_a_value_and_off_with_an_empty_one(served):
         return bool(served.door().ask("GET", f"{SLURMDB}/account/root?{query}").json["accounts"][0]["associations"])
 
     assert [has_associations(each) for each in ("with_assocs", "with_assocs=")] == [True, False]
+
+
+def test_a_blank_filter_cancels_no_job(served):
+    job_id = served.submit(hold=True)
+    for blank in ({"job_name": ""}, {"account": ""}, {"nodes": []}):
+        assert served.door().ask("DELETE", f"{SLURM}/jobs", {"user_name": USER} | blank).status == 422
+    assert served.job(job_id)["job_state"] == ["PENDING"]

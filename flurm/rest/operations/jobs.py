@@ -153,6 +153,8 @@ def _signal_many(call: Call) -> Result:
     if request.user_id not in (NOBODY, NO_VAL):
         request.user_name = request.user_name or str(request.user_id)
     texts = request.account, request.job_name, request.partition, request.qos, request.reservation, request.wckey
+    if "" in (*texts, request.nodelist):
+        raise Failure("expected no filter that is empty: leave out those that are not to count")
     if not any((*texts, request.jobs_array, request.user_name, request.nodelist, request.state != JOB_STATE_END)):
         raise Failure("expected jobs, or something to choose them by, such as user_name")
     if not all(request.jobs_array):
