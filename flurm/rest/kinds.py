@@ -96,15 +96,17 @@ def _real(given: Any) -> float:
 
 def _truth(given: Any, scene: Scene | None = None) -> int:
     word = str(given).lower()
-    if word not in ("true", "yes", "1", "false", "no", "0", ""):
+    if word not in _YES + _NO:
         raise ValueError("expected true or false")
-    return int(word in ("true", "yes", "1"))
+    return int(word in _YES)
 
 
 def _moment(given: Any, scene: Scene | None = None, *, looks_back: bool = False) -> int:
-    """An empty text is no time."""
+    """An empty text is no time. A part of a second is dropped."""
     if given == "":
         return 0
+    if found := re.fullmatch(r"([0-9]{9,10})\.[0-9]+", str(given)):
+        given = found[1]
     if isinstance(given, str) and not given.isdecimal():
         try:
             given = parse_moment(given, time.time(), looks_back=looks_back)
@@ -148,7 +150,7 @@ def _limit(unset: float, endless: float, number_of: Callable[[Any], float], *, a
         if _truth(given.get("infinite") or False):
             return endless
         if _truth(given.get("set", "number" in given) or False):
-            return number_of(given.get("number"))
+            return number_of(given.get("number", 0))
         return unset if absent is None else absent
 
     if isinstance(unset, float):
@@ -188,6 +190,7 @@ def _number_of(what: str, look_up: Callable[[str], int | None]) -> Callable[[Any
     return read
 
 
+_YES, _NO = ("true", "t", "yes", "y", "on", "1"), ("false", "f", "no", "n", "off", "0", "")
 _STRING, _BOOLEAN = {"type": "string"}, {"type": "boolean"}
 _INTEGER, _NUMBER = {"type": "integer", "format": "int64"}, {"type": "number", "format": "double"}
 _STRINGS = {"type": "array", "items": _STRING}
@@ -198,11 +201,11 @@ U16, U32, U64 = map(_unsigned, (16, 32, 64))
 REAL = Value(_NUMBER, lambda value, _: _finite(value))
 LIMIT16, LIMIT32, LIMIT64 = map(_whole_limit, (16, 32, 64))
 RATIO = _limit(float(NO_VAL), float(INFINITE), _real)
-SECONDS = Value(_INTEGER, read=_moment)
-"""Since 1970, as a bare number."""
+MOMENT = _limit(NO_VAL64, INFINITE64, _moment, absent=0)
+SECONDS = Value(_INTEGER, read=lambda given, scene: _moment(MOMENT.read(given, scene)))
+"""Since 1970, written as a bare number."""
 PAST = SECONDS._replace(read=lambda given, scene: _moment(given, looks_back=True))
 """The same in a question about the history."""
-MOMENT = _limit(NO_VAL64, INFINITE64, _moment, absent=0)
 TEXTS = Value(_STRINGS, lambda value, _: [each or "" for each in value or ()], _listed)
 COMMAS = Value(_STRINGS, lambda value, _: value.split(",") if value else [], _joined)
 """A list that the wire has as one text."""

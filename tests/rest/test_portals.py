@@ -14,7 +14,7 @@ from flurm.rest.tables.descriptions import DESCRIPTION, completed
 from flurm.rest.tables.nodes import NODE_UPDATE
 from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
-from protocol.constants import INFINITE, MEM_PER_CPU
+from protocol.constants import INFINITE, MEM_PER_CPU, TaskDistribution
 from tests.application.controllers import until
 from tests.rest.served import SLURM, SLURMDB, USER
 
@@ -36,6 +36,15 @@ def scene() -> Scene:
         ({"nodes": [2]}, {"min_nodes": 2, "max_nodes": 2}),
         ({"hold": "", "requeue": "", "reboot": ""}, {"priority": INFINITE, "requeue": 0, "reboot": 0}),
         ({"begin_time": "", "deadline": ""}, {"begin_time": 0, "deadline": 0}),
+        ({"requeue": "on", "contiguous": "Y", "reboot": "off"}, {"requeue": 1, "contiguous": 1, "reboot": 0}),
+        ({"memory_per_node": 1536.5, "time_minimum": 0.4}, {"pn_min_memory": 1537, "time_min": 1}),
+        ({"time_limit": {"set": True, "number": 7.5}}, {"time_limit": 8}),
+        ({"memory_per_node": {"set": True}}, {"pn_min_memory": 0}),
+        ({"begin_time": 2000000000.5}, {"begin_time": 2000000000}),
+        ({"begin_time": "2000000000.0"}, {"begin_time": 2000000000}),
+        ({"deadline": {"set": True, "number": 2000000000}}, {"deadline": 2000000000}),
+        ({"environment": {"A": True, "B": None}}, {"environment": ["A=true", "B="]}),
+        ({"distribution": "*:block:*"}, {"task_dist": TaskDistribution.BLOCK_BLOCK_CYCLIC}),
         ({"partition": ""}, {"partition": None}),
         ({"kill_warning_signal": ""}, {"warn_signal": 0}),
         ({"tasks": 2, "environment": ["A=1"]}, {"environment": ["A=1", "SLURM_NTASKS=2", "SLURM_NPROCS=2"]}),

@@ -67,7 +67,7 @@ def test_a_page_of_another_origin_changes_nothing_even_with_a_token(served):
         (submission(tasks="many"), 422, "job/tasks: expected a whole number"),
         (submission(tasks=-1), 422, "job/tasks: expected a whole number"),
         (submission(cpus_per_task=70_000), 422, "to 65535"),
-        (submission(time_limit={"set": True}), 422, "job/time_limit"),
+        (submission(time_limit={"set": True, "number": "x"}), 422, "job/time_limit"),
         (submission(name="a\0b"), 422, "NUL"),
         (submission(name={}), 422, "expected a text"),
         (submission(mail_type=["ENDE"]), 422, "did you mean 'END'"),

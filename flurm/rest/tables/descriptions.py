@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Callable
 from typing import Any
@@ -51,8 +52,20 @@ _RESOURCES = TEXT._replace(read=lambda given, scene: _BARE.sub("gres/", TEXT.rea
 def _environment(given: Any, scene: Scene) -> list[str]:
     """A list of `NAME=value`, or an object as versions before v0.0.39 had it."""
     if isinstance(given, dict):
-        given = [f"{name}={TEXT.read(value, scene)}" for name, value in given.items()]
+        given = [f"{name}={_variable(value, scene)}" for name, value in given.items()]
     return TEXTS.read(given, scene)
+
+
+def _variable(value: Any, scene: Scene) -> str:
+    return "" if value is None else str(value).lower() if isinstance(value, bool) else TEXT.read(value, scene)
+
+
+def _rounded_up(given: Any) -> Any:
+    """Minutes and MiB come out of divisions. A job gets no less than it asks for."""
+    number = given.get("number") if isinstance(given, dict) else given
+    if type(number) is not float or not 0 < number < math.inf:
+        return given
+    return given | {"number": math.ceil(number)} if isinstance(given, dict) else math.ceil(number)
 
 
 def _tell(job: JobDescription, name: str, value: object) -> None:
@@ -80,7 +93,7 @@ def _node_counts(given: Any, scene: Scene) -> str:
 def _memory(given: Any, scene: Scene) -> Any:
     """MiB, or a text with a unit as sbatch's --mem takes it."""
     has_unit = isinstance(given, str) and given[:1].isdecimal()
-    return LIMIT64.read(memory_mib(given) if has_unit else given, scene)
+    return LIMIT64.read(memory_mib(given) if has_unit else _rounded_up(given), scene)
 
 
 def _put_nodes(job: JobDescription, text: str) -> None:
@@ -118,7 +131,8 @@ def _put_oversubscribe(job: JobDescription, shares: int) -> None:
 
 
 def _put_distribution(job: JobDescription, text: str) -> None:
-    """`block:cyclic`, `plane=4`, `cyclic,NoPack`."""
+    """`block:cyclic`, `plane=4`, `cyclic,NoPack`; `*` is what is usual at its level."""
+    text = re.sub(r"^\*", "block", text).replace(":*", ":cyclic")
     spread, _, packing = text.upper().partition(",")
     name, _, size = spread.replace(":", "_").replace("FCYCLIC", "CFULL").partition("=")
     if name not in c.TaskDistribution.__members__ or packing not in _PACKING:
@@ -147,6 +161,7 @@ def _no_crontab(job: JobDescription, given: Any) -> None:
 
 _ENVIRONMENT = TEXTS._replace(read=_environment)
 _MEMORY = LIMIT64._replace(read=_memory)
+_MINUTES = LIMIT32._replace(read=lambda given, scene: LIMIT32.read(_rounded_up(given), scene))
 _WARNING = SIGNAL._replace(read=lambda given, scene: 0 if given == "" else SIGNAL.read(given, scene))
 _NICE = U32._replace(read=lambda given, _: NICE_OFFSET + whole(given, -_MOST_NICE, _MOST_NICE))
 
@@ -230,8 +245,8 @@ DESCRIPTION = Shape(
     Row("spank_environment", _ENVIRONMENT, "spank_job_env"),
     Row("step_id", NOTHING, whole_record, since=44),
     Row("distribution", TEXT, put=_put_distribution),
-    Row("time_limit", LIMIT32),
-    Row("time_minimum", LIMIT32, "time_min"),
+    Row("time_limit", _MINUTES),
+    Row("time_minimum", _MINUTES, "time_min"),
     Row("tres_bind", TEXT),
     Row("tres_freq", TEXT),
     Row("tres_per_job", _RESOURCES),
