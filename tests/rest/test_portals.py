@@ -137,3 +137,22 @@ def test_a_blank_filter_cancels_no_job(served):
     for blank in ({"job_name": ""}, {"account": ""}, {"nodes": []}):
         assert served.door().ask("DELETE", f"{SLURM}/jobs", {"user_name": USER} | blank).status == 422
     assert served.job(job_id)["job_state"] == ["PENDING"]
+
+
+def test_names_with_commas_are_several_users(served):
+    body = {"association_condition": {"accounts": "root", "users": "games,man"}}
+    assert served.door().ask("POST", f"{SLURMDB}/users_association", body).status == 200
+    assert {"games", "man"} <= {each["name"] for each in served.door().ask("GET", f"{SLURMDB}/users").json["users"]}
+
+
+def test_a_coordinator_who_is_no_longer_listed_is_none(served):
+    ask = served.door().ask
+    ask("POST", f"{SLURMDB}/users", {"users": [{"name": "lp"}, {"name": "mail"}]})
+
+    def after(*names):
+        account = {"name": "led", "coordinators": [{"name": name} for name in names]}
+        warnings = ask("POST", f"{SLURMDB}/accounts", {"accounts": [account]}).json["warnings"]
+        found = ask("GET", f"{SLURMDB}/account/led?with_coords").json["accounts"][0]["coordinators"]
+        return [each["name"] for each in found], len(warnings)
+
+    assert [after("lp", "mail"), after("mail"), after()] == [(["lp", "mail"], 0), (["mail"], 0), (["mail"], 1)]

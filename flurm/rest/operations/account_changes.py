@@ -72,6 +72,20 @@ def _put_account(call: Call, account: wire.DbAccount) -> None:
         _add_association(call, replace(each, acct=each.acct or account.name))
     for user in account.coordinators or ():
         _add_coordinator(call, account.name, user)
+    if account.coordinators is not None:
+        _remove_other_coordinators(call, account)
+
+
+def _remove_other_coordinators(call: Call, account: wire.DbAccount) -> None:
+    """An empty list removes nobody: a GET without `with_coords` gives one, and may be sent back."""
+    cond = ACCOUNTS.named(account.name, ACCOUNTS.query.read({"with_coords": True}, call.scene))
+    named = {(each.name or "").lower() for each in account.coordinators or ()}
+    there = (each for found in call.listed(ACCOUNTS.question, cond) for each in found.coordinators or ())
+    for name in [each.name for each in there if each.direct and each.name.lower() not in named]:
+        if named:
+            _change(call, Dbd.DBD_REMOVE_ACCOUNT_COORDS, wire.DbdAccountCoords([account.name], USERS.named(name)))
+        else:
+            call.scene.warn(f"{name} stays a coordinator of {account.name}: sacctmgr removes the last", "coordinators")
 
 
 def _add_coordinator(call: Call, account: str | None, user: wire.DbCoord) -> None:

@@ -17,6 +17,8 @@ __all__ = ["ACCOUNT", "ADDED", "ASSOCIATION", "CLUSTER", "PLACE", "QOS_RECORD", 
 
 _NAME = TEXT._replace(read=lambda given, scene: TEXT.read(given, scene) or None)
 """In a request an empty one says nothing: answers have it where nothing is known."""
+_NAMES = TEXTS._replace(read=lambda given, scene: ",".join(TEXTS.read(given, scene)).split(",") if given != [] else [])
+"""A list, or a text with commas. An empty name stays: without any, a list of clusters means all."""
 
 PLACE = Shape(
     "assoc_short",
@@ -114,8 +116,16 @@ ASSOCIATION = Shape(
     make=wire.DbAssocMembers,
 )
 _SET = Shape("assoc_rec_set", *(Row(key, kind, field) for _, key, kind, field in _LIMITS), make=wire.DbAssocMembers)
-_WHERE = Row("accounts", TEXTS, "acct_list"), Row("association", _SET, "assoc"), Row("clusters", TEXTS, "cluster_list")
-_WHO = Row("partitions", TEXTS, "partition_list"), Row("users", TEXTS, "user_list"), Row("wckeys", TEXTS, "wckey_list")
+_WHERE = (
+    Row("accounts", _NAMES, "acct_list"),
+    Row("association", _SET, "assoc"),
+    Row("clusters", _NAMES, "cluster_list"),
+)
+_WHO = (
+    Row("partitions", _NAMES, "partition_list"),
+    Row("users", _NAMES, "user_list"),
+    Row("wckeys", _NAMES, "wckey_list"),
+)
 ADDED = {
     "accounts": Shape(
         "accounts_added",
