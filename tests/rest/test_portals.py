@@ -156,3 +156,8 @@ def test_a_coordinator_who_is_no_longer_listed_is_none(served):
         return [each["name"] for each in found], len(warnings)
 
     assert [after("lp", "mail"), after("mail"), after()] == [(["lp", "mail"], 0), (["mail"], 0), (["mail"], 1)]
+
+
+def test_an_external_job_is_refused_by_name(served):
+    answer = served.door().ask("POST", f"{SLURM}/job/submit", {"job": {"flags": ["EXTERNAL_JOB"]}})
+    assert (answer.status, "EXTERNAL_JOB" in answer.json["errors"][0]["description"]) == (501, True)

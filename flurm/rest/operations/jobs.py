@@ -20,7 +20,7 @@ from flurm.rest.tables.descriptions import DESCRIPTION, SIGNALLED, completed, si
 from flurm.rest.tables.holdings import LAYOUT
 from flurm.rest.tables.jobs import JOB, id_of
 from protocol import messages as wire
-from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, MessageType, ShowFlag
+from protocol.constants import BATCH_STEP, JOB_STATE_END, NO_VAL, NOBODY, JobFlag, MessageType, ShowFlag
 from protocol.errno import Errno, errno_text
 
 __all__ = ["JOBS", "OPERATIONS", "SINCE"]
@@ -105,6 +105,8 @@ def _parts(call: Call, key: str) -> list[wire.JobDescription]:
 def _submit(call: Call) -> Result:
     parts = _parts(call, "jobs")
     parts[0].script = call.body.script or parts[0].script
+    if parts[0].bitflags & JobFlag.EXTERNAL_JOB and not parts[0].script:
+        raise Failure("FLURM has no jobs with the flag EXTERNAL_JOB", Errno.ESLURM_NOT_SUPPORTED, "flags")
     if not parts[0].script:
         raise Failure("expected a script", source="script")
     if not parts[0].script.startswith("#!"):
