@@ -12,9 +12,10 @@ from typing import Any, NamedTuple
 from flurm.rest import versions
 from flurm.rest.kinds import Kind, Schemas, texts_of
 from flurm.rest.scene import Failure, Scene
+from protocol.constants import NO_VAL, NO_VAL16, NO_VAL64
 from protocol.errno import Errno
 
-__all__ = ["Many", "Row", "Shape", "Unread", "Word", "Words", "whole_record", "words"]
+__all__ = ["Many", "Row", "Shape", "Unread", "Word", "Words", "unheeded", "whole_record", "words"]
 
 
 def whole_record(record: Any) -> Any:
@@ -181,6 +182,27 @@ class Unread(NamedTuple):
 
     def schema(self, version: int, named: Schemas) -> dict[str, Any]:
         return self.kind.schema(version, named)
+
+
+class _Unheeded(NamedTuple):
+    kind: Kind
+    key: str
+    why: str
+
+    def write(self, value: Any, scene: Scene) -> Any:
+        return self.kind.write(value, scene)
+
+    def read(self, given: Any, scene: Scene) -> None:
+        if given and (value := self.kind.read(given, scene)) and value not in (NO_VAL16, NO_VAL, NO_VAL64):
+            scene.warn(f"{self.key!r} has no effect: {self.why}", self.key.replace(".", "/"))
+
+    def schema(self, version: int, named: Schemas) -> dict[str, Any]:
+        return self.kind.schema(version, named)
+
+
+def unheeded(row: Row, why: str) -> Row:
+    """The row for a request in which its key has no effect: any value but an empty one gets a warning."""
+    return row._replace(kind=_Unheeded(row.kind, row.key, why), put=lambda record, value: None)
 
 
 class Word(NamedTuple):

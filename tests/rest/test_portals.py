@@ -14,9 +14,9 @@ from flurm.rest.tables.descriptions import DESCRIPTION, completed
 from flurm.rest.tables.nodes import NODE_UPDATE
 from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import RESERVATION_UPDATE
-from protocol.constants import INFINITE, MEM_PER_CPU, TaskDistribution
+from protocol.constants import INFINITE, MEM_PER_CPU, NICE_OFFSET, NO_VAL, TaskDistribution
 from tests.application.controllers import until
-from tests.rest.served import SLURM, SLURMDB, USER
+from tests.rest.served import OWNER, SLURM, SLURMDB, USER, submission
 
 
 def scene() -> Scene:
@@ -34,7 +34,7 @@ def scene() -> Scene:
         ({"time_limit": 4294967295}, {"time_limit": INFINITE}),
         ({"nodes": [1, 2]}, {"min_nodes": 1, "max_nodes": 2}),
         ({"nodes": [2]}, {"min_nodes": 2, "max_nodes": 2}),
-        ({"hold": "", "requeue": "", "reboot": ""}, {"priority": INFINITE, "requeue": 0, "reboot": 0}),
+        ({"hold": "", "requeue": "", "reboot": ""}, {"priority": NO_VAL, "requeue": 0, "reboot": 0}),
         ({"begin_time": "", "deadline": ""}, {"begin_time": 0, "deadline": 0}),
         ({"requeue": "on", "contiguous": "Y", "reboot": "off"}, {"requeue": 1, "contiguous": 1, "reboot": 0}),
         ({"memory_per_node": 1536.5, "time_minimum": 0.4}, {"pn_min_memory": 1537, "time_min": 1}),
@@ -161,3 +161,49 @@ def test_a_coordinator_who_is_no_longer_listed_is_none(served):
 def test_an_external_job_is_refused_by_name(served):
     answer = served.door().ask("POST", f"{SLURM}/job/submit", {"job": {"flags": ["EXTERNAL_JOB"]}})
     assert (answer.status, "EXTERNAL_JOB" in answer.json["errors"][0]["description"]) == (501, True)
+
+
+@pytest.mark.parametrize(("given", "meant"), [(10, 10), (0, 0), (-5, -5), (NICE_OFFSET + 10, 10)])
+def test_a_site_factor_does_not_take_a_jobs_priority_away(given, meant):
+    assert DESCRIPTION.read({"site_factor": given}, scene()).site_factor == NICE_OFFSET + meant
+
+
+def test_an_operators_job_that_is_not_held_does_not_pass_all_others(served):
+    plain, not_held = (served.submit(OWNER, begin_time=2000000000, **more) for more in ({}, {"hold": False}))
+    assert served.job(not_held)["priority"]["number"] <= served.job(plain)["priority"]["number"]
+    assert not served.job(not_held)["priority"]["infinite"]
+
+
+def test_steps_are_told_the_frequencies_of_their_job():
+    given = {"environment": ["A=1"], "cpu_frequency": "2400000", "account_gather_frequency": "task=10"}
+    told = completed(DESCRIPTION.read(given, scene())).environment
+    assert told == ["A=1", "SLURM_CPU_FREQ_REQ=2400000", "SLURM_ACCTG_FREQ=task=10"]
+
+
+def test_a_new_user_gets_the_key_that_is_his_default(served):
+    ask = served.door().ask
+    assert ask("POST", f"{SLURMDB}/users", {"users": [{"name": "news", "default": {"wckey": "k"}}]}).status == 200
+    assert ask("GET", f"{SLURMDB}/user/news?with_wckeys").json["users"][0]["default"]["wckey"] == "k"
+
+
+def test_a_key_without_effect_gets_a_warning(served):
+    def warned(path, body):
+        answer = served.door().ask("POST", path, body)
+        assert answer.status == 200, answer.text
+        return {each["source"] for each in answer.json["warnings"]}
+
+    job = f"{SLURM}/job/{served.submit(hold=True)}"
+    fixed = {"script": "#!/bin/sh", "environment": ["A=1"], "argv": ["a"], "array": "1-3", "flags": ["SPREAD_JOB"]}
+    assert warned(job, fixed | {"rlimits": {"cpu": 5}, "comment": "c"}) == {*fixed, "rlimits/cpu"}
+    assert not warned(job, {"script": "", "environment": [], "immediate": False, "rlimits": {"cpu": {"set": False}}})
+    idle = {"immediate": True, "job_id": 7, "x11": ["BATCH_NODE"], "clusters": "other", "selinux_context": "u:r:t"}
+    assert warned(f"{SLURM}/job/submit", submission(**idle)) == {*idle}
+    partition = {"name": "secret", "maximums": {"shares": 2}, "suspend_time": 600}
+    assert warned(f"{SLURM}/partitions", {"partitions": [partition]}) == {"maximums/shares", "suspend_time"}
+    assert warned(f"{SLURM}/node/n1", {"name": ["n2"], "comment": "c"}) == {"name"}
+    assert warned(f"{SLURMDB}/users", {"users": [{"name": "uucp", "default": {"qos": 1}}]}) == {"default/qos"}
+    later = {"name": "idle", "users": ["root"], "node_list": ["n2"], "start_time": int(time.time()) + 9**6}
+    later |= {"duration": 5, "purge_completed": {"time": 60}}
+    assert warned(f"{SLURM}/reservation", later) == {"purge_completed/time"}
+    assert not warned(f"{SLURM}/reservation", later | {"flags": ["PURGE_COMP"]})
+    served.door().ask("DELETE", f"{SLURM}/reservation/idle")

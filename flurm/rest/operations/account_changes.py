@@ -99,6 +99,8 @@ def _put_user(call: Call, user: wire.DbUser) -> None:
         if user.old_name:
             raise Failure(f"there is no user {user.old_name[:64]!r} to rename", Errno.ESLURM_USER_ID_MISSING)
         _change(call, Dbd.DBD_ADD_USERS, wire.DbdUsers([wire.DbUser(name=name, admin_level=user.admin_level)]))
+        if user.default_wckey:
+            _put_wckey(call, wire.DbWckey(name=user.default_wckey, user=name))
     for place in user.assoc_list or ():
         _add_association(call, replace(place, user=place.user or name))
     for key in user.wckey_list or ():

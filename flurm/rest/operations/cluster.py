@@ -22,7 +22,7 @@ from flurm.rest.tables.partition_changes import PARTITION_CHANGE
 from flurm.rest.tables.reservations import LICENSE, RESERVATION, RESERVATION_UPDATE
 from flurm.rest.tables.statistics import SHARES, STATISTICS
 from protocol import messages as wire
-from protocol.constants import MessageType, ShowFlag
+from protocol.constants import NO_VAL, NO_VAL64, MessageType, ReservationFlag, ShowFlag
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.field_constants import StatsCommand
@@ -108,6 +108,8 @@ def _nodes(call: Call) -> Result:
 
 
 def _update_nodes(call: Call) -> None:
+    if call.name and call.body.node_names and call.body.node_names != call.name:
+        call.scene.warn("'name' has no effect: the path names the node", "name")
     call.body.node_names = call.name or call.body.node_names
     if not call.body.node_names:
         raise Failure("expected the nodes in name", source="name")
@@ -164,7 +166,11 @@ def _reserve(call: Call) -> Result:
     wishes = [call.body] if isinstance(call.body, wire.ReservationUpdate) else call.body.reservations
     there = call.ask(MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()).reservation_array
     for wish in wishes:
-        if any(wish.name == each.name for each in there):
+        same = [each for each in there if each.name == wish.name]
+        is_purged = any(each.flags != NO_VAL64 and each.flags & ReservationFlag.PURGE_COMP for each in (wish, *same))
+        if wish.purge_comp_time not in (0, NO_VAL) and not is_purged:
+            call.scene.warn("'purge_completed.time' has no effect without the flag PURGE_COMP", "purge_completed/time")
+        if same:
             call.ask(MessageType.REQUEST_UPDATE_RESERVATION, wish)
         else:
             wish.name = call.ask(MessageType.REQUEST_CREATE_RESERVATION, wish).name

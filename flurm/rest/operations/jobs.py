@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator
 from operator import itemgetter
 from typing import Any
 
+from flurm.bridge.jobs.new_values import throttle
 from flurm.bridge.readable import make_readable
 from flurm.bridge.task_lists import task_ids
 from flurm.core.records.bits import bits_of
@@ -16,7 +17,7 @@ from flurm.rest.scene import Failure, Remark
 from flurm.rest.shapes import Many, Row, Shape
 from flurm.rest.tables import words
 from flurm.rest.tables.common import SIGNAL, STEP, job_name, job_named
-from flurm.rest.tables.descriptions import DESCRIPTION, SIGNALLED, completed, signal_request
+from flurm.rest.tables.descriptions import BATCH_JOB, CHANGE, DESCRIPTION, SIGNALLED, completed, signal_request
 from flurm.rest.tables.holdings import LAYOUT
 from flurm.rest.tables.jobs import JOB, id_of
 from protocol import messages as wire
@@ -99,6 +100,9 @@ def _parts(call: Call, key: str) -> list[wire.JobDescription]:
     job, parts = call.body.job, call.body.parts
     if bool(parts) == (job is not None):
         raise Failure(f"expected either job or {key}", Errno.ESLURM_REST_INVALID_JOBS_DESC)
+    for each in parts or [job]:
+        if each.clusters and not {call.config.cluster_name, "all"} & {*each.clusters.split(",")}:
+            call.scene.warn(f"outside a federation the job runs on {call.config.cluster_name} all the same", "clusters")
     return [completed(each) for each in parts or [job]]
 
 
@@ -130,6 +134,10 @@ def _allocate(call: Call) -> Result:
 
 def _update(call: Call) -> Result:
     call.body.job_id_str = job_name(_named(call.name))
+    if call.body.array_inx and throttle(call.body) is None:
+        call.scene.warn("'array' has no effect, but as the number of tasks that run at a time", "array")
+    if call.body.bitflags & ~JobFlag.RESET_ACCRUE_TIME:
+        call.scene.warn("'flags' has no effect, but for JOB_ACCRUE_TIME_RESET", "flags")
     results = _results(call.ask(MessageType.REQUEST_UPDATE_JOB, call.body))
     for each in (each for each in results if each.error_code):
         call.scene.warn(f"{each.job_array_id} was not changed: {errno_text(each.error_code)}")
@@ -206,8 +214,8 @@ _STATES_OF = Shape("states_of", Row("job_id", TEXTS), make=with_defaults(job_id=
 _SUBMISSION = Shape(
     "job_submit_req",
     Row("script", TEXT),
-    Row("jobs", Many(DESCRIPTION), "parts"),
-    Row("job", DESCRIPTION),
+    Row("jobs", Many(BATCH_JOB), "parts"),
+    Row("job", BATCH_JOB),
     make=with_defaults(script=None, parts=None, job=None),
 )
 _ALLOCATION = Shape(
@@ -260,7 +268,7 @@ OPERATIONS = (
     Operation("GET job/{job_id}", "get_job", "A job, with its tasks or parts", _job, JOBS, SINCE),
     Operation("GET resources/{job_id}", "get_resources", "What a job has on each of its nodes", _resources,
         (Row("nodes", Many(LAYOUT)),), since=44),
-    Operation("POST job/{job_id}", "post_job", "Change, hold or release a job", _update, _UPDATED, body=DESCRIPTION),
+    Operation("POST job/{job_id}", "post_job", "Change, hold or release a job", _update, _UPDATED, body=CHANGE),
     Operation("DELETE job/{job_id}", "delete_job", "Cancel a job, or signal it", _signal_one,
         (Row("status", Many(_NOT_SIGNALLED), since=42),), _SIGNAL),
     Operation("DELETE jobs/", "delete_jobs", "Cancel or signal the jobs that a filter means", _signal_many,

@@ -29,7 +29,7 @@ from flurm.rest.kinds import (
     whole,
 )  # fmt: skip
 from flurm.rest.scene import Scene
-from flurm.rest.shapes import Row, Shape, whole_record
+from flurm.rest.shapes import Row, Shape, unheeded, whole_record
 from flurm.rest.tables import words
 from flurm.rest.tables.common import SIGNAL
 from protocol import constants as c
@@ -37,7 +37,7 @@ from protocol.constants import CORE_SPEC_THREAD, INFINITE, MEM_PER_CPU, NICE_OFF
 from protocol.field_constants import CpuFrequency, Signal, TaskDistributionFlag
 from protocol.messages import JobDescription, KillJobs
 
-__all__ = ["DESCRIPTION", "SIGNALLED", "completed", "signal_request"]
+__all__ = ["BATCH_JOB", "CHANGE", "DESCRIPTION", "SIGNALLED", "completed", "signal_request"]
 
 Put = Callable[[JobDescription, Any], None]
 _RLIMITS = ("cpu", "fsize", "data", "stack", "core", "rss", "nproc", "nofile", "memlock", "as")
@@ -114,6 +114,12 @@ def _put_memory(mark: int) -> Put:
 
 
 def _put_hold(job: JobDescription, is_held: int) -> None:
+    if is_held:
+        job.priority = 0
+
+
+def _put_hold_or_release(job: JobDescription, is_held: int) -> None:
+    """Not for a new job: an operator's would get this priority, the highest."""
     job.priority = 0 if is_held else INFINITE
 
 
@@ -152,6 +158,13 @@ def _put_frequency(job: JobDescription, text: str) -> None:
     if found[-1] > CpuFrequency.HIGHM1:
         job.cpu_freq_gov = found.pop()
     job.cpu_freq_min, job.cpu_freq_max = [NO_VAL, NO_VAL, *found][-2:]
+    _tell(job, "SLURM_CPU_FREQ_REQ", text)
+
+
+def _site_factor(given: Any, scene: Scene) -> int:
+    """As scontrol takes it, or with the offset that it has on the wire, as slurmrestd needs it."""
+    factor = whole(given, -_MOST_NICE, NO_VAL)
+    return factor if factor >= NICE_OFFSET // 2 else NICE_OFFSET + factor
 
 
 def _no_crontab(job: JobDescription, given: Any) -> None:
@@ -189,7 +202,6 @@ DESCRIPTION = Shape(
     Row("thread_specification", U16, put=_put_threads),
     Row("cpu_binding", TEXT, "cpu_bind"),
     Row("cpu_binding_flags", words.CPU_BIND, "cpu_bind_type"),
-    Row("cpu_frequency", TEXT, put=_put_frequency),
     Row("cpus_per_tres", _RESOURCES),
     Row("crontab", NOTHING._replace(read=lambda given, _: given), put=_no_crontab),
     Row("deadline", SECONDS),
@@ -198,13 +210,14 @@ DESCRIPTION = Shape(
     Row("end_time", SECONDS),
     Row("environment", _ENVIRONMENT),
     *(Row(f"rlimits.{name}", LIMIT64, put=_rlimit(name)) for name in _RLIMITS),
+    Row("cpu_frequency", TEXT, put=_put_frequency),
     Row("excluded_nodes", HOSTS, "exc_nodes"),
     Row("extra", TEXT),
     Row("constraints", TEXT, "features"),
     Row("group_id", GROUP),
     Row("hetjob_group", U32, whole_record),
     Row("immediate", BOOL),
-    Row("job_id", U32),
+    unheeded(Row("job_id", U32), "FLURM numbers new jobs, and a path names the one to change"),
     Row("kill_on_node_fail", BOOL),
     Row("licenses", TEXT),
     Row("mail_type", words.MAIL),
@@ -241,7 +254,7 @@ DESCRIPTION = Shape(
     Row("oversubscribe", BOOL, put=_put_oversubscribe, until=41),
     Row("exclusive", words.EXCLUSIVE, "shared", until=41),
     Row("shared", words.SHARED),
-    Row("site_factor", U32),
+    Row("site_factor", U32._replace(read=_site_factor)),
     Row("spank_environment", _ENVIRONMENT, "spank_job_env"),
     Row("step_id", NOTHING, whole_record, since=44),
     Row("distribution", TEXT, put=_put_distribution),
@@ -279,7 +292,7 @@ DESCRIPTION = Shape(
     Row("memory_per_cpu", _MEMORY, put=_put_memory(MEM_PER_CPU)),
     Row("memory_per_node", _MEMORY, put=_put_memory(0)),
     Row("temporary_disk_per_node", U32, "pn_min_tmp_disk"),
-    Row("selinux_context", TEXT, "req_context"),
+    unheeded(Row("selinux_context", TEXT), "FLURM sets no SELinux context"),
     Row("required_switches", LIMIT32, "req_switch"),
     Row("segment_size", LIMIT16, since=41),
     Row("standard_error", TEXT, "std_err"),
@@ -295,6 +308,21 @@ DESCRIPTION = Shape(
 )
 
 
+def _but_for(keys: str, why: str, **puts: Put) -> Shape:
+    """To generated clients it is the same type."""
+    rows = [row._replace(put=puts.get(row.key, row.put)) for row in DESCRIPTION.rows]
+    rows = [unheeded(row, why) if row.key.partition(".")[0] in keys.split() else row for row in rows]
+    return Shape(DESCRIPTION.name, *rows, make=JobDescription)
+
+
+BATCH_JOB = _but_for("immediate x11", "it is for job/allocate")
+CHANGE = _but_for(
+    "argv environment group_id immediate oom_kill_step rlimits script spank_environment x11",
+    "it cannot be changed once a job is submitted",
+    hold=_put_hold_or_release,
+)
+
+
 def completed(job: JobDescription) -> JobDescription:
     """A new job's description with what sbatch would add: flags for what is left open, variables for the script."""
     job.partition = job.partition or None
@@ -307,6 +335,7 @@ def completed(job: JobDescription) -> JobDescription:
         "SLURM_CPUS_PER_TASK": (job.cpus_per_task, c.NO_VAL16),
         "SLURM_NTASKS_PER_NODE": (job.ntasks_per_node, c.NO_VAL16),
         "SLURM_DIST_PLANESIZE": (job.plane_size, c.NO_VAL16),
+        "SLURM_ACCTG_FREQ": (job.acctg_freq or None, None),
     }
     for name, (value, unset) in told.items():
         if value != unset:

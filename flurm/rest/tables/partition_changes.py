@@ -8,7 +8,7 @@ from typing import Any
 
 from flurm.rest.kinds import LIMIT64, TEXT
 from flurm.rest.scene import Scene
-from flurm.rest.shapes import Row, Shape, Words, words
+from flurm.rest.shapes import Row, Shape, Words, unheeded, words
 from flurm.rest.tables.nodes import PARTITION
 from protocol.constants import INFINITE64, MEM_PER_CPU, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages import PartitionUpdate
@@ -66,8 +66,22 @@ _OWN = (
 )
 
 
+_UNHEEDED = {
+    **dict.fromkeys(("select_type", "timeouts.resume", "timeouts.suspend", "suspend_time"), "no request changes it"),
+    **dict.fromkeys(
+        ("maximums.shares", "maximums.oversubscribe.jobs", "maximums.oversubscribe.flags"),
+        "use partition.oversubscribe",
+    ),
+    "defaults.memory_per_cpu": "use defaults.partition_memory_per_cpu",
+    "maximums.memory_per_cpu": "use maximums.partition_memory_per_cpu",
+    "node_sets": "use nodes.configured",
+}
+
+
 def _as_asked(row: Row) -> Row:
     """What only a controller can say, such as the count of nodes, is passed over."""
+    if row.key in _UNHEEDED:
+        return unheeded(row, _UNHEEDED[row.key])
     passed_over: Callable[[Any], None] = lambda change: None  # noqa: E731
     return row if (row.source or row.key) in PartitionUpdate.__struct_fields__ else row._replace(source=passed_over)
 

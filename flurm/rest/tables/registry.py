@@ -7,7 +7,7 @@ from typing import Any
 
 from flurm.core.records.bits import bits_of
 from flurm.rest.kinds import BOOL, LIMIT32, RATIO, SECONDS, TEXT, TEXTS, U16, U32, U64, Kind
-from flurm.rest.shapes import Many, Row, Shape, whole_record
+from flurm.rest.shapes import Many, Row, Shape, unheeded, whole_record
 from flurm.rest.tables import words
 from flurm.rest.tables.common import AMOUNT, AMOUNTS, QOS, QOS_LIST
 from protocol import messages as wire
@@ -19,6 +19,7 @@ _NAME = TEXT._replace(read=lambda given, scene: TEXT.read(given, scene) or None)
 """In a request an empty one says nothing: answers have it where nothing is known."""
 _NAMES = TEXTS._replace(read=lambda given, scene: ",".join(TEXTS.read(given, scene)).split(",") if given != [] else [])
 """A list, or a text with commas. An empty name stays: without any, a list of clusters means all."""
+_OF_ASSOCIATIONS = "a default QOS is set in associations"
 
 PLACE = Shape(
     "assoc_short",
@@ -64,7 +65,7 @@ USER_RECORD = Shape(
     Row("administrator_level", words.ADMIN_LEVEL, "admin_level"),
     Row("associations", Many(PLACE), "assoc_list"),
     Row("coordinators", Many(_COORDINATOR), "coord_accts"),
-    Row("default.qos", U32, "def_qos_id", since=44),
+    unheeded(Row("default.qos", U32, "def_qos_id", since=44), _OF_ASSOCIATIONS),
     Row("default.account", _NAME, "default_acct"),
     Row("default.wckey", _NAME, "default_wckey"),
     Row("flags", words.USER_FLAGS),
@@ -138,7 +139,7 @@ ADDED = {
         "users_added",
         Row("association_condition", Shape("users_add_cond", *_WHERE, *_WHO, make=wire.DbAddAssocCond), "cond"),
         Row("user.adminlevel", words.ADMIN_LEVEL, "rec.admin_level"),
-        Row("user.defaultqos", U32, "rec.def_qos_id", since=44),
+        unheeded(Row("user.defaultqos", U32, "rec.def_qos_id", since=44), _OF_ASSOCIATIONS),
         Row("user.defaultaccount", _NAME, "rec.default_acct"),
         Row("user.defaultwckey", _NAME, "rec.default_wckey"),
         make=wire.DbdAddUsers,
