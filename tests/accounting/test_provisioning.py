@@ -9,18 +9,17 @@ import pytest
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import command
 from flurm.net.persistent import TurnedDown
+from tests.accounting.ledger import UIDS
 
 
 @pytest.fixture
 def sacctmgr(ledger, monkeypatch, capsys):
-    def connected(*_):
-        return nullcontext(Accounts(SimpleNamespace(ask=ledger.client(whole=True)), "cluster"))
-
-    def typed(line):
+    def typed(line, by=0):
+        asked = Accounts(SimpleNamespace(ask=ledger.client(by, whole=True)), "cluster")
+        monkeypatch.setattr(command, "accounts", lambda *_: nullcontext(asked))
         status = command.run(["-inP", *shlex.split(line)], lambda: None)
         return status, capsys.readouterr().out.splitlines()
 
-    monkeypatch.setattr(command, "accounts", connected)
     ledger.add("lab", "ann")
     ledger.add("shop", "ben")
     return typed
@@ -36,6 +35,7 @@ def sacctmgr(ledger, monkeypatch, capsys):
         ("modify account shop set parent=lab", " Modified account associations...", " Nothing modified"),
         ("delete user ann", " Deleting users...", " Nothing deleted"),
         ("delete user ann account=lab", " Deleting user associations...", " Nothing deleted"),
+        ("remove user where account=lab", " Deleting user associations...", " Nothing deleted"),
         ("delete account shop", " Deleting accounts...", " Nothing deleted"),
     ],
 )
@@ -103,3 +103,45 @@ def test_add_shows_the_limits_that_it_sets(sacctmgr):
         "  QOS           = high",
         "  DefQOS        = high",
     ]
+
+
+def test_a_user_is_added_to_his_default_account_too(sacctmgr):
+    assert sacctmgr("add user eve account=lab DefaultAccount=shop")[0] == 0
+    assert sacctmgr("list user eve withassoc format=defaultaccount,account") == (0, ["shop|lab", "shop|shop"])
+
+
+def test_an_account_alone_chooses_the_associations_of_its_users(sacctmgr):
+    sacctmgr("add user ben account=lab")
+    assert sacctmgr("modify user where account=lab set maxjobs=3")[0] == 0
+    listed = "list assoc account=lab,shop format=account,user,maxjobs"
+    assert sacctmgr(listed)[1] == ["lab||", "lab|ann|3", "lab|ben|3", "shop||", "shop|ben|"]
+    sacctmgr("remove user where account=lab")
+    assert sacctmgr(listed)[1] == ["lab||", "shop||", "shop|ben|"]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "modify user where account=lab set adminlevel=operator",
+        "modify user where cluster=cluster set maxjobs=1",
+        "delete user where cluster=cluster",
+        "add user account=lab",
+    ],
+)
+def test_no_change_reaches_users_whom_it_does_not_choose(sacctmgr, line):
+    with pytest.raises(ValueError, match="name the"):
+        sacctmgr(line)
+
+
+@pytest.mark.parametrize("whom", ["ann,ben account=lab", "where account=lab"])
+def test_a_user_goes_with_his_last_account(sacctmgr, whom):
+    sacctmgr("add user ben account=lab")
+    assert sacctmgr(f"delete user {whom}")[1][-2:] == [" Deleting users (No Associations)...", "  ann"]
+    assert sacctmgr("list user ann,ben format=user") == (0, ["ben"])
+
+
+def test_a_coordinator_takes_an_operator_out_of_his_account_and_no_further(sacctmgr, ledger):
+    sacctmgr("modify user ann set adminlevel=operator")
+    ledger.coordinate("lab", "ben")
+    assert sacctmgr("delete user ann account=lab", by=UIDS["ben"])[0] == 0
+    assert sacctmgr("list user ann withassoc format=user,account") == (0, ["ann|"])

@@ -37,14 +37,21 @@ def change(verb: str, words: list[str], asked: Accounts) -> str:
     if verb == "modify" and "".join(words[:1]).lower() in ("job", "jobs"):
         return _or_in_vain(_lines("Modified jobs", _if_any(lambda: jobs.modify(words[1:], asked))), "modified")
     said = Sentence(verb, words, asked)
-    if said.kind == "association" or said.thing.names not in said.which:
+    if said.kind == "association" or not (said.thing.names in said.which or _are_users_of_accounts(said, verb)):
         raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
     return {"add": _add, "modify": _modify, "delete": _delete}[verb](said)
 
 
+def _are_users_of_accounts(said: Sentence, verb: str) -> bool:
+    """`user where account=lab` means their associations there, and so nothing that a user has of his own."""
+    return verb != "add" and said.kind == "user" and "accounts" in said.which and said.record == said.thing.record()
+
+
 def _add(said: Sentence) -> str:
     if said.kind == "user" and said.record.default_acct:
-        said.which.setdefault("accounts", [said.record.default_acct])
+        said.which["accounts"] = list(
+            dict.fromkeys([*said.which.get("accounts", ()), said.record.default_acct.lower()])
+        )
     if said.kind in ("user", "coordinator") and "accounts" not in said.which:
         raise ValueError("say to which account: account=NAME")
     if said.kind in ("account", "user"):
@@ -127,12 +134,36 @@ def _delete(said: Sentence) -> str:
     if said.kind == "account" and ROOT in said.which["accounts"]:
         raise ValueError("the account root goes only with its cluster")
     if said.kind in ("account", "user") and said.which.keys() - {said.thing.names}:
-        gone = _if_any(lambda: said.asked.ask(Dbd.DBD_REMOVE_ASSOCS, said.places()))
-        return _or_in_vain(_lines(f"Deleting {said.kind} associations", gone), "deleted")
+        return _delete_associations(said)
     gone = _if_any(lambda: said.asked.ask(said.number("REMOVE"), said.cond()))
     if said.kind == "coordinator":
         return _or_in_vain(_lines("Removed Coordinators (sub accounts not listed)", gone), "removed")
     return _or_in_vain(_lines("Deleting QOS(s)" if said.kind == "qos" else f"Deleting {said.kind}s", gone), "deleted")
+
+
+def _delete_associations(said: Sentence) -> str:
+    """A user who is taken out of his last account goes too."""
+    users = _users_in(said.places(), said.asked) if said.kind == "user" else set()
+    gone = _if_any(lambda: said.asked.ask(Dbd.DBD_REMOVE_ASSOCS, said.places()))
+    done = _or_in_vain(_lines(f"Deleting {said.kind} associations", gone), "deleted")
+    if users and (homeless := users - _users_in(wire.DbAssocCond(user_list=[*users]), said.asked)):
+        done += _list("Deleting users (No Associations)...", (each for each in sorted(homeless) if _goes(each, said)))
+    return done
+
+
+def _goes(user: str, said: Sentence) -> bool:
+    """He stays where a coordinator asks, and he is an operator or in accounts that PrivateData hides."""
+    try:
+        said.asked.ask(Dbd.DBD_REMOVE_USERS, wire.DbUserCond(0, wire.DbAssocCond(user_list=[user])))
+    except TurnedDown as refusal:
+        if refusal.number != Errno.ESLURM_ACCESS_DENIED:
+            raise
+        return False
+    return True
+
+
+def _users_in(places: wire.DbAssocCond, asked: Accounts) -> set[str]:
+    return {each.user for each in asked.items(Dbd.DBD_GET_ASSOCS, places) if each.user}
 
 
 def _if_any(ask: Callable[[], Any]) -> Any:
