@@ -20,9 +20,17 @@ from flurm.rest.calls import Call, Operation, Result
 from flurm.rest.operations.accounts import THINGS
 from flurm.rest.shapes import Row
 from protocol.constants import MessageType
+from protocol.errno import Errno
 from protocol.schema import Record
 
 __all__ = ["Printer"]
+
+_NOT_THERE = (
+    Errno.ESLURM_INVALID_JOB_ID,
+    Errno.ESLURM_INVALID_NODE_NAME,
+    Errno.ESLURM_INVALID_PARTITION_NAME,
+    Errno.ESLURM_RESERVATION_INVALID,
+)
 
 
 class Printer:
@@ -39,10 +47,14 @@ class Printer:
         self._call = Call(version, controller.config, self._ask, controller.signer)
 
     def answer(self, path: str, query: Mapping[str, Any] | None = None, name: str | None = None) -> int:
-        """Print what a GET of this path below /slurm/VERSION/ gives; the exit status."""
+        """Print what a GET of this path below /slurm/VERSION/ gives; the exit status. A name that nothing has is no
+        error here: its list is empty."""
         operation = self._operation(path)
         self._call.name = name or ""
-        return self.document(operation.answer, operations.carry_out(operation, self._call, dict(query or {})))
+        result = operations.carry_out(operation, self._call, dict(query or {}))
+        errors = self._call.scene.errors
+        errors[:] = [each for each in errors if each.number not in _NOT_THERE]
+        return self.document(operation.answer, result)
 
     def jobs(self, query: Mapping[str, Any], choose: Callable[[list[Any]], list[Any]]) -> int:
         """Print those of the controller's jobs that `choose` keeps; the exit status."""
