@@ -231,3 +231,15 @@ def test_sshare_prints_shares_and_a_version_that_there_is_not_is_told(served):
         served.printed(scontrol, "--json show topology")
     with pytest.raises(CommandError, match=r"from v0\.0\.45 on"):
         served.printed(scontrol, "--json=v0.0.44 show config")
+
+
+@pytest.mark.parametrize("entity", ["job", "node", "partition", "reservation"])
+def test_scontrol_lists_nothing_of_a_name_that_nothing_has(served, entity):
+    document = json.loads(served.printed(scontrol, f"--json show {entity} 99999"))
+    assert document[f"{entity}s"] == document["errors"] == []
+
+
+def test_squeue_fails_for_one_job_that_nobody_knows_and_not_for_several(served):
+    assert json.loads(served.printed(squeue, "--json=latest -j 99998,99999"))["jobs"] == []
+    with pytest.raises(CommandError, match="Invalid job id specified"):
+        served.printed(squeue, "--json=latest -j 99999")

@@ -145,7 +145,10 @@ def _steps(which: str | None, settings: Settings, controller: Ask) -> int:
     except Refused as error:
         raise CommandError(f"slurm_get_job_steps error: {error}") from error
     if not found:
-        print("No job steps in the system" if step_id.step_id == NO_VAL else f"Job step {which} not found")
+        if step_id.step_id != NO_VAL:
+            print(f"Job step {which} not found")
+            return 1
+        print("No job steps in the system")
     for each in found:
         sys.stdout.write(step_text(each, one_line=settings.one_line))
     return 0

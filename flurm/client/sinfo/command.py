@@ -169,7 +169,8 @@ def _lines(request: Request, by_cluster: Mapping[str | None, Loaded], *, is_fede
         wanted = [part for part in parts if request.partitions is None or part.name in request.partitions]
         its = group_nodes(wanted, nodes, request.shows, alike, parts_alike(columns, by_node=by_node))
         groups += [replace(group, cluster=name) for group in its]
-    if by_node or request.has("list_reasons"):
+    names_partitions = any(each.field and each.field.header == "PARTITION" for each in columns)
+    if by_node or request.has("list_reasons") or not names_partitions:
         groups = [group for group in groups if group.nodes]
     order = request.options.get("sort")
     ordered = sort_groups(groups, order if order is not None else "N" if by_node else "#P,-t")

@@ -17,7 +17,7 @@ from flurm.client.squeue.fields import step_id_text
 from protocol.constants import NO_VAL, JobState, JobStateFlag
 from protocol.messages import JobInfo, StepInfo
 
-__all__ = ["Filter", "JobSelector", "named", "parse_job_selectors", "parse_states", "parse_users"]
+__all__ = ["ALL_STATES", "Filter", "JobSelector", "named", "parse_job_selectors", "parse_states", "parse_users"]
 
 _SHOWN_UNLESS_ASKED = {JobState.PENDING, JobState.RUNNING, JobState.SUSPENDED}
 _ENDING = JobStateFlag.COMPLETING | JobStateFlag.STAGE_OUT

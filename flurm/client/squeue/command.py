@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import socket
 import sys
 import time
 from collections.abc import Callable, Mapping
 from functools import partial
 
 import msgspec
+from msgspec.structs import replace
 
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
@@ -19,6 +21,7 @@ from flurm.client.nodes import load_nodes
 from flurm.client.options import Given, flag, maybe, parse, takes
 from flurm.client.squeue.arrays import expand_arrays, join_tasks
 from flurm.client.squeue.chosen import (
+    ALL_STATES,
     Filter,
     JobSelector,
     parse_job_selectors,
@@ -29,7 +32,8 @@ from flurm.client.squeue.fields import JOB_LETTERS, JOB_WORDS, STEP_LETTERS, STE
 from flurm.client.squeue.order import latest_first, sort_jobs, sort_steps
 from flurm.client.texts import clock
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
-from protocol.hostlist import expand, fold_sorted
+from protocol.errno import Errno
+from protocol.hostlist import expand, in_order
 from protocol.messages import (
     JobInfo,
     JobInfoRequest,
@@ -206,13 +210,16 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
     view = View(time.time(), keeps_units=request.has("noconvert"))
     is_wide = clusters.wants_federation("squeue", request.options, controller)
     members = (clusters.with_siblings(controller) if is_wide else None) or [controller]
-    if request.filter.nodes is not None and not is_named and not members[1:]:
-        _check_nodes(request.filter.nodes, controller)
+    if request.filter.nodes is not None and not members[1:]:
+        nodes = _nodes_meant(request.filter.nodes, controller, must_exist=not is_named)
+        request = replace(request, filter=replace(request.filter, nodes=nodes))
     if request.text("json") or request.text("yaml"):
         from flurm.client.documents import Printer
 
         printer = Printer("squeue", request.options, controller)
         is_all = request.has("all") or request.filter.selectors is not None
+        if len(request.filter.selectors or ()) == 1:  # one job that nobody knows is an error, as in the text
+            _load_jobs(request, members, is_named=is_named)
         if status := printer.jobs({"flags": "ALL"} if is_all else {}, request.filter.chosen):
             raise CommandError("", status)
         return
@@ -220,7 +227,8 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         from flurm.client.json_out import jobs_document, print_document
 
         everything = Request({"all": None, "details": None}, Filter())
-        print_document(jobs_document(_load_jobs(everything, members)), as_yaml=request.has("yaml"))
+        with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
+        print_document(jobs_document(with_ended.chosen(_load_jobs(everything, members))), as_yaml=request.has("yaml"))
         return
     if request.has("steps"):
         lines = render(*step_lines(request, _load_steps(request, members), view), header=request.header)
@@ -254,7 +262,7 @@ def job_lines(request: Request, found: list[JobInfo], view: View) -> tuple[list[
 def _by_partition(job: JobInfo) -> list[JobInfo]:
     """A waiting job once for each partition that it may start in."""
     parts = (job.partition or "").split(",") if is_pending(job) else []
-    return [msgspec.structs.replace(job, partition=name) for name in parts] if len(parts) > 1 else [job]
+    return [replace(job, partition=name) for name in parts] if len(parts) > 1 else [job]
 
 
 def step_lines(request: Request, found: list[StepInfo], view: View) -> tuple[list[Column], list[StepInfo], View]:
@@ -316,14 +324,28 @@ def _load_steps(request: Request, members: list[Controller]) -> list[StepInfo]:
         answers = federation.from_all(members, lambda each: each.fetch(StepInfoResponse, kind, asked))
         return [step for _, answer in answers for step in answer.job_steps]
     except Refused as error:
+        if error.number == Errno.ESLURM_INVALID_JOB_ID:
+            return []
         raise CommandError(f"slurm_load_job_steps error: {error}") from error
 
 
-def _check_nodes(names: set[str], controller: Controller) -> None:
+def _nodes_meant(names: set[str], controller: Controller, *, must_exist: bool) -> set[str]:
+    """A name is a node's own, or else its host's, for which `localhost` stands on that host."""
     try:
         known = load_nodes(controller)
     except Refused as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
-    missing = names - {node.name for node in known}
-    if missing:
-        raise CommandError(f"squeue: error: Invalid node name {expand(fold_sorted(missing))[0]}")
+    meant = names & {node.name or "" for node in known}
+    for name in in_order(names - meant):
+        hosts = _names_of_this_host() if name == "localhost" else (name,)
+        found = ({node.name or "" for node in known if host in (node.name, node.node_hostname)} for host in hosts)
+        on_host = next(filter(None, found), set())
+        if must_exist and not on_host:
+            raise CommandError(f"squeue: error: Invalid node name {name}")
+        meant |= on_host
+    return meant
+
+
+def _names_of_this_host() -> tuple[str, ...]:
+    full = socket.gethostname()
+    return full.partition(".")[0], full, "localhost"
