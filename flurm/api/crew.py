@@ -3,7 +3,7 @@
 One thread, the foreman, submits jobs while calls wait, looks how they stand, and dismisses those that have nothing to
 do. Each worker has a thread that gives it calls. A job that has ended is replaced, by the time limit for instance; not
 one that somebody has cancelled, nor one that never had a worker, as the next would fare no better, unless it was
-preempted or its node has failed. When there may be none any more, the calls fail.
+preempted or its node has failed: the calls then do with the jobs that are left. When there is none, they fail.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import BrokenExecutor
+from concurrent.futures import BrokenExecutor, CancelledError
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -73,16 +73,20 @@ class Crew:
         self._news = threading.Event()
         self._told: set[str] = set()
         self._at_the_limit_until_s = 0.0
+        self._left: int | None = None
+        """So many jobs were left when one was lost for good: it counts until no call waits or runs."""
         self._foreman: threading.Thread | None = None
+        self._serving = threading.local()
 
     @property
     def jobs(self) -> list[Job]:
         """Those that are not known to have ended."""
         return [each.job for each in list(self._hired.values()) if each.job is not None]
 
-    def start(self, at_end: Callable[[], None]) -> None:
-        """Begin. The program does not end before the foreman has."""
-        self._foreman = threading.Thread(target=self._lead, args=(at_end,), name=name_of("leads workers"), daemon=False)
+    def start(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
+        """Begin; calls may come while it `is_held`. The program does not end before the foreman has."""
+        name = name_of("leads workers")
+        self._foreman = threading.Thread(target=self._lead, args=(is_held, at_end), name=name, daemon=False)
         self._foreman.start()
 
     def add(self, call: Call) -> None:
@@ -92,14 +96,26 @@ class Crew:
             self._news.set()
 
     def end(self, *, wait: bool) -> None:
-        """Take no more calls, and dismiss all when those that there are have been made."""
+        """Take no more calls, and dismiss all when those that there are have been made.
+
+        A future's callback runs in a thread of the crew, which would wait for itself: there is no waiting then.
+        """
         self.backlog.close(RuntimeError("cannot schedule new futures after shutdown"))
         self._news.set()
-        if wait and self._foreman not in (None, threading.current_thread()):
+        is_own_thread = self._foreman is threading.current_thread() or hasattr(self._serving, "line")
+        if wait and self._foreman is not None and not is_own_thread:
             self._foreman.join()
+
+    def abort(self) -> None:
+        """Cancel all calls, also those that run, and the jobs."""
+        self.end(wait=False)
+        self.backlog.cancel()
+        self.backlog.give_up(CancelledError("the executor was aborted"))
+        self.end(wait=True)
 
     def serve(self, line: Line) -> None:
         """Give calls to the worker at this line until it goes, or is to. Raises OSError."""
+        self._serving.line = line
         hired = self._hired.get(int(line.receive()))
         if hired is None or hired.sent_away.is_set():
             return
@@ -150,7 +166,7 @@ class Crew:
         call.future.set_exception(WorkerLost(f"the call's worker has died{how_often} in job {hired.job}{said}"))
         self.backlog.finished()
 
-    def _lead(self, at_end: Callable[[], None]) -> None:
+    def _lead(self, is_held: Callable[[], bool], at_end: Callable[[], None]) -> None:
         pauses, next_look_s = following.pauses(RARELY_S), 0.0
         try:
             while self._hired or not self.backlog.is_done:
@@ -159,6 +175,8 @@ class Crew:
                     pauses, next_look_s = following.pauses(RARELY_S), 0.0
                 if not threading.main_thread().is_alive():
                     self.backlog.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))
+                if not is_held():
+                    self.backlog.close(RuntimeError("the executor is gone"))
                 if self._dismiss() or time.monotonic() >= next_look_s:
                     self._round()
                     next_look_s = time.monotonic() + next(pauses)
@@ -174,6 +192,8 @@ class Crew:
         """Jobs that wait are cancelled before others leave, or they would start in their place."""
         with contextlib.suppress(Unreachable):
             self._review()
+        if not self.backlog.unfinished:
+            self._left = None
         for number, hired in list(self._hired.items()):
             if hired.dismissed_s is not None:
                 self._send_away(hired, at_once=self.backlog.is_given_up)
@@ -189,7 +209,7 @@ class Crew:
     def _wanted(self) -> int:
         if self.backlog.is_given_up:
             return 0
-        return min(self._most, self.backlog.unfinished)
+        return min(self._most, self._left or self._most, self.backlog.unfinished)
 
     def _take_on(self) -> None:
         hired = self._hired[number := next(self._numbers)] = _Hired()
@@ -250,10 +270,15 @@ class Crew:
         if was_dismissed:
             return
         if info is not None and info.state == "CANCELLED":
-            self._do_with(self._most - 1, WorkerLost(f"job {job}, which had workers, was cancelled"))
+            self._do_without(WorkerLost(f"job {job}, which had workers, was cancelled"))
         elif not hired.has_worked and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
             how = "has ended" if info is None else f"is {info.state}"
-            self._do_with(self._most - 1, WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
+            self._do_without(WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
+
+    def _do_without(self, why: Error) -> None:
+        """No job comes in its place, also where the executor may have more than its calls have needed."""
+        self._left = len(self._staying()) if self.backlog.unfinished else None
+        self._do_with(0 if self._left == 0 else self._most - 1, why)
 
     def _do_with(self, most: int, why: Error) -> None:
         self._most = most

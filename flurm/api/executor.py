@@ -8,17 +8,17 @@ import json
 import os
 import shlex
 import sys
+import weakref
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from concurrent.futures import CancelledError, Future
+from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, ParamSpec, Protocol, TypeVar
-from weakref import WeakKeyDictionary
 
 import cloudpickle
 import msgspec
 
 from flurm.api.backlog import Call
-from flurm.api.connecting import connected
+from flurm.api.connecting import Connection, connected
 from flurm.api.crew import Crew
 from flurm.api.door import Door
 from flurm.api.earlier import check_forgotten
@@ -30,7 +30,8 @@ from flurm.calls import worker
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
 from flurm.config.nearby import is_started
-from protocol.constants import NO_VAL16
+from protocol.constants import NO_VAL, NO_VAL16
+from protocol.messages import JobDescription
 
 __all__ = ["Executor", "abort_all"]
 
@@ -38,8 +39,9 @@ MOST_WORKERS = 64
 """Where nobody says how many."""
 _TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
 """With one of these, workers are the tasks of one job."""
-_state_dirs: WeakKeyDictionary[Executor, Path] = WeakKeyDictionary()
-"""Of the cluster of each executor that there is."""
+_state_dirs: weakref.WeakKeyDictionary[Crew, Path] = weakref.WeakKeyDictionary()
+"""Of the cluster of each crew that this process has."""
+os.register_at_fork(after_in_child=_state_dirs.clear)
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
 
@@ -75,22 +77,25 @@ class Executor(concurrent.futures.Executor):
         is_one_job = any(name in options for name in _TOGETHER)
         _check(max_workers, retries, options, is_one_job)
         self._pid = os.getpid()
-        self._controller = controller = connected(cluster.config if cluster else None)
+        controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
         script = _script(str(python), controller.config, is_one_job, keeps_output="output" in options)
-        self._after = after = list(several(after))
+        after = list(several(after))
         self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, after)
         job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # SBATCH_* may have said so
         with asking(controller):
             nodes = load_nodes(controller)
             room = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
             most = 1 if is_one_job else max_workers or min(max(room, 1), MOST_WORKERS)
-            self._crew = Crew(controller, self._hire, most, retries)
+            self._crew = Crew(controller, lambda number: _hire(job, after, controller, door, number), most, retries)
             addresses = [node.node_addr or node.node_hostname or node.name or "" for node in nodes]
-            self._door = Door(controller, addresses, address, self._crew.serve)
-        self._crew.start(at_end=self._door.close)
-        _state_dirs[self] = Path(controller.config.state_dir)
+            self._door = door = Door(controller, addresses, address, self._crew.serve)
+        self._max_workers = (max(job.num_tasks, 1) if job.num_tasks < NO_VAL else MOST_WORKERS) if is_one_job else most
+        """Where dask looks how many calls to have made at a time."""
+        held = weakref.ref(self)  # one that the program has dropped makes its calls, and then frees threads and port
+        self._crew.start(is_held=lambda: held() is not None, at_end=door.close)
+        _state_dirs[self._crew] = Path(controller.config.state_dir)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         """Wait for the calls, but not after Ctrl-C."""
@@ -139,24 +144,22 @@ class Executor(concurrent.futures.Executor):
 
     def abort(self) -> None:
         """Cancel all calls, also those that run, and the jobs."""
-        if os.getpid() != self._pid:
-            return
-        self.shutdown(wait=False, cancel_futures=True)
-        self._crew.backlog.give_up(CancelledError("the executor was aborted"))
-        self._crew.end(wait=True)
-
-    def _hire(self, number: int) -> Job:
-        check_forgotten(self._after, self._controller)
-        told = {"hosts": self._door.hosts, "port": self._door.port, "secret": self._door.secret.hex(), "number": number}
-        environment = [*self._job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
-        return submitted(msgspec.structs.replace(self._job, environment=environment), self._controller)
+        if os.getpid() == self._pid:
+            self._crew.abort()
 
 
 def abort_all(state_dir: Path) -> None:
     """Abort the executors of a cluster that goes for good: they would wait for it, and this program for them."""
-    for executor, its in _state_dirs.copy().items():
+    for crew, its in _state_dirs.copy().items():
         if its == state_dir:
-            executor.abort()
+            crew.abort()
+
+
+def _hire(job: JobDescription, after: list[Named], controller: Connection, door: Door, number: int) -> Job:
+    check_forgotten(after, controller)
+    told = {"hosts": door.hosts, "port": door.port, "secret": door.secret.hex(), "number": number}
+    environment = [*job.environment, f"{worker.VARIABLE}={json.dumps(told)}"]
+    return submitted(msgspec.structs.replace(job, environment=environment), controller)
 
 
 class _Pickled(bytes):

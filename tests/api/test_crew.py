@@ -1,6 +1,8 @@
 """What an executor does about jobs that are refused, wait, or end before they have a worker."""
 
 import dataclasses
+import pickle
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -65,14 +67,64 @@ def test_a_limit_that_a_job_will_never_meet_is_told(reason, is_told, caplog):
     assert (reason in caplog.text) == is_told
 
 
-def test_variables_of_the_shell_make_workers_no_array_and_send_them_no_signal(monkeypatch):
-    monkeypatch.setenv("SBATCH_ARRAY_INX", "1-5")
-    monkeypatch.setenv("SBATCH_SIGNAL", "B:USR1@60")
+@pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
+def test_a_job_that_is_lost_for_good_is_not_replaced_though_there_may_be_more(state):
+    site = Site(most=64)
+    site.changes(0, state=state, exit_code=1)
+    assert [job.id for job in site.crew.jobs] == [1]
+    site.changes(1, state=state, exit_code=1)
+    assert isinstance(site.calls[0].future.exception(0), flurm.WorkerLost)
+
+
+def test_later_calls_get_their_jobs_after_one_was_lost_for_good():
+    site = Site(most=64)
+    site.changes(0, state="CANCELLED", exit_code=1)
+    site.crew.backlog.cancel()
+    site.crew._round()
+    for _ in range(3):
+        site.crew.add(Call(b"", b""))
+    site.crew._round()
+    assert len(site.crew.jobs) == 3
+
+
+def test_a_callback_may_end_the_executor():
+    site, has_returned = Site(most=1), threading.Event()
+    site.crew._foreman = threading.current_thread()
+    site.calls[0].future.add_done_callback(lambda _: (site.crew.abort(), has_returned.set()))
+    site.crew._hired[0].sent_away = SimpleNamespace(is_set=bool, wait=bool)
+    frames = iter([b"0", b"", pickle.dumps(1), b""])
+    line = type("Line", (), {"receive": frames.__next__, "send": lambda *_: None, "is_closed": bool})()
+    threading.Thread(target=site.crew.serve, args=(line,), daemon=True).start()
+    assert has_returned.wait(5)
+
+
+@pytest.fixture
+def no_cluster(monkeypatch):
     monkeypatch.setattr(executor, "connected", lambda _: controller)
     monkeypatch.setattr(executor, "load_nodes", lambda _: [])
     monkeypatch.setattr(executor, "Door", lambda *_: SimpleNamespace(close=lambda: None))
     controller = Controller([], NoneSigner(0, 0, "here"))
     controller.variables = {}
+
+
+def test_an_executor_that_is_dropped_leaves_no_thread(no_cluster):
+    crew = flurm.Executor()._crew
+    crew._news.set()
+    crew._foreman.join(5)
+    is_left = crew._foreman.is_alive()
+    crew.end(wait=True)
+    assert not is_left
+
+
+@pytest.mark.parametrize("options", [{"max_workers": 9}, {"ntasks": 9}])
+def test_dask_finds_how_many_workers_there_are(no_cluster, options):
+    with flurm.Executor(**options) as made:
+        assert made._max_workers == 9
+
+
+def test_variables_of_the_shell_make_workers_no_array_and_send_them_no_signal(no_cluster, monkeypatch):
+    monkeypatch.setenv("SBATCH_ARRAY_INX", "1-5")
+    monkeypatch.setenv("SBATCH_SIGNAL", "B:USR1@60")
     with flurm.Executor() as made:
         assert (made._job.array_inx, made._job.warn_signal) == (None, 0)
     with pytest.raises(ValueError, match="would end the workers"):
