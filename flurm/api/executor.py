@@ -14,7 +14,6 @@ from concurrent.futures import Future
 from pathlib import Path
 from typing import Any, ParamSpec, Protocol, TypeVar
 
-import cloudpickle
 import msgspec
 
 from flurm.api.backlog import Call
@@ -26,7 +25,7 @@ from flurm.api.errors import asking
 from flurm.api.handle import Job, submitted
 from flurm.api.names import Named, several
 from flurm.api.options import Value, described
-from flurm.calls import worker
+from flurm.calls import pickling, worker
 from flurm.client.nodes import load_nodes
 from flurm.config import Config
 from flurm.config.nearby import is_started
@@ -114,7 +113,7 @@ class Executor(concurrent.futures.Executor):
         """Have a call made. Function and arguments are pickled at once; what cannot be is raised here."""
         if os.getpid() != self._pid:
             raise RuntimeError("an executor serves the process that has made it: a fork needs one of its own")
-        call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), cloudpickle.dumps((args, kwargs)))
+        call = Call(fn if isinstance(fn, _Pickled) else _pickled(fn), pickling.dumps((args, kwargs)))
         self._crew.add(call)
         return call.future
 
@@ -169,7 +168,7 @@ class _Pickled(bytes):
 def _pickled(function: Callable[..., Any]) -> Any:
     if not callable(function):
         raise TypeError(f"{function!r} is no function; commands are run by flurm.submit")
-    return _Pickled(cloudpickle.dumps(function))
+    return _Pickled(pickling.dumps(function))
 
 
 def _check(max_workers: int | None, retries: int, options: Mapping[str, Value], is_one_job: bool) -> None:

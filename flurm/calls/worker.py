@@ -22,8 +22,7 @@ import sys
 import traceback
 from typing import Any, NoReturn
 
-import cloudpickle
-
+from flurm.calls import pickling
 from flurm.calls.line import Line
 
 __all__ = ["VARIABLE"]
@@ -117,7 +116,7 @@ def _serve(line: Line) -> NoReturn:
             try:
                 function = pickle.loads(packed) if function is None else function  # noqa: S301 sealed by its owner
                 args, kwargs = pickle.loads(arguments)  # noqa: S301
-                answer = cloudpickle.dumps(function(*args, **kwargs)), b""
+                answer = pickling.dumps(function(*args, **kwargs)), b""
             except BaseException as error:
                 if os.getpid() != pid:
                     raise  # a fork of the call's own ends as it would in any program
@@ -138,7 +137,7 @@ def _raised(error: BaseException) -> tuple[bytes, bytes]:
     below = error.__traceback__ and error.__traceback__.tb_next
     told = "".join(traceback.format_exception(type(error), error, below)).encode(errors="replace")
     try:
-        return cloudpickle.dumps(error), told
+        return pickling.dumps(error), told
     except Exception:
         return b"", told
 
