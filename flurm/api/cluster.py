@@ -47,7 +47,7 @@ class Cluster:
         gpus: int | str | None = None,
         name: str | None = None,
         env: Mapping[str, str] | None = None,
-        after: Named | Iterable[Named] = (),
+        after: Named | Iterable[Named] | None = None,
         **options: Value,
     ) -> Job:
         """Submit a line for the shell, a program with its arguments, or a script (its text or its path).

@@ -65,10 +65,10 @@ class Executor(concurrent.futures.Executor):
         max_workers: int | None = None,
         *,
         retries: int = 2,
-        python: str | Path = sys.executable,
+        python: str | Path | None = None,
         address: str | None = None,
         env: Mapping[str, str] | None = None,
-        after: Named | Iterable[Named] = (),
+        after: Named | Iterable[Named] | None = None,
         cluster: AnyCluster | None = None,
         **options: Value,
     ) -> None:
@@ -79,15 +79,15 @@ class Executor(concurrent.futures.Executor):
         controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
-        script = _script(str(python), controller.config, is_one_job, keeps_output="output" in options)
-        after = list(several(after))
-        self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, after)
+        script = _script(str(python or sys.executable), controller.config, is_one_job, keeps_output="output" in options)
+        earlier = [] if after is None else list(several(after))
+        self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, earlier)
         job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # SBATCH_* may have said so
         with asking(controller):
             nodes = load_nodes(controller)
             room = sum(node.cpus // (1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task) for node in nodes)
             most = 1 if is_one_job else max_workers or min(max(room, 1), MOST_WORKERS)
-            self._crew = Crew(controller, lambda number: _hire(job, after, controller, door, number), most, retries)
+            self._crew = Crew(controller, lambda number: _hire(job, earlier, controller, door, number), most, retries)
             addresses = [node.node_addr or node.node_hostname or node.name or "" for node in nodes]
             self._door = door = Door(controller, addresses, address, self._crew.serve)
         self._max_workers = (max(job.num_tasks, 1) if job.num_tasks < NO_VAL else MOST_WORKERS) if is_one_job else most

@@ -82,7 +82,7 @@ class Job:
 
     def tasks(self) -> list[Job]:
         """The tasks of an array in their order; of another job, itself."""
-        return [self if each.task_id is None else self.task(each.task_id) for each in self._infos()]
+        return [self.task(each.task_id) for each in self._infos() if each.task_id is not None] or [self]
 
     def task(self, task_id: int) -> Job:
         """One task of an array."""

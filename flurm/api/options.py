@@ -4,16 +4,14 @@ from __future__ import annotations
 
 import math
 import os
-import re
 import sys
-import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from datetime import datetime, timedelta
 from pathlib import Path
 
 from flurm.api.earlier import check_forgotten
 from flurm.api.errors import plain
-from flurm.api.handle import check_cluster
+from flurm.api.handle import check_cluster, log
 from flurm.api.names import Named, number_of, several
 from flurm.client import submitting
 from flurm.client.connection import Controller
@@ -28,11 +26,16 @@ __all__ = ["Command", "Value", "described", "given"]
 
 Command = str | os.PathLike[str] | Sequence[str | os.PathLike[str]]
 """A line for the shell, or a script that begins with `#!`; the path of a script; a program and its arguments."""
-Value = str | int | bool | timedelta | datetime | os.PathLike[str] | Sequence[str | int] | None
+Value = str | int | bool | timedelta | datetime | os.PathLike[str] | Collection[str | int] | None
 """What an option may be given."""
 
 _BY_KEYWORD = {name.replace("-", "_"): option for option in submitting.OPTIONS for name in option.longs}
 _BY_KEYWORD |= {"name": _BY_KEYWORD["job_name"], "mem_mb": _BY_KEYWORD["mem"]}
+_ELSEWHERE = {
+    "timeout_min": "time", "mem_gb": "mem", "queue": "partition", "cwd": "chdir", "stdout": "output", "stderr": "error",
+    "n_jobs": "max_workers", "shell": None,
+}  # fmt: skip
+"""Keywords of submitit, subprocess and joblib, to which the nearest spelling here means something else."""
 _MOMENTS = ("begin", "deadline")
 _SPANS = ("time", "time_min", "delay_boot")
 
@@ -42,13 +45,13 @@ def described(
     options: Mapping[str, Value],
     env: Mapping[str, str],
     controller: Controller,
-    after: Named | Iterable[Named] = (),
+    after: Named | Iterable[Named] | None = None,
 ) -> JobDescription:
     """The job. Raises TypeError, ValueError; OSError for a script that cannot be read; as `check_forgotten`."""
     for name, value in env.items():
         if not (isinstance(name, str) and isinstance(value, str)) or not name or "=" in name or "\0" in name + value:
             raise ValueError(f"env: {name!r} and {value!r} are not the name and the text of a variable")
-    for each in (earlier := list(several(after))):
+    for each in (earlier := [] if after is None else list(several(after))):
         check_cluster(each, controller)
     if before := ["_".join(str(n) for n in number_of(each) if n is not None) for each in earlier]:
         also = [_text("dependency", more)] if (more := options.get("dependency")) else []
@@ -76,7 +79,7 @@ def given(options: Mapping[str, Value]) -> Given:
     found: dict[str, str | None] = {}
     for keyword, value in options.items():
         if (option := _BY_KEYWORD.get(keyword)) is None:
-            meant = nearest(keyword, _BY_KEYWORD)
+            meant = _ELSEWHERE.get(keyword, nearest(keyword, _BY_KEYWORD))
             raise TypeError(f"a job has no option {keyword!r}" + (f"; did you mean {meant!r}?" if meant else ""))
         if value is None or (keyword == "gpus" and value == 0):
             continue
@@ -89,7 +92,8 @@ def given(options: Mapping[str, Value]) -> Given:
         if option.argument is Argument.NONE and value is not True:
             raise TypeError(f"{keyword}={value!r}: expected True or False")
         is_alone = value is True and option.argument is not Argument.REQUIRED
-        found[option.dest] = None if is_alone else _text(keyword, value)
+        text = None if is_alone else _text(keyword, value)
+        found[option.dest] = os.path.expanduser(text) if text and option.dest in submitting.PATHS else text  # noqa: PTH111
     return list(found.items())
 
 
@@ -121,8 +125,8 @@ def _text(keyword: str, value: object) -> str:
             return text
         case range(start=first, step=step) if keyword == "array" and value and step > 0:
             return f"{first}-{value[-1]}" + (f":{step}" if step > 1 else "")
-        case list() | tuple() | range():
-            if not value:
+        case Collection() if not isinstance(value, bytes | bytearray | Mapping) and getattr(value, "ndim", 1) > 0:
+            if not len(value):
                 raise ValueError(f"{keyword}={value!r}: it is empty; None leaves an option out")
             return ",".join(_text(keyword, each) for each in value)
         case _ if hasattr(value, "__index__") and not isinstance(value, bool):
@@ -135,7 +139,7 @@ def _script(command: Command) -> Script:
         path = Path(command).absolute()
         script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
-        script = Script(_unindented(command), "sbatch", [])
+        script = Script(submitting.unindented(command), "sbatch", [])
     else:
         script = _running(command)
     if not script.text.startswith("#!"):
@@ -150,16 +154,6 @@ def _script(command: Command) -> Script:
     return script
 
 
-def _unindented(text: str) -> str:
-    """A script in triple quotes has the indentation of the program around it, and an indented #SBATCH is a comment."""
-    if text[: text.index("#!")].endswith((" ", "\t")):
-        text = textwrap.dedent(text)
-        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", text)  # a here-document at the margin keeps all as it is
-        assert head is not None
-        text = re.sub(r"(?m)^[ \t]+", "", head[0]) + text[head.end() :]
-    return text.lstrip()
-
-
 def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     if not isinstance(command, str | list | tuple):
         advice = "; functions are run by flurm.map and flurm.Executor" if callable(command) else ""
@@ -167,4 +161,6 @@ def _running(command: str | Sequence[str | os.PathLike[str]]) -> Script:
     words = [command] if isinstance(command, str) else [_text("command", each) for each in command]
     if not words or not words[0].strip():
         raise ValueError("the command is empty")
+    if path := submitting.unheeded_lines(words):
+        log.warning("the #SBATCH lines of %s do not count here: flurm.submit(Path(%r)) goes by them", path, path)
     return submitting.script_of(words, is_line=isinstance(command, str))

@@ -58,7 +58,7 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
     job = submitting.described(script, given, submit_line, controller)
     if job.array_inx and not may_be_array:
         raise click.UsageError("an array has no single output: use `flurm submit`, then `flurm wait` and `flurm logs`")
-    if path := _batch_script_among(command):
+    if path := submitting.unheeded_lines(command):
         say(f"the #SBATCH lines of {path} do not count here: `flurm sbatch {path}` goes by them")
     job_id, said = submitting.submit(job, controller, say)
     for each in said:
@@ -69,18 +69,6 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
 def wants_parsable(words: Sequence[str]) -> bool:
     """Whether --parsable is among the options: click sees none behind the first value that it does not know."""
     return "parsable" in dict(_parsed(words)[0])
-
-
-def _batch_script_among(command: Sequence[str]) -> str | None:
-    """The file with #SBATCH lines that it runs, by itself or with a shell."""
-    first, *rest = command[0].split() if len(command) == 1 else command
-    path = rest[0] if rest and Path(first).name in ("sh", "bash") else first
-    with contextlib.suppress(OSError, ValueError):
-        if Path(path).is_file():
-            with Path(path).open("rb") as file:
-                head = file.read(4096)
-            return path if head.startswith(b"#!") and b"\n#SBATCH" in head else None
-    return None
 
 
 def _parsed(words: Sequence[str]) -> tuple[Given, list[str]]:

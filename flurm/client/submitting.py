@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import shlex
+import textwrap
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
@@ -22,7 +24,7 @@ from flurm.client.sbatch.request import Script, describe
 from protocol.constants import MessageType
 from protocol.messages import JobDescription, SubmitResponse
 
-__all__ = ["OPTIONS", "described", "script_of", "submit"]
+__all__ = ["OPTIONS", "PATHS", "described", "script_of", "submit", "unheeded_lines", "unindented"]
 
 OPTIONS = (
     *(field.option for field in JOB_FIELDS if field.option),
@@ -31,6 +33,8 @@ OPTIONS = (
     maybe("propagate"),
 )
 """Those of sbatch's that are about the job."""
+PATHS = ("chdir", "input", "output", "error")
+"""Those in which a shell would have put the home in place of `~`."""
 _OF_SBATCH_ALONE = ("test_only", "wait", "uid", "gid", "wrap")
 """What a script's lines may say, and is not done here."""
 _PLAIN_WORDS = re.compile(r"""(?:[\w \t./=:,@%+~-]|'[^']*'|"[^"`$\\]*")+""")
@@ -49,6 +53,28 @@ def script_of(command: Sequence[str], *, is_line: bool) -> Script:
     if _is_a_program(first) and (not is_line or _PLAIN_WORDS.fullmatch(line)):
         line = f"exec {line}"  # the shell would die of a signal that the program handles, and the job with it
     return Script(f"#!/bin/sh\n{line}\n", Path(first).name, [])
+
+
+def unheeded_lines(command: Sequence[str]) -> str | None:
+    """The file with #SBATCH lines that a command runs, by itself or with a shell."""
+    first, *rest = command[0].split() if len(command) == 1 else command
+    path = rest[0] if rest and Path(first).name in ("sh", "bash") else first
+    with contextlib.suppress(OSError, ValueError):
+        if Path(path).is_file():
+            with Path(path).open("rb") as file:
+                head = file.read(4096)
+            return path if head.startswith(b"#!") and b"\n#SBATCH" in head else None
+    return None
+
+
+def unindented(text: str) -> str:
+    """A script in triple quotes, or copied from a manual, may be indented, and an indented #SBATCH is a comment."""
+    if text[: len(text) - len(text.lstrip())].endswith((" ", "\t")):
+        text = textwrap.dedent(text)
+        head = re.match(r"(?:[ \t]*(?:#.*)?\n)*", text)  # a here-document at the margin keeps all as it is
+        assert head is not None
+        text = re.sub(r"(?m)^[ \t]+", "", head[0]) + text[head.end() :]
+    return text.lstrip()
 
 
 def described(script: Script, given: Given, submit_line: str, controller: Controller) -> JobDescription:

@@ -85,3 +85,30 @@ def test_the_options_of_a_script_that_is_indented_as_a_whole_count():
 def test_after_is_refused_beside_dependencies_of_which_one_would_do():
     with pytest.raises(ValueError, match="any one"):
         job_of("true", after=7, dependency="afterok:8?afterok:9")
+
+
+def test_the_first_job_of_a_chain_is_after_none():
+    assert not job_of("true", after=None).dependency
+
+
+@pytest.mark.parametrize("command", ["./job.sh", ["bash", "job.sh"]])
+def test_that_the_lines_of_a_script_that_a_command_runs_do_not_count_is_told(command, tmp_path, monkeypatch, caplog):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --gpus=1\ntrue\n")
+    job_of(command)
+    assert "#SBATCH lines" in caplog.text
+
+
+def test_a_tilde_is_the_home_and_makes_no_directory_of_that_name(monkeypatch):
+    monkeypatch.setenv("HOME", "/home/ada")
+    job = job_of("true", chdir="~/runs", output="~/log", name="~")
+    assert (job.work_dir, job.std_out, job.name) == ("/home/ada/runs", "/home/ada/log", "~")
+
+
+def test_the_tasks_of_an_array_may_be_any_collection():
+    assert job_of("true", array={1: "a", 5: "b"}.keys()).array_inx == "1,5"
+
+
+def test_who_comes_from_submitit_is_not_sent_to_the_least_time():
+    with pytest.raises(TypeError, match="did you mean 'time'"):
+        job_of("true", timeout_min=5)
