@@ -9,6 +9,7 @@ A request takes a thread while it lasts; waiting for a job takes none.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import os
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
@@ -42,7 +43,13 @@ def _giving_a_job(
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, Job]]:
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Job:
-        return Job(await asyncio.to_thread(method, self.blocking, *args, **kwargs))
+        submitting = asyncio.ensure_future(asyncio.to_thread(method, self.blocking, *args, **kwargs))
+        try:
+            return Job(await asyncio.shield(submitting))
+        except asyncio.CancelledError:  # the thread goes on, and nobody would learn of its job
+            with contextlib.suppress(Exception):
+                await asyncio.to_thread((await submitting).cancel)
+            raise
 
     return call
 
