@@ -18,7 +18,7 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> int:
     """Wait for jobs. Prints id, state and exit status of each, and ends with the highest of these."""
     highest = 0
     with everyday.cluster(config_path) as controller:
-        for job in following.end_of(list(names), controller):
+        for job in following.end_of(list(names), controller, everyday.say):
             click.echo(following.summary(job))
             highest = max(highest, following.status_of(job))
     return highest

@@ -86,9 +86,9 @@ def pauses(longest_s: float = LONGEST_PAUSE_S) -> Iterator[float]:
         yield (pause_s := min(pause_s * 1.2, longest_s))
 
 
-def end_of(names: list[str], controller: Controller) -> Iterator[wire.JobInfo]:
+def end_of(names: list[str], controller: Controller, say: Callable[[str], None]) -> Iterator[wire.JobInfo]:
     """The records of these jobs as they end: one that ends early may be forgotten before the others have."""
-    for waited in _looks(names, controller):
+    for waited in _looks(names, controller, say):
         for name, found in list(waited.items()):
             if all(map(jobs.is_over, found)):
                 del waited[name]
@@ -124,11 +124,13 @@ def unopened(job: wire.JobInfo) -> str:
 def show_output(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> wire.JobInfo:
     """Write what a job has written, or all until it is over; the job as it was last. Raises Refused, CommandError."""
     output, said, began_s = Output(controller), "", time.monotonic()
-    for waited in _looks([name], controller):
+    for waited in _looks([name], controller, say) if follows else [{name: known_of(name, controller)}]:
         job = one_with_a_script(name, waited[name])
         is_last = jobs.is_over(job) or not follows
-        if jobs.is_pending(job) and jobs.reason(job) != said and (is_last or time.monotonic() > began_s + WAITS_S):
-            say(f"job {name} waits: {(said := jobs.reason(job))}")
+        if jobs.is_pending(job) and (is_last or time.monotonic() > began_s + WAITS_S):
+            has_reason = (reason := jobs.reason(job)) != "None"  # the scheduler has yet to look at it
+            if reason != said and (has_reason or not follows):
+                say(f"job {name} waits" + f": {(said := reason)}" * has_reason)
         for stream in STREAMS:
             to: BinaryIO = getattr(sys, stream).buffer
             for piece in output.news(job, stream, must=is_last):
@@ -264,20 +266,30 @@ def _remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
     return remembered(job_id, controller)
 
 
-def _looks(names: list[str], controller: Controller) -> Iterator[dict[str, list[wire.JobInfo]]]:
-    """The records by name, ever more rarely, until the caller has taken all out. Controllers may be away meanwhile."""
+def _looks(
+    names: list[str], controller: Controller, say: Callable[[str], None]
+) -> Iterator[dict[str, list[wire.JobInfo]]]:
+    """The records by name, ever more rarely, until the caller has taken all out.
+
+    Controllers may be away meanwhile. Where they are from the first, that is said: the cluster may not run at all.
+    """
     rolls = {name: Roll() for name in names}
-    waited = {name: rolls[name].called(name, controller, known_of) for name in names}
+    waited: dict[str, list[wire.JobInfo]] = {name: [] for name in names}
+    is_first = True
     for pause_s in pauses():
-        yield waited
-        if not waited:
-            return
-        time.sleep(pause_s)
         try:
             waited = {name: rolls[name].called(name, controller, known_of) for name in waited}
         except Refused as error:
             if not error.passes:
                 raise
+            if is_first:
+                say(f"{error}; trying until a controller answers")
+        else:
+            yield waited
+        if not waited:
+            return
+        is_first = False
+        time.sleep(pause_s)
 
 
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)

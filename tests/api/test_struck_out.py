@@ -78,7 +78,7 @@ def test_where_jobs_are_private_no_stranger_is_told_of_it(uid, is_told):
 def test_a_task_that_is_cancelled_while_it_is_waited_for_is_told_by_its_own_name(site, monkeypatch):
     targets = iter([f"{site.id}_2", site.id])
     monkeypatch.setattr(following.time, "sleep", lambda _: site.world.kill(next(targets)))
-    ended = following.end_of([f"{site.id}_2", f"{site.id}_3"], site)
+    ended = following.end_of([f"{site.id}_2", f"{site.id}_3"], site, print)
     assert [*map(following.summary, ended)] == [f"{site.id}_2 CANCELLED 1", f"{site.id}_3 CANCELLED 1"]
 
 
