@@ -15,9 +15,9 @@ from flurm.client.any_release import AnyRelease
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import CommandError, NotSetUp, Refused
 from flurm.client.main import run
-from flurm.client.options import Given, UsageError, flag, parse
+from flurm.client.options import Given, UsageError, flag, parse, takes
 
-__all__ = ["PASSES_ON", "as_slurms", "cluster", "say", "submitted", "wants_parsable"]
+__all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "say", "submitted", "wants_parsable"]
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
@@ -33,14 +33,30 @@ def as_slurms(config_path: Path | None, name: str, *words: str) -> int:
 def cluster(config_path: Path | None) -> Iterator[Controller]:
     """The controller; what goes wrong meanwhile is told as `flurm` tells it."""
     _choose(config_path)
-    try:
+    with _in_own_words():
         yield AnyRelease(configured())
+
+
+@contextlib.contextmanager
+def _in_own_words() -> Iterator[None]:
+    try:
+        yield
     except UsageError as error:
         raise click.UsageError(str(error).splitlines()[0].partition(": ")[2]) from error
     except Refused as error:
         raise click.ClickException(error.message or str(error)) from error
     except (CommandError, NotSetUp) as error:
         raise click.ClickException(str(error).replace("sbatch: error: ", "")) from error
+
+
+def config_among(words: Sequence[str], config_path: Path | None) -> Path | None:
+    """The --config behind a job's options, else this one. With --help there, the command ends with its help."""
+    with _in_own_words():
+        given = dict(_parsed(words)[0])
+    if "help" in given:
+        click.echo((context := click.get_current_context()).get_help())
+        context.exit()
+    return Path(named) if (named := given.get("config")) else config_path
 
 
 def say(text: str) -> None:
@@ -51,6 +67,9 @@ def say(text: str) -> None:
 def submitted(words: Sequence[str], controller: Controller, *, may_be_array: bool) -> int:
     """The id of a new batch job: options, then its command. A command of one word is a line for the shell."""
     given, command = _parsed(words)
+    if "wait" in dict(given):  # else it would be short for --wait-all-nodes, and take the command for its value
+        raise click.UsageError("--wait is for `flurm sbatch`; `flurm run` and `flurm wait` wait for a job")
+    given = [(name, value) for name, value in given if name != "config"]
     if not command or not command[0].strip():
         raise click.UsageError("Missing argument 'COMMAND'.")
     submit_line = f"{click.get_current_context().command_path} {shlex.join(words)}"
@@ -67,12 +86,14 @@ def submitted(words: Sequence[str], controller: Controller, *, may_be_array: boo
 
 
 def wants_parsable(words: Sequence[str]) -> bool:
-    """Whether --parsable is among the options: click sees none behind the first value that it does not know."""
+    """Whether --parsable is among the options."""
     return "parsable" in dict(_parsed(words)[0])
 
 
 def _parsed(words: Sequence[str]) -> tuple[Given, list[str]]:
-    return parse("flurm", (*submitting.OPTIONS, flag("parsable")), words, operands_end=True)
+    """click sees none of the command's own options behind the first value that it does not know."""
+    own = (flag("parsable"), flag("help"), takes("config"), flag("wait", "W"))
+    return parse("flurm", (*submitting.OPTIONS, *own), words, operands_end=True)
 
 
 def _choose(config_path: Path | None) -> None:

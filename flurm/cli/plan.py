@@ -16,7 +16,10 @@ from flurm.cli.main import config_option
 @click.option("--days", type=click.IntRange(1, 366), default=1, show_default=True, help="How far to look.")
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def command(config_path: Path | None, days: int, as_json: bool) -> None:
-    """Show what would run when and where, if no job came and each ran to its time limit."""
+    """Show what would run when and where, if no job came and each ran to its time limit.
+
+    For administrators, on a controller's host. Everybody has the same on the page, as /timetable.
+    """
     show_result(read_config(config_path), f"scheduler.timetable({days})", as_json, timeout_s=60, show=_for_people)
 
 

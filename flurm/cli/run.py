@@ -26,7 +26,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
     Takes --cpus, --mem, and sbatch's other options about a job. The job outlives this terminal, and reads nothing
     from it or from a pipe: give it --input FILE, or use `flurm srun`.
     """
-    with everyday.cluster(config_path) as controller:
+    with everyday.cluster(everyday.config_among(words, config_path)) as controller:
         name = str(everyday.submitted(words, controller, may_be_array=False))
         try:
             job = following.show_output(name, controller, everyday.say, follows=True)

@@ -57,3 +57,15 @@ def test_that_the_lines_of_a_batch_script_do_not_count_is_told(words, is_told, t
     monkeypatch.chdir(tmp_path)
     (tmp_path / "job.sh").write_text("#!/bin/sh\n#SBATCH --gpus=1\ntrue\n")
     assert ("#SBATCH lines" in CliRunner().invoke(submit.command, words).output) == is_told
+
+
+def test_config_and_help_count_behind_the_options_of_a_job(monkeypatch):
+    asked, cluster = [], everyday.cluster
+    monkeypatch.setattr(everyday, "cluster", lambda path: asked.append(str(path)) or cluster(path))
+    result = CliRunner().invoke(submit.command, ["-J", "a", "--config", "b.toml", "train", "--config", "c.yaml"])
+    assert (result.output, asked) == ("Submitted job 7\n", ["b.toml"])
+    assert "Submit COMMAND" in CliRunner().invoke(run.command, ["-J", "a", "--help"]).output
+
+
+def test_wait_is_not_short_for_another_option():
+    assert "`flurm run`" in CliRunner().invoke(submit.command, ["--wait", "python", "train.py"]).output
