@@ -179,11 +179,28 @@ def test_no_option_has_the_controller_read_a_file(tmp_path):
         assert "classified" not in told, option
 
 
-@pytest.mark.parametrize(("typed", "below"), [("", ""), ("~/runs", "/runs"), ("runs", "/runs")])
+@pytest.mark.parametrize(
+    ("typed", "below"), [("", ""), ("~/runs", "/runs"), ("runs", "/runs"), ("$HOME/runs", "/runs")]
+)
 def test_a_job_begins_in_its_owners_home(typed, below):
     with contextlib.chdir("/"):
         job = submit.described(ImmutableMultiDict(script="true", chdir=typed), SimpleNamespace(uid=ME.pw_uid, gid=1), 0)
     assert (job.work_dir, job.script) == (ME.pw_dir + below, "#!/bin/sh\ntrue\n")
+
+
+def job_of(**form):
+    return submit.described(ImmutableMultiDict(form), SimpleNamespace(uid=ME.pw_uid, gid=1), 0)
+
+
+def test_a_file_among_the_options_may_be_in_the_home():
+    job = job_of(script="true", options="-o ~/out -e $HOME/err")
+    assert (job.std_out, job.std_err) == (f"{ME.pw_dir}/out", f"{ME.pw_dir}/err")
+
+
+@pytest.mark.parametrize(("above", "indent"), [("#!/bin/bash\r\n", ""), ("", "    "), ("#!/bin/bash\r\n", "    ")])
+def test_a_script_that_is_pasted_keeps_its_interpreter_and_its_options(above, indent):
+    job = job_of(script=above + "".join(f"{indent}{line}\r\n" for line in ("#!/bin/python3", "#SBATCH -c3", "pass")))
+    assert (job.script, job.cpus_per_task) == ("#!/bin/python3\n#SBATCH -c3\npass\n", 3)
 
 
 @thorough_only

@@ -71,6 +71,7 @@ def view(visit: Visit) -> dict[str, Any]:
     return {
         "job": job,
         "row": row,
+        "task": _one_among_others(visit, job),
         "why": why_for(job, context) if job.state in (JobState.PENDING, JobState.SUSPENDED) else "",
         "ending": _ending(job),
         "gres": totals(job.allocation.gres) if job.allocation else {},
@@ -131,6 +132,12 @@ async def _named(visit: Visit) -> Job:
         raise Trouble(404, "There is no such job, or no longer", *[hint] * (asker is None))
     gathered["job"] = job
     return job
+
+
+def _one_among_others(visit: Visit, job: Job) -> str | None:
+    """The task of the address, where it shares its record with others that wait: the buttons are for it alone."""
+    named: str = visit.request.path_params["job"]
+    return named if "_" in named and job.array and job.array.task_id is None else None
 
 
 def _records(context: Context, job_id: int, task_id: int | None) -> list[Job]:

@@ -6,6 +6,7 @@ begins in its owner's home, with the environment that his login gives him on the
 
 from __future__ import annotations
 
+import re
 import shlex
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from flurm.client.sbatch.directives import from_script, parts_of
 from flurm.client.sbatch.environment import asked_variables, exported
 from flurm.client.sbatch.options import OPTIONS, settled
 from flurm.client.sbatch.request import Script, without_environment
+from flurm.client.submitting import PATHS, unindented
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages import drawing
 from flurm.web.pages.answers import Form
@@ -105,11 +107,11 @@ def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
     typed, strays = parse("sbatch", OPTIONS, words)
     if strays:
         raise CommandError(f"“{strays[0]}” is no option")
+    typed = [(name, _at_home(value, home) if value and name in PATHS else value) for name, value in typed]
     options = settled(dict(from_script(text, "the script")), dict(typed))
     if refused := [name for name in NOT_FROM_HERE if name in options]:
         raise CommandError(f"--{refused[0].replace('_', '-')} is for sbatch in a shell, and cannot be had from here")
-    wanted = options.get("chdir") or "~"
-    folder = home + wanted[1:] if wanted == "~" or wanted.startswith("~/") else wanted
+    folder = _at_home(options.get("chdir") or "~", home)
     options["chdir"] = folder = folder if folder.startswith("/") else f"{home}/{folder}"
     job = without_environment(options, Script(text, "script", []), shlex.join(["sbatch", *words]), now_s)
     job.user_id, job.group_id, job.alloc_sid = asker.uid, asker.gid, 0
@@ -121,8 +123,12 @@ def described(form: Form, asker: Asker, now_s: int) -> JobDescription:
 
 
 def _script(given: str) -> str:
-    """As a file would have it: browsers end lines with two characters, and a single command needs no first line."""
-    text = given.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n").lstrip()
+    """As a file would have it: browsers end lines with two characters, and a single command needs no first line.
+
+    One that was pasted below the first line of the empty form has its own.
+    """
+    text = given.removeprefix("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
+    text = unindented(re.sub(r"\A#!/bin/bash\n(?=\s*#!)", "", text))
     if not text:
         raise CommandError("The script is empty")
     if "\0" in text:
@@ -140,6 +146,11 @@ def _words(form: Form) -> list[str]:
     except ValueError as error:
         raise CommandError(f"More options: {error}") from None
     return [f"--{each.option}={value}" for each in FIELDS if (value := form.get(each.option, "").strip())] + more
+
+
+def _at_home(path: str, home: str) -> str:
+    """No shell has seen what was typed."""
+    return re.sub(r"\A(~|\$HOME|\$\{HOME\})(?=/|\Z)", lambda _: home, path)
 
 
 def _home(asker: Asker) -> str:
