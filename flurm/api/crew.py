@@ -55,6 +55,7 @@ class _Hired:
     lines: set[Line] = field(default_factory=set)
     busy: set[Line] = field(default_factory=set)
     has_worked: bool = False
+    has_lost_a_call: bool = False
     needed_s: float = field(default_factory=time.monotonic)
     dismissed_s: float | None = None
     """From then on its workers take no call."""
@@ -157,6 +158,7 @@ class Crew:
         hired.sent_away.wait()
 
     def _lost(self, call: Call, hired: _Hired) -> None:
+        hired.has_lost_a_call = True
         call.losses += 1
         if call.losses <= self._retries or self.backlog.is_given_up:
             self.backlog.put_back(call)
@@ -270,14 +272,16 @@ class Crew:
         if was_dismissed:
             return
         if info is not None and info.state == "CANCELLED":
-            self._do_without(WorkerLost(f"job {job}, which had workers, was cancelled"))
+            self._do_without(hired, WorkerLost(f"job {job}, which had workers, was cancelled"))
         elif not hired.has_worked and not (info and info.state in ("PREEMPTED", "NODE_FAIL")):
             how = "has ended" if info is None else f"is {info.state}"
-            self._do_without(WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
+            self._do_without(hired, WorkerLost(f"job {job} {how}, and had no worker yet{last_words(job)}"))
 
-    def _do_without(self, why: Error) -> None:
+    def _do_without(self, hired: _Hired, why: Error) -> None:
         """No job comes in its place, also where the executor may have more than its calls have needed."""
-        self._left = len(self._staying()) if self.backlog.unfinished else None
+        was_idle = hired.has_worked and not (hired.busy or hired.has_lost_a_call)
+        if self.backlog.unfinished and not was_idle:
+            self._left = len(self._staying())
         self._do_with(0 if self._left == 0 else self._most - 1, why)
 
     def _do_with(self, most: int, why: Error) -> None:

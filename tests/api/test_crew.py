@@ -68,7 +68,8 @@ def test_a_limit_that_a_job_will_never_meet_is_told(reason, is_told, caplog):
 
 
 @pytest.mark.parametrize("state", ["CANCELLED", "FAILED"])
-def test_a_job_that_is_lost_for_good_is_not_replaced_though_there_may_be_more(state):
+def test_a_job_that_is_lost_for_good_is_not_replaced_though_there_may_be_more(state, monkeypatch):
+    monkeypatch.setattr("flurm.api.crew.last_words", lambda _: "")
     site = Site(most=64)
     site.changes(0, state=state, exit_code=1)
     assert [job.id for job in site.crew.jobs] == [1]
@@ -85,6 +86,13 @@ def test_later_calls_get_their_jobs_after_one_was_lost_for_good():
         site.crew.add(Call(b"", b""))
     site.crew._round()
     assert len(site.crew.jobs) == 3
+
+
+def test_an_idle_job_that_was_cancelled_just_before_a_call_came_does_not_fail_it():
+    site = Site(most=64, room=1)
+    site.crew._hired[0].has_worked = True
+    site.changes(0, state="CANCELLED", exit_code=1)
+    assert not site.calls[0].future.done()
 
 
 def test_a_callback_may_end_the_executor():
