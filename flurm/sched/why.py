@@ -114,6 +114,9 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
                 idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
                 needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
             needs += f" on {_count(spec.min_nodes, 'node')}" if spec.max_nodes else ""
+            needs += f" with the features {spec.features}" if spec.features else ""
+            needs += f", on {spec.required_nodes}" if spec.required_nodes else ""
+            needs += _ALONE.get(spec.exclusive, "")
             return f"is next in {there}, where {cpus} of {all_cpus} CPUs in service are idle, and waits for {needs}"
         case Reason.PRIORITY if job.id in verdicts:
             before = list(islice(takewhile(job.id.__ne__, verdicts), MOST_COUNTED))
@@ -146,6 +149,8 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
     )
 
 
+_ALONE: dict[int | None, str] = {0: ", beside no other job", 2: ", beside no other user"}
+"""By `JobSpec.exclusive`."""
 _PLAIN = {
     Reason.NONE: "has not been looked at yet",
     Reason.PRIORITY: "waits behind other jobs in {there}",

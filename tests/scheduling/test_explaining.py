@@ -131,3 +131,10 @@ def test_what_is_no_workload_is_refused_with_its_line(tmp_path, text, complaint)
     (tmp_path / "w").write_text(text)
     with pytest.raises(NoTrace, match=complaint):
         read(tmp_path / "w")
+
+
+def test_a_small_job_that_waits_among_idle_cpus_is_said_to_want_a_node_for_itself():
+    site = Site()
+    first = site.run(1)
+    node = site.cluster.jobs[first].node_names[0]
+    assert f", on {node}, beside no other job" in site.why(site.run(1, required_nodes=node, exclusive=0))
