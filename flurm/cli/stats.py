@@ -36,7 +36,8 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
     """Jobs by the day on which they ended: CPU time that they held and used, and the median of how long they waited."""
     by_day: dict[str, list[Line]] = defaultdict(list)
     with everyday.cluster(config_path) as controller, accounts("stats", controller) as asked:
-        cond = DbJobCond(cluster_list=[asked.cluster], flags=JobCondFlag.NO_TRUNC | JobCondFlag.DUP)
+        flags = JobCondFlag.NO_TRUNC | JobCondFlag.DUP | JobCondFlag.NO_DEFAULT_USAGE  # also what never could start
+        cond = DbJobCond(cluster_list=[asked.cluster], flags=flags)
         cond.userid_list, cond.usage_start = (
             [str(uid_of(user) if user else os.getuid())],
             day_of(int(time.time()), 1 - days),
@@ -53,11 +54,12 @@ def command(config_path: Path | None, user: str | None, days: int, as_json: bool
 
 
 def _figures(lines: list[Line]) -> dict[str, Any]:
+    """A job that was requeued has a line for each run."""
     held_s, used_s = sum(each.job.elapsed * each.has(CPU) for each in lines), sum(each.cpu_us() for each in lines) / 1e6
     waits = [max(0, each.job.start - each.job.eligible) for each in lines if 0 < each.job.start < NO_VAL]
     return {
-        "jobs": len(lines),
-        "completed": sum(each.job.state == JobState.COMPLETED for each in lines),
+        "jobs": len({each.job.jobid for each in lines}),
+        "completed": len({each.job.jobid for each in lines if each.job.state == JobState.COMPLETED}),
         "cpu_held_s": held_s,
         "cpu_used_s": round(used_s, 3),
         "efficiency": round(used_s / held_s, 3) if held_s else None,

@@ -2,14 +2,16 @@
 
 import contextlib
 import signal
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
 
-from flurm.cli import everyday, main, run, submit
+from flurm.cli import everyday, main, run, stats, submit
 from flurm.client import following, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from protocol import messages as wire
 from protocol.auth import NoneSigner
 from protocol.errno import Errno
 
@@ -69,3 +71,9 @@ def test_config_and_help_count_behind_the_options_of_a_job(monkeypatch):
 
 def test_wait_is_not_short_for_another_option():
     assert "`flurm run`" in CliRunner().invoke(submit.command, ["--wait", "python", "train.py"]).output
+
+
+def test_a_job_that_has_run_twice_is_one_job_of_the_week():
+    run = SimpleNamespace(job=wire.DbJob(jobid=7, elapsed=5), has=lambda _: 1, cpu_us=int)
+    figures = stats._figures([run, run])
+    assert (figures["jobs"], figures["cpu_held_s"]) == (1, 10)

@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import re
+import subprocess
+import sys
 
 from tests.faults.daemons import Daemons
 from tests.thorough import thorough_only
@@ -29,3 +32,13 @@ def test_a_forgotten_job_keeps_its_page_and_its_output_for_its_owner(tmp_path):
         assert other.get(f"/jobs/{job_id}/output").status == 403
         assert Visitor(cluster.http_port).get(f"/jobs/{job_id}").status == 404
         assert [me.get(f"/jobs/{name}").status for name in ("77", "9" * 10, f"{job_id}_7")] == [404] * 3
+
+
+@thorough_only
+def test_a_job_that_never_could_start_is_in_the_history_and_the_week(tmp_path):
+    with Daemons() as cluster:
+        me = logged_in(cluster, ME.pw_name)
+        me.post("/jobs", {"action": "cancel", "job": submitted(me, tmp_path, "true", options="--hold")})
+        page_with(cluster, me, "/history", "1 of 1")
+        words = [sys.executable, "-m", "flurm.cli.main", "stats", "--json", "--config", str(cluster.config)]
+        assert json.loads(subprocess.check_output(words))["total"]["jobs"] == 1

@@ -50,7 +50,8 @@ def remembered(asker: Asker, job_id: int, task_id: int | None) -> Past | None:
 
 def ended_since(asker: Asker, since_s: int) -> list[Job]:
     """His own, the last first. Waits; raises Trouble."""
-    found = _asked(asker, JobCondFlag.NO_STEP, userid_list=[str(asker.uid)], usage_start=since_s)
+    flags = JobCondFlag.NO_STEP | JobCondFlag.NO_DEFAULT_USAGE  # also those that never could start
+    found = _asked(asker, flags, userid_list=[str(asker.uid)], usage_start=since_s)
     cluster = asker.system.env.published.cluster
     return [_as_job(each, cluster) for each in sorted(found, key=lambda each: (-each.end, -each.jobid))]
 
