@@ -274,3 +274,10 @@ def test_the_look_is_that_of_the_release_that_runs(stranger, tmp_path, monkeypat
         upgraded.setattr(web, "__path__", [str(newer), *web.__path__])
         assert stranger.get("/tree").html == "a newer tree"
     assert "Supervision tree" in before and "Supervision tree" in stranger.get("/tree").html
+
+
+def test_the_buttons_on_the_page_of_a_waiting_task_are_for_it_alone(stage, busy):
+    stage.show(busy)
+    root = Visitor(stage.port, token_of(stage.env, "root"))
+    targets = [re.findall(r'name="job" value="(.*?)"', root.get(f"/jobs/{name}").html) for name in ("61_7", "61")]
+    assert targets == [["61_7"], ["61_0-99"]]
