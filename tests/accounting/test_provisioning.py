@@ -126,11 +126,19 @@ def test_an_account_alone_chooses_the_associations_of_its_users(sacctmgr):
         "modify user where cluster=cluster set maxjobs=1",
         "delete user where cluster=cluster",
         "add user account=lab",
+        "delete user account=lab",
+        "modify user account=lab set maxjobs=1",
     ],
 )
 def test_no_change_reaches_users_whom_it_does_not_choose(sacctmgr, line):
     with pytest.raises(ValueError, match="name the"):
         sacctmgr(line)
+
+
+@pytest.mark.parametrize("whom", ["where name= account=lab", "'' where account=lab", "where account="])
+def test_an_empty_name_empties_no_account(sacctmgr, whom):
+    with pytest.raises(ValueError, match="name"):
+        sacctmgr(f"delete user {whom}")
 
 
 @pytest.mark.parametrize("whom", ["ann,ben account=lab", "where account=lab"])

@@ -43,8 +43,12 @@ def change(verb: str, words: list[str], asked: Accounts) -> str:
 
 
 def _are_users_of_accounts(said: Sentence, verb: str) -> bool:
-    """`user where account=lab` means their associations there, and so nothing that a user has of his own."""
-    return verb != "add" and said.kind == "user" and "accounts" in said.which and said.record == said.thing.record()
+    """`user where account=lab` means their associations there, and so nothing that a user has of his own.
+
+    It takes the `where`: in `delete user account=lab` a variable with the name was probably not set.
+    """
+    is_by_account = said.kind == "user" and said.says_where and "accounts" in said.which
+    return verb != "add" and is_by_account and said.record == said.thing.record()
 
 
 def _add(said: Sentence) -> str:

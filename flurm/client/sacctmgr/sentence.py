@@ -75,6 +75,7 @@ class Sentence:
         self.record, self.limits = self.thing.record(), wire.DbAssocMembers()
         self.which: dict[str, list[Any]] = {}
         self.wishes: set[str] = set()
+        self.says_where = "where" in map(str.lower, words[1:])
         of_lists = f"format {self.thing.filters} {_BY_VALUE.get(self.kind, '')}"
         self._filters = (of_lists if verb == "list" else self.thing.filters).split()
         sets = False
