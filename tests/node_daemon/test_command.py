@@ -111,7 +111,7 @@ def test_an_embedded_node_takes_no_module_from_the_current_directory(tmp_path):
 
 def test_paths_on_the_command_line_begin_where_they_are_typed(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
-    given = dict.fromkeys(("node_name", "port", "spool_dir", "munge_key", "cpus", "memory", "controllers"))
+    given = dict.fromkeys(("node_name", "port", "spool_dir", "munge_key", "cpus", "memory", "controllers", "log_level"))
     found = flurmd._overrides(given | {"munge_key": "my.key", "spool_dir": "/spool"})
     assert (found["munge_key"], found["slurmd.spool_dir"]) == (f"{tmp_path}/my.key", "/spool")
 
