@@ -64,6 +64,7 @@ DIFFERENT = {
         "SLURM_CLUSTERS=typed squeue": ONE_CLUSTER,
         "squeue -M typed": ONE_CLUSTER,
         "squeue --json=1": "the argument is a version, as in later releases",
+        "squeue --json -u bin": "filters count, as in later releases",
     },
     "sinfo": {
         "sinfo -p secret -a": FIRST,
