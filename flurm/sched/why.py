@@ -10,6 +10,8 @@ from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.places import devices, licenses
 from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.oversubscription import WHOLE_NODES
+from flurm.core.places.tenancy import WITH_ITS_USER
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess
@@ -149,7 +151,7 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
     )
 
 
-_ALONE: dict[int | None, str] = {0: ", beside no other job", 2: ", beside no other user"}
+_ALONE: dict[int | None, str] = {WHOLE_NODES: ", beside no other job", WITH_ITS_USER: ", beside no other user"}
 """By `JobSpec.exclusive`."""
 _PLAIN = {
     Reason.NONE: "has not been looked at yet",
