@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from protocol.versions import Version
 
-__all__ = ["default_output", "refuses_what_never_fits"]
+__all__ = ["default_output", "refuses_empty_partition", "refuses_what_never_fits"]
 
 
 def refuses_what_never_fits(version: int) -> bool:
@@ -18,6 +18,11 @@ def refuses_what_never_fits(version: int) -> bool:
     22.05 takes both and lets them wait (PartitionConfig, PartitionNodeLimit, Dependency).
     """
     return version >= Version.V23_02
+
+
+def refuses_empty_partition(version: int) -> bool:
+    """Whether `--partition=` is refused, as a template leaves it. 26.05 takes it for the default partition."""
+    return version <= Version.V24_11
 
 
 def default_output(version: int, *, is_array_task: bool) -> str | None:

@@ -75,6 +75,8 @@ def parse_moment(text: str, now_s: float, *, looks_back: bool = False) -> int:
                 clock = _CLOCKS[word]
             case "word":
                 day, has_year = (*today[:2], today[2] + (word == "tomorrow")), True
+    if day is None and clock is None:
+        raise ValueError(text)
     if day == today and has_year and clock is None and not looks_back:
         return int(now_s)
     found = _seconds(day or today, clock or (0, 0, 0))

@@ -119,3 +119,10 @@ def test_who_leaves_a_choice_is_told_to_make_it(asked, code):
     site.qos("high")
     reply = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(**asked))
     assert reply.code is code and "name one" in reply.text
+
+
+@pytest.mark.parametrize("empty", ["", ","])
+def test_a_partition_that_a_template_has_left_empty_is_the_default_one(empty):
+    site = Site()
+    job_id = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(partition=empty)).job_id
+    assert site.job(job_id).partition == site.job(site.submit()).partition

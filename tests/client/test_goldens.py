@@ -20,6 +20,7 @@ from tests.slurm.story import Step, Story, run, stories
 from tests.thorough import THOROUGH
 
 OURS_DIFFERS = {
+    "sbatch-an_empty_partition_is_refused": "ours takes the default one, as 26.05 does",
     "sbatch-version": "our version is our own",
     "scontrol-errors_of_the_command_line": "so is scontrol's",
     "scontrol-reservations_licenses_and_more_that_are_empty": "and again",

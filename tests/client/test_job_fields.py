@@ -14,6 +14,7 @@ from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.sbatch.options import OPTIONS
 from flurm.client.sbatch.request import Script, describe
 from flurm.client.scontrol.pairs import Pair
+from flurm.client.scontrol.show_job import job_text
 from flurm.client.scontrol.update import empty_job_change, job_change, understand
 from flurm.client.shortened import words
 from flurm.rest.tables import v38
@@ -143,3 +144,8 @@ def test_no_name_stands_for_two_things():
 )
 def test_the_word_that_names_what_an_update_changes_may_stand_anywhere(typed: str, as_if: str):
     assert understand(typed.split(), 0).record == understand(as_if.split(), 0).record
+
+
+def test_a_job_in_a_container_shows_it_last():
+    job = JobInfo(job_id=7, job_state=0, container="/bundle")
+    assert job_text(job, 0, one_line=True, details=False, threads={}).split()[-1] == "Container=/bundle"

@@ -177,6 +177,7 @@ def test_what_is_no_time_limit(text: str):
         ("now+ 1 hour", "2026-12-22T22:33:00"),
         ("uts1900000000", "2030-03-17T17:46:40"),
         ("uts1", None),
+        ("", None),
         ("2026", None),
         ("16:0", None),
         ("0/5", None),

@@ -217,3 +217,17 @@ def test_what_a_later_part_asks_for_in_another_way_counts_alone():
     _, later, last = parts_of("--mem=4G --requeue;hetjob;--mem-per-cpu=50 --no-requeue;hetjob;-n1")
     assert (later.pn_min_memory, later.requeue) == (50 | MEM_PER_CPU, 0)
     assert last.pn_min_memory == JobDescription().pn_min_memory
+
+
+@pytest.mark.parametrize("option", ["partition", "acctg_freq", "gres_flags", "wait_all_nodes"])
+def test_what_a_template_has_left_empty_is_not_asked_for(option):
+    asked, plain = (describe(options, SCRIPT, "sbatch", 0) for options in ({option: ""}, {}))
+    assert asked.partition is None
+    assert (asked.acctg_freq, asked.wait_all_nodes) == (plain.acctg_freq, plain.wait_all_nodes)
+    assert asked.bitflags | JobFlag.USE_DEFAULT_PART == plain.bitflags
+
+
+@pytest.mark.parametrize("option", ["begin", "deadline"])
+def test_an_empty_time_is_not_midnight(option):
+    with pytest.raises(CommandError, match=f"Invalid --{option} specification"):
+        describe({option: ""}, SCRIPT, "sbatch", 0)

@@ -129,7 +129,7 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
     fields = privileges.of_submission(record, context) or asked(record, context)
     if isinstance(fields, Rejected):
         return fields
-    if record.partition == "":
+    if record.partition == "" and releases.refuses_empty_partition(context.version):
         return Rejected(Refusal.INVALID_PARTITION_NAME, "invalid partition specified: (null)")
     refusal = keep_open_partitions(fields, context, owner.uid)
     refusal = refusal or refusal_by_groups(fields.get("reservation"), owner.uid, context.cluster)

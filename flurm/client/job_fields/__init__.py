@@ -19,4 +19,5 @@ JOB_FIELDS = (
     *layout.FIELDS,
     *resources.FIELDS,
     *mail.FIELDS,
+    files.CONTAINER,
 )

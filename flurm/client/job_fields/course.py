@@ -9,7 +9,7 @@ from collections.abc import Callable
 
 from flurm.bridge.times import full_span
 from flurm.client import jobs
-from flurm.client.job_fields.reading import always, changed_moment, minutes, moment, whole_number, yes
+from flurm.client.job_fields.reading import always, minutes, moment, whole_number, yes
 from flurm.client.job_fields.row import Change, Column, JobField, Options, Update, View, also, line
 from flurm.client.job_fields.writing import when
 from flurm.client.options import flag, takes
@@ -153,7 +153,7 @@ FIELDS = (
         show=line("SubmitTime", moment_text)),
     JobField(squeue=Column("PENDING_TIME", text=_pending)),
     JobField("eligible_time", "begin_time", option=takes("begin", "b"), read=moment,
-        update=Update("St[artTime] El[igibleTime]", changed_moment),
+        update=Update("St[artTime] El[igibleTime]", moment),
         squeue=Column("ELIGIBLE_TIME", write=when), show=also("EligibleTime", moment_text)),
     JobField("accrue_time", squeue=Column("ACCRUE_TIME", write=when),
         show=line("AccrueTime", moment_text)),
@@ -162,10 +162,10 @@ FIELDS = (
     JobField("start_time",
         squeue=Column("START_TIME", "S", when, order=_by_start),
         show=line("StartTime", moment_text)),
-    JobField("end_time", update=Update("En[dTime]", changed_moment),
+    JobField("end_time", update=Update("En[dTime]", moment),
         squeue=Column("END_TIME", "e", text=_end("NONE", "N/A"), order=True),
         show=also("EndTime", text=_end("Unknown", "Unknown"))),
-    JobField("deadline", option=takes("deadline"), read=moment, update=Update("Dea[dline]", changed_moment),
+    JobField("deadline", option=takes("deadline"), read=moment, update=Update("Dea[dline]", moment),
         squeue=Column("DEADLINE", write=when), show=also("Deadline", when)),
     JobField("preempt_time", squeue=Column("PREEMPT_TIME", write=when)),
     JobField("preemptable_time", show=line("", text=_preemption)),

@@ -140,8 +140,6 @@ FIELDS = (
     JobField("comment", option=takes("comment"), update=Update("Com[ment]"),
         squeue=Column("COMMENT", "k"), show=_comment_line("Comment")),
     JobField("extra", option=takes("extra")),
-    JobField("container", option=takes("container", variable="SBATCH_CONTAINER"),
-        squeue=Column("CONTAINER")),
     JobField("std_err", option=takes("error", "e", variable="SBATCH_ERROR"), put=_put_streams, update=Update("StdErr"),
         squeue=Column("STDERR", text=lambda job, view: job.std_err or _output(job, view)),
         show=_stream_line("StdErr", lambda job: job.std_err or _output_pattern(job))),
@@ -170,6 +168,9 @@ FIELDS = (
     JobField(asked="kill_on_node_fail", option=maybe("no_kill", "k", variable="SBATCH_NO_KILL"), read=_goes_on),
     JobField(asked="oom_kill_step", option=maybe("oom_kill_step", variable="SBATCH_OOM_KILL_STEP"), put=_put_oom_kill),
     JobField(asked="wait_all_nodes", option=takes("wait_all_nodes", variable="SBATCH_WAIT_ALL_NODES"),
-        read=lambda word, now_s: {"0": 0, "1": 1}[word]),
+        read=if_any(lambda word, now_s: {"0": 0, "1": 1}[word])),
     JobField("select_jobinfo", squeue=Column("", "s", lambda wire: "", words="selectjobinfo")),
 )  # fmt: skip
+CONTAINER = JobField("container", option=takes("container", variable="SBATCH_CONTAINER"),
+    squeue=Column("CONTAINER"), show=only("Container"))  # fmt: skip
+"""Stands apart, as the last line of `scontrol show job`."""

@@ -6,7 +6,7 @@ import re
 from typing import NamedTuple
 
 from flurm.client.errors import CommandError
-from flurm.client.job_fields.reading import NotACount, count
+from flurm.client.job_fields.reading import NotACount, count, if_any
 from flurm.client.job_fields.row import Column, JobField, Options, line
 from flurm.client.job_fields.told import tell
 from flurm.client.options import takes
@@ -259,7 +259,7 @@ FIELDS = (
         show=line("", text=lambda job, view: speeds_asked(job) or None)),
     JobField("profile", option=takes("profile", variable="SBATCH_PROFILE"), put=_put_profile,
         squeue=Column("PROFILE", write=_profile)),
-    JobField(asked="acctg_freq", option=takes("acctg_freq", variable="SBATCH_ACCTG_FREQ"), read=_samples),
+    JobField(asked="acctg_freq", option=takes("acctg_freq", variable="SBATCH_ACCTG_FREQ"), read=if_any(_samples)),
     JobField("power_flags", option=takes("power", variable="SBATCH_POWER"),
         read=lambda given, now_s: 1 if given == "level" else None, show=line("Power", lambda wire: "")),
 )  # fmt: skip

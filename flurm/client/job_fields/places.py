@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from flurm.client import jobs
 from flurm.client.hostfiles import names_in
-from flurm.client.job_fields.reading import if_any
+from flurm.client.job_fields.reading import if_any, text
 from flurm.client.job_fields.row import Column, JobField, Update, also, line, only
 from flurm.client.job_fields.writing import or_empty, or_none, plain
 from flurm.client.options import takes
@@ -32,7 +32,7 @@ def _siblings(job: JobInfo) -> str | None:
 
 FIELDS = (
     JobField("partition", option=takes("partition", "p", variable="SBATCH_PARTITION"), unasked=JobFlag.USE_DEFAULT_PART,
-        update=Update("Pa[rtition]"),
+        read=text, update=Update("Pa[rtition]"),
         squeue=Column("PARTITION", "P", order=True), show=line("Partition")),
     JobField("alloc_node", squeue=Column("ALLOC_NODES"),
         show=also("", text=lambda job, view: f"AllocNode:Sid={plain(job.alloc_node)}:{job.alloc_sid}")),

@@ -20,7 +20,6 @@ __all__ = [
     "Read",
     "always",
     "as_it_is",
-    "changed_moment",
     "count",
     "count_from_0",
     "if_any",
@@ -112,13 +111,6 @@ def moment(given: str, now_s: float) -> int:
         return parse_moment(given, now_s)
     except (ValueError, OverflowError):
         raise NotATime(given) from None
-
-
-def changed_moment(given: str, now_s: float) -> int:
-    """A point in time that takes the place of another."""
-    if not given:
-        raise NotATime(given)
-    return moment(given, now_s)
 
 
 def mebibytes(given: str, now_s: float) -> int:

@@ -65,5 +65,5 @@ FIELDS = (
     JobField("tres_per_task", option=takes("gpus_per_task", variable="SBATCH_GPUS_PER_TASK"), read=_gpus,
         squeue=Column("TRES_PER_TASK", write=or_na, words="tres-per-task"), show=only("TresPerTask")),
     JobField(asked="ntasks_per_tres", option=takes("ntasks_per_gpu"), put=put_gpus),
-    JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=read_flags),
+    JobField(asked="bitflags", option=takes("gres_flags", variable="SBATCH_GRES_FLAGS"), read=if_any(read_flags)),
 )  # fmt: skip

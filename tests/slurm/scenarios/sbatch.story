@@ -304,4 +304,6 @@ alice: squeue -h -S i -o '%i %D %C'
 
 ## nodes_are_rebooted_for_admins_alone
 alice: sbatch --reboot --wrap true
+
+## an_empty_partition_is_refused
 alice: sbatch -p '' --wrap true
