@@ -14,6 +14,8 @@ __all__ = ["decoded"]
 
 MOST_DEPTH, MOST_VALUES = 50, 500_000
 _WORDS = {"true": True, "false": False, "null": None, "~": None, "": None}
+_TEXT_TAG = "tag:yaml.org,2002:str"
+"""`!!str`, which slurmrestd writes before every text."""
 
 
 def decoded(text: str) -> Any:
@@ -36,7 +38,8 @@ def decoded(text: str) -> Any:
 def _take(event: yaml.Event, open_ones: list[list[Any]]) -> None:
     match event:
         case yaml.ScalarEvent():
-            open_ones[-1].append(event.value if event.style else _WORDS.get(event.value.lower(), event.value))
+            is_text = event.style or event.tag == _TEXT_TAG
+            open_ones[-1].append(event.value if is_text else _WORDS.get(event.value.lower(), event.value))
         case yaml.CollectionStartEvent():
             open_ones.append([])
         case yaml.SequenceEndEvent():

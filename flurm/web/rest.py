@@ -12,10 +12,11 @@ for the directory, a job_submit script or the disk take the few threads that mak
 from __future__ import annotations
 
 import errno
-from collections.abc import Iterator
+import re
+from collections.abc import Callable, Iterator
 from functools import partial
 from typing import TYPE_CHECKING, Any
-from urllib.parse import unquote_plus
+from urllib.parse import parse_qs, unquote_plus
 
 import anyio
 import anyio.to_thread
@@ -40,6 +41,8 @@ MOST_BODY = 8 << 20
 PIECE = 1 << 20
 THREADS, WAITING_THREADS = 8, 64
 JSON, YAML = "application/json", "application/yaml"
+_FORM, _FIRST_FIELD = "application/x-www-form-urlencoded", re.compile(rb"[\w%+]+=")
+_MOST_FIELDS = 10_000
 _DESCRIPTIONS = ("/openapi/v3", "/openapi", "/openapi.json")
 _STATUS = {
     304: (Errno.SLURM_NO_CHANGE_IN_DATA,),
@@ -218,17 +221,21 @@ class _Exchange:
             raise TurnedDown(Errno.ESLURM_DB_CONNECTION, f"the keeper of accounts does not answer: {error}") from error
 
     def _decoded(self) -> Any:
-        """JSON, whatever else than YAML the body is called: curl calls it a form."""
-        is_yaml = "yaml" in self._request.headers.get("Content-Type", "")
-        try:
-            if is_yaml:
-                from flurm.rest.yaml_bodies import decoded
+        """YAML or a form where it is called so, else JSON. A form must look like one too: curl calls any body that."""
+        from flurm.rest import yaml_bodies
 
-                return decoded(_as_utf8(self._body))
-            return msgspec.json.decode(_as_utf8(self._body)) if self._body.strip() else None
+        called = self._request.headers.get("Content-Type", "")
+        read: Callable[[str], Any]
+        if "yaml" in called:
+            what, read = "YAML that FLURM reads", yaml_bodies.decoded
+        elif called.startswith(_FORM) and _FIRST_FIELD.match(self._body):
+            what, read = "form", _fields
+        else:
+            what, read = "JSON", msgspec.json.decode
+        try:
+            return read(_as_utf8(self._body)) if self._body.strip() else None
         except (msgspec.DecodeError, ValueError, RecursionError) as error:
-            said = f"the body is no {'YAML that FLURM reads' if is_yaml else 'JSON'}: {error}"
-            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, said) from error
+            raise TurnedDown(Errno.ESLURM_REST_FAIL_PARSING, f"the body is no {what}: {error}") from error
 
     def next_piece(self) -> bytes:
         """About PIECE bytes, or the rest."""
@@ -245,6 +252,12 @@ class _Exchange:
         self._pieces = iter(())
         if self._call is not None:
             self._call.close()
+
+
+def _fields(form: str) -> dict[str, Any]:
+    """A key that stands more than once has a list. Raises ValueError."""
+    found = parse_qs(form.rstrip("\r\n"), keep_blank_values=True, errors="strict", max_num_fields=_MOST_FIELDS)
+    return {key: each if len(each) > 1 else each[0] for key, each in found.items()}
 
 
 def _as_utf8(body: bytes) -> str:

@@ -195,6 +195,16 @@ def test_a_whole_registry_is_taken_in_whatever_order_its_parts_name_each_other(s
     assert [done(ask("GET", f"{SLURMDB}/{path}")) | {"meta": None} for path in paths] == before
 
 
+def test_a_filter_in_the_body_counts_as_one_in_the_query(served):
+    ask = served.door().ask
+    done(ask("POST", f"{SLURMDB}/accounts_association", {"association_condition": {"accounts": ["left", "right"]}}))
+    both = {"accounts": ["root", "left", "right"], "users": ["both"]}
+    done(ask("POST", f"{SLURMDB}/users_association", {"association_condition": both}))
+    done(ask("DELETE", f"{SLURMDB}/associations?user=both", {"account": "right", "only_defaults": False}))
+    found = done(ask("GET", f"{SLURMDB}/associations", {"user": ["both"]}))["associations"]
+    assert sorted(each["account"] for each in found) == ["left", "root"]
+
+
 def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):
     wrong = {"name": "second", "associations": [{"cluster": "nowhere"}]}
     assert served.door().ask("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "first"}, wrong]}).status == 422

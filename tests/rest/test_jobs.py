@@ -20,6 +20,8 @@ from tests.rest.served import OTHER, OWNER, SCRIPT, SLURM, SLURMDB, USER, Served
 from tests.slurm.sandbox import CLUSTER_DIR
 from tests.thorough import thorough_only
 
+FORM = {"Content-Type": "application/x-www-form-urlencoded"}
+
 
 def number(value: int) -> dict:
     return {"set": True, "infinite": False, "number": value}
@@ -81,6 +83,36 @@ def test_tasks_of_an_array_are_named_one_by_one(served):
     assert served.door().ask("GET", f"{SLURM}/job/{job_id}_4").status == 404
     states = served.door().ask("GET", f"{SLURM}/jobs/state?job_id={job_id}").json["jobs"]
     assert states == [{"job_id": f"{job_id}_{task}", "state": ["PENDING"]} for task in (1, 2, 3)]
+
+
+@pytest.mark.parametrize(("body", "headers"), [({"signal": "USR1"}, {}), (b"signal=USR1", FORM)], ids=["JSON", "form"])
+def test_a_signal_that_is_named_in_the_body_does_not_cancel(served, body, headers):
+    job_id = served.submit()
+    assert served.door(USER).ask("DELETE", f"{SLURM}/job/{job_id}", body, headers).status == 200
+    assert served.job(job_id)["job_state"] == ["PENDING"]
+
+
+@pytest.mark.parametrize(
+    "body", [{"singal": "USR1"}, {"signal": None}, {"signal": {}}, {"flags": ""}, ["USR1"]], ids=str
+)
+def test_a_body_that_is_not_understood_cancels_nothing(served, body):
+    job_id = served.submit()
+    assert served.door(USER).ask("DELETE", f"{SLURM}/job/{job_id}?flags=FULL_JOB", body).status == 422
+    assert served.job(job_id)["job_state"] == ["PENDING"]
+
+
+@pytest.mark.parametrize(
+    ("body", "headers", "comment"),
+    [
+        (b"nice=5&comment=a+%26+%C3%A9\n", FORM, "a & é"),
+        (b'{"comment": "a=b"}', FORM, "a=b"),
+        (b"!!str comment: !!str null", {"Content-Type": "application/yaml"}, "null"),
+    ],
+)
+def test_a_change_may_be_a_form_or_json_that_is_called_so_or_yaml_with_tags(served, body, headers, comment):
+    job_id = served.submit()
+    assert served.door(USER).ask("POST", f"{SLURM}/job/{job_id}", body, headers).status == 200
+    assert served.job(job_id)["comment"] == comment
 
 
 def test_a_hidden_partition_and_its_jobs_are_listed_as_by_sinfo_and_squeue(served):

@@ -69,6 +69,8 @@ def carry_out(operation: Operation, call: Call, query: dict[str, Any], body: Any
 def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) -> None:
     if "\0" in call.name:
         raise Failure("expected a name without the character NUL")
+    if operation.body is None and body is not None:
+        query = _with_body(query, body)
     call.query = operation.query.read(query, call.scene)
     if operation.body is not None:
         if not isinstance(body, dict):
@@ -78,10 +80,19 @@ def _read(operation: Operation, call: Call, query: dict[str, Any], body: Any) ->
         _check_nothing_is_dropped(query, call)
 
 
+def _with_body(query: dict[str, Any], body: Any) -> dict[str, Any]:
+    """Where an operation has no body of its own, the keys of its query may come as one."""
+    if not isinstance(body, dict):
+        raise Failure("expected no body, or a JSON object with the keys of the query")
+    if twice := sorted(query.keys() & body.keys()):
+        raise Failure(f"expected {twice[0][:64]!r} in the query or in the body, not in both")
+    return query | {key: str(each).lower() if isinstance(each, bool) else each for key, each in body.items()}
+
+
 def _check_nothing_is_dropped(query: dict[str, Any], call: Call) -> None:
     """A filter that is misspelt or empty would let more pass."""
     if call.scene.warnings:
         raise Failure(f"nothing was done: {call.scene.warnings.pop(0).description}")
     for key, given in query.items():
-        if given is True or (key not in _MAY_BE_EMPTY and not texts_of(given)):
+        if given is True or (key not in _MAY_BE_EMPTY and (given is None or not texts_of(given))):
             raise Failure(f"nothing was done: {key} is empty", source=key)
