@@ -77,7 +77,7 @@ def test_a_node_is_drained_and_resumed(served):
 def test_nodes_are_added_and_removed_and_the_configuration_brings_a_partition_back(tmp_path):
     with Served.running(tmp_path, '[flurm.slurm]\nMaxNodeCount = "9"\n') as served:
         ask = served.door().ask
-        done(ask("POST", f"{SLURM}/new/node", {"node_conf": "NodeName=n9 CPUs=3 State=FUTURE"}))
+        done(ask("POST", f"{SLURM}/new/node", {"node_conf": "NodeName=n9 CPUs=3 State=FUTURE\n"}))
         assert done(ask("GET", f"{SLURM}/node/n9?flags=FUTURE"))["nodes"][0]["cpus"] == 3
         done(ask("DELETE", f"{SLURM}/node/n9"))
         done(ask("DELETE", f"{SLURM}/partition/secret"))
@@ -87,6 +87,15 @@ def test_nodes_are_added_and_removed_and_the_configuration_brings_a_partition_ba
         done(ask("GET", f"{SLURM}/reconfigure"))
         until(lambda: ask("GET", f"{SLURM}/partition/secret").status == 200, 120)
         assert ask("GET", f"{SLURM}/nodes?update_time=4000000000").status == 304
+
+
+@pytest.mark.parametrize(
+    ("line", "words"),
+    [("NodeName=n9 GresConf=name=gpu", "GresConf"), ("NodeName=n9 CPUs=x", "CPUs"), ("", "NodeName=")],
+)
+def test_a_node_line_that_cannot_be_read_is_told_why(served, line, words):
+    answer = served.door().ask("POST", f"{SLURM}/new/node", {"node_conf": line})
+    assert (answer.status, words in answer.json["errors"][0]["description"]) == (422, True), answer.text
 
 
 def test_a_partition_is_made_and_changed_by_what_was_read(served):

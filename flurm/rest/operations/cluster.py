@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
+from flurm.config import ConfigError
+from flurm.config.from_slurm import node_line
 from flurm.net import rpc
 from flurm.net.persistent import TurnedDown
 from flurm.rest import versions
@@ -117,7 +119,22 @@ def _update_nodes(call: Call) -> None:
 
 
 def _create_nodes(call: Call) -> None:
-    call.ask(MessageType.REQUEST_CREATE_NODE, call.body)
+    """Of a line that it cannot read the controller says no more than that, and with the number of a failure."""
+    line = call.body.extra = (call.body.extra or "").strip()
+    try:
+        call.ask(MessageType.REQUEST_CREATE_NODE, call.body)
+    except TurnedDown as refusal:
+        if refusal.number == Errno.SLURM_ERROR:
+            _check_node_line(line, call.config.slurmd_port)
+        raise
+
+
+def _check_node_line(line: str, usual_port: int) -> None:
+    try:
+        node_line(line, usual_port)
+    except (ConfigError, ValueError) as error:
+        why = str(error).partition(": ")[2] if isinstance(error, ConfigError) else str(error)  # without a file's name
+        raise Failure(f"node_conf: {why[:400]}", source="node_conf") from None
 
 
 def _delete_node(call: Call) -> None:
