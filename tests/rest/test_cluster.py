@@ -204,6 +204,18 @@ def test_a_whole_registry_is_taken_in_whatever_order_its_parts_name_each_other(s
     assert [done(ask("GET", f"{SLURMDB}/{path}")) | {"meta": None} for path in paths] == before
 
 
+def test_a_registry_is_taken_with_the_keys_without_names_that_slurmdbd_lists(served):
+    registry = {"users": [{"name": "keyless"}], "wckeys": [{"name": "", "user": "keyless"}]}
+    assert len(done(served.door().ask("POST", f"{SLURMDB}/config", registry))["warnings"]) == 1
+    assert done(served.door().ask("GET", f"{SLURMDB}/user/keyless"))["users"]
+
+
+def test_a_new_user_gets_the_key_that_is_to_be_his_default(served):
+    body = {"association_condition": {"accounts": ["root"], "users": ["keyed"]}, "user": {"defaultwckey": "k"}}
+    done(served.door().ask("POST", f"{SLURMDB}/users_association", body))
+    assert done(served.door().ask("GET", f"{SLURMDB}/user/keyed?with_wckeys"))["users"][0]["default"]["wckey"] == "k"
+
+
 def test_a_filter_in_the_body_counts_as_one_in_the_query(served):
     ask = served.door().ask
     done(ask("POST", f"{SLURMDB}/accounts_association", {"association_condition": {"accounts": ["left", "right"]}}))

@@ -93,6 +93,8 @@ def add_everywhere(request: wire.DbdAddUsers, draft: Draft) -> str:
     rows = [Association(*place, *rest) for place, *rest in wanted if draft.registry.association(*place)]  # type: ignore[arg-type]
     rows = [row for row in rows if associations.add(row, cond.assoc, draft)]
     keys = [WcKey(*each) for each in product(clusters, names, map(name_of, cond.wckey_list or ()))]
+    if record.default_wckey:  # a new user has no key yet that could be meant
+        keys += [WcKey(*each, name_of(record.default_wckey)) for each in product(clusters, new)]
     keys = [key for key in keys if wckeys.add(key, draft, is_default=False)]
     if not rows and not keys:
         raise unchanged("\n".join([*(skipped or [str(unchanged())]), ""]))

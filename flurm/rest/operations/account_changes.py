@@ -141,6 +141,9 @@ def _put_qos(call: Call, qos: wire.DbQos) -> None:
 
 
 def _put_wckey(call: Call, key: wire.DbWckey) -> None:
+    if key.name == "":  # slurmdbd lists one for each user who has run a job without a key
+        call.scene.warn(f"the key without a name of {(key.user or '')[:64]!r} is left out", "wckeys")
+        return
     _change(call, Dbd.DBD_ADD_WCKEYS, wire.DbdWckeys([replace(key, cluster=key.cluster or call.config.cluster_name)]))
 
 
