@@ -226,6 +226,13 @@ def test_a_filter_in_the_body_counts_as_one_in_the_query(served):
     assert sorted(each["account"] for each in found) == ["left", "root"]
 
 
+@pytest.mark.parametrize("wish", ["without_parent_info", "without_parent_limits"])
+def test_associations_are_listed_without_what_they_inherit(served, wish):
+    ask = served.door().ask
+    done(ask("POST", f"{SLURMDB}/accounts_association", {"association_condition": {"accounts": ["heir"]}}))
+    assert done(ask("GET", f"{SLURMDB}/associations?account=heir&{wish}"))["associations"][0]["qos"] == []
+
+
 def test_a_change_of_accounts_of_which_a_part_is_refused_changes_nothing(served):
     wrong = {"name": "second", "associations": [{"cluster": "nowhere"}]}
     assert served.door().ask("POST", f"{SLURMDB}/accounts", {"accounts": [{"name": "first"}, wrong]}).status == 422

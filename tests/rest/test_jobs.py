@@ -85,6 +85,13 @@ def test_tasks_of_an_array_are_named_one_by_one(served):
     assert states == [{"job_id": f"{job_id}_{task}", "state": ["PENDING"]} for task in (1, 2, 3)]
 
 
+def test_the_state_of_one_part_of_a_job_is_told_alone(served):
+    body = {"script": SCRIPT, "jobs": [submission()["job"]] * 2}
+    job_id = served.door(USER).ask("POST", f"{SLURM}/job/submit", body).json["job_id"]
+    states = served.door().ask("GET", f"{SLURM}/jobs/state?job_id={job_id}%2B1").json["jobs"]
+    assert [each["job_id"] for each in states] == [str(job_id + 1)]
+
+
 @pytest.mark.parametrize(("body", "headers"), [({"signal": "USR1"}, {}), (b"signal=USR1", FORM)], ids=["JSON", "form"])
 def test_a_signal_that_is_named_in_the_body_does_not_cancel(served, body, headers):
     job_id = served.submit()
@@ -113,6 +120,11 @@ def test_a_change_may_be_a_form_or_json_that_is_called_so_or_yaml_with_tags(serv
     job_id = served.submit()
     assert served.door(USER).ask("POST", f"{SLURM}/job/{job_id}", body, headers).status == 200
     assert served.job(job_id)["comment"] == comment
+
+
+def test_who_allocates_is_told_that_no_script_is_run(served):
+    answer = served.door(USER).ask("POST", f"{SLURM}/job/allocate", {"job": submission(script=SCRIPT)["job"]})
+    assert [each["source"] for each in answer.json["warnings"]] == ["script"]
 
 
 def test_a_hidden_partition_and_its_jobs_are_listed_as_by_sinfo_and_squeue(served):

@@ -19,6 +19,7 @@ _BEFORE_FLAGS = {
     "with_raw_qos": Flag.RAW_QOS,
     "with_sub_accts": Flag.SUB_ACCTS,
     "without_parent_limits": Flag.WOPL,
+    "without_parent_info": Flag.WOPI,
 }
 
 
@@ -70,4 +71,5 @@ def seen(cond: DbAssocCond, draft: Draft) -> list[DbAssocMembers]:
     rows, flags, shown = chosen(draft.registry, cond), wishes(cond), Shown(draft.registry)
     if draft.hides("users"):
         rows = [row for row in rows if draft.is_he(row.user) or draft.looks_after(row.account, row.cluster)]
-    return [shown.association(row, inherits=Flag.WOPL not in flags, raw_qos=Flag.RAW_QOS in flags) for row in rows]
+    inherits = not flags & (Flag.WOPL | Flag.WOPI)
+    return [shown.association(row, inherits=inherits, raw_qos=Flag.RAW_QOS in flags) for row in rows]

@@ -116,6 +116,8 @@ def job_state(request: wire.JobStateRequest, context: Context) -> Answer:
         jobs = (
             _records(context.cluster, job_id) if task_id == ARRAY_NO_TASK else _task(context.cluster, job_id, task_id)
         )
+        if (offset := item.job_ids_het_job_offset) != NO_VAL:
+            jobs = [job for job in jobs if not job.parts or job.parts.index(job.id) == offset]
         found |= {job.id: job for job in jobs if rights.may_see_job(context, job)}
     return MessageType.RESPONSE_JOB_STATE, show_steps.job_states(found.values())
 

@@ -126,6 +126,8 @@ def _submit(call: Call) -> Result:
 
 def _allocate(call: Call) -> Result:
     parts = _parts(call, "hetjob")
+    if any(each.script for each in parts):
+        call.scene.warn("'script' has no effect: job/submit runs one", "script")
     if len(parts) == 1:
         return {"answer": call.ask(MessageType.REQUEST_RESOURCE_ALLOCATION, parts[0])}
     answer = call.ask(MessageType.REQUEST_HET_JOB_ALLOCATION, wire.JobDescriptionList(parts))
