@@ -16,7 +16,7 @@ from flurm.client import following
 @click.option("-f", "--follow", is_flag=True, help="Go on until the job is over.")
 @click.argument("job")
 def command(config_path: Path | None, follow: bool, job: str) -> int:
-    """Show what a batch job has written, from the node that has it."""
+    """Show what a batch job has written, from the node that has it; of 12_[3-5], task after task."""
     with everyday.cluster(config_path) as controller:
-        following.show_output(job, controller, everyday.say, follows=follow)
+        following.show_outputs(job, controller, everyday.say, follows=follow)
     return 0

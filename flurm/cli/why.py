@@ -12,7 +12,8 @@ from flurm.cli.main import config_option
 from flurm.client import following, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
-from protocol.constants import JOB_STATE_BASE, SELECT_CONS_TRES, JobState, MessageType
+from flurm.client.struck_out import NO_RECORD
+from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
 from protocol.messages import JobDescription, JobInfo, WillRunResponse
 
@@ -26,14 +27,16 @@ def command(config_path: Path | None, names: tuple[str, ...]) -> None:
     """Tell why a job of yours waits."""
     with everyday.cluster(config_path) as controller:
         for records in (following.known_of(name, controller) for name in names):
-            for job in [each for each in records if each.job_state & JOB_STATE_BASE in _WAITING] or records[:1]:
+            waiting = [each for each in records if jobs.base(each) in _WAITING]
+            for job in waiting or [min(records, key=jobs.is_over)]:
                 click.echo(_why(job, controller))
 
 
 def _why(job: JobInfo, controller: Controller) -> str | None:
     asked = JobDescription(job_id=job.job_id, select_jobinfo=SELECT_CONS_TRES)
     try:
-        return controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
+        if job.job_id != NO_RECORD:  # which would ask about a new job
+            return controller.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, asked).job_submit_user_msg
     except Refused as error:
         if error.number != Errno.ESLURM_INVALID_JOB_ID or not jobs.is_over(job):
             raise

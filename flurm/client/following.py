@@ -18,12 +18,11 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
-import msgspec
-
 from flurm.bridge import states
 from flurm.client import federation, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.named_jobs import is_range, narrowed, target_of, tasks_of
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.nodes import Nodes
 from flurm.client.struck_out import Roll
@@ -34,7 +33,6 @@ from flurm.node.spec import LaunchSpec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
-from protocol.job_ids import JOB_ID
 from protocol.job_output import OutputPiece
 
 __all__ = [
@@ -47,6 +45,7 @@ __all__ = [
     "pauses",
     "records_of",
     "show_output",
+    "show_outputs",
     "status_of",
     "summary",
     "unopened",
@@ -61,7 +60,7 @@ STREAMS = ("stdout", "stderr")
 
 
 def records_of(name: str, controller: Controller) -> list[wire.JobInfo]:
-    """The job of this name: all records of an array, or the one of `12_3`. Raises Refused."""
+    """The job of this name: all its records, or those of `12_3`, `12_[3-5]`, `12+1`. Raises Refused."""
     return _named(name, lambda job_id: _shown(job_id, controller))
 
 
@@ -141,12 +140,28 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
     return job
 
 
+def show_outputs(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> None:
+    """As `show_output`; of a range of tasks, that of one after the other."""
+    if not is_range(target_of(name)):
+        show_output(name, controller, say, follows=follows)
+        return
+    found = next(_looks([name], controller, say))[name] if follows else known_of(name, controller)
+    waiting = [] if follows else [job for job in found if jobs.is_pending(job)]
+    for task in sorted(task for job in found if follows or not jobs.is_pending(job) for task in tasks_of(job)):
+        its = f"{found[0].array_job_id}_{task}"
+        say(f"job {its}:")
+        show_output(its, controller, say, follows=follows)
+    for job in waiting:
+        say(f"job {jobs.job_id_text(job)} waits" + f": {jobs.reason(job)}" * (jobs.reason(job) != "None"))
+
+
 def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
     """The record that has the output of this name. Raises CommandError."""
     if (whole := found[0].het_job_id) and not (found := [job for job in found if job.job_id == whole]):
         raise CommandError(f"job {name} is a part of job {whole}, which has the output: name that one")
-    if "_" not in name and (len(found) > 1 or found[0].array_task_str):
-        raise CommandError(f"job {name} is an array: name one of its tasks, as in {name}_1")
+    if target_of(name).tasks is None and (len(found) > 1 or found[0].array_task_str):
+        first = min((task for job in found for task in tasks_of(job)), default=1)
+        raise CommandError(f"job {name} is an array: name one of its tasks, as in {found[0].array_job_id}_{first}")
     if not found[0].batch_flag:
         raise CommandError(f"job {name} has no script: its output goes to its srun; try `flurm sattach {name}.0`")
     return found[0]
@@ -232,16 +247,13 @@ def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
 def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:
     """The records of this name. A later source is asked where they are missing, or may be: tasks of an array that is
     over have ended one by one."""
-    if not (named := re.fullmatch(rf"({JOB_ID})(?:_([0-9]{{1,9}}))?", name)):
-        raise Refused(Errno.ESLURM_INVALID_JOB_ID, f"Invalid job id {name!r}: expected one such as 12 or 12_3")
+    target = target_of(name)
     found: dict[int, wire.JobInfo] = {}
     for source in sources:
-        for job in source(int(named[1])):
-            if named[2] is None:
-                found.setdefault(job.job_id, job)
-            elif (task_id := int(named[2])) in (job.array_task_id, *jobs.task_ids(job.array_task_str or "0x0")):
-                found.setdefault(job.job_id, msgspec.structs.replace(job, array_task_id=task_id, array_task_str=None))
-        is_array = named[2] is None and any(job.array_job_id == int(named[1]) for job in found.values())
+        for job in narrowed(source(target.job_id), target):
+            found.setdefault(job.job_id, job)
+        are_several = target.tasks is None or is_range(target)
+        is_array = are_several and any(job.array_job_id == target.job_id for job in found.values())
         if found and not (is_array and all(map(jobs.is_over, found.values()))):
             break
     if not found:
