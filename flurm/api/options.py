@@ -66,7 +66,8 @@ def described(
         job = submitting.described(script, typed, line, controller)
     except (CommandError, UsageError) as error:
         raise ValueError(plain(error)) from None
-    check_forgotten(earlier, controller)
+    for unknown in check_forgotten(earlier, controller):
+        log.warning("after: no job %s is known, or no longer; nothing waits for it", unknown)
     kept = [each for each in job.environment if each and each.partition("=")[0] not in env]
     job.environment = [*kept, *(f"{name}={value}" for name, value in env.items())]
     if sys.getfilesystemencoding() != "utf-8":

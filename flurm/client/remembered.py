@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
+
 from flurm.bridge.readable import give_back
 from flurm.client import jobs
 from flurm.client.accounting.asking import Accounts, accounts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
+from flurm.config.accounting import keeper_of
 from protocol import messages as wire
-from protocol.constants import NO_VAL, DbdMessageType
+from protocol.constants import NO_VAL, DbdMessageType, MessageType
 from protocol.dbd_constants import JobCondFlag
 from protocol.hostlist import expand
 
@@ -16,22 +19,32 @@ __all__ = ["recorded", "remembered"]
 
 
 def remembered(job_id: int, controller: Controller) -> list[wire.JobInfo]:
-    """The records of a job or an array that are over, as the controller had them; none where no history answers."""
+    """The records of a job or an array that are over, as the controller had them; none where no history answers.
+
+    Raises Refused where the controllers keep it and are away.
+    """
     return [job for job in recorded(job_id, controller) if jobs.is_over(job)]
 
 
 def recorded(job_id: int, controller: Controller) -> list[wire.JobInfo]:
     """The same, with those that are not over."""
-    try:
-        with accounts("sacct", controller) as history:
-            asked = wire.DbJobCond(
-                cluster_list=[history.cluster],
-                flags=JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC,
-                step_list=[wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)],
-            )
-            return [_as_shown(each, history) for each in history.items(DbdMessageType.DBD_GET_JOBS_COND, asked)]
-    except CommandError:
-        return []
+    with contextlib.suppress(CommandError):
+        return _asked(job_id, controller)
+    if keeper_of(controller.config) == "controllers":
+        controller.ask(MessageType.REQUEST_PING)  # they may have gone just now, which says nothing of the job
+        with contextlib.suppress(CommandError):
+            return _asked(job_id, controller)
+    return []
+
+
+def _asked(job_id: int, controller: Controller) -> list[wire.JobInfo]:
+    with accounts("sacct", controller) as history:
+        asked = wire.DbJobCond(
+            cluster_list=[history.cluster],
+            flags=JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC,
+            step_list=[wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)],
+        )
+        return [_as_shown(each, history) for each in history.items(DbdMessageType.DBD_GET_JOBS_COND, asked)]
 
 
 def _as_shown(job: wire.DbJob, history: Accounts) -> wire.JobInfo:

@@ -1,0 +1,117 @@
+"""`flurm why`, `logs` and `wait` with a job as squeue prints it, and with one that only the history can know."""
+
+import contextlib
+
+import pytest
+from click.testing import CliRunner
+
+import flurm
+from flurm.api.options import described
+from flurm.cli import everyday, logs, wait, why
+from flurm.client import following, remembered
+from flurm.client.connection import Controller
+from flurm.client.errors import CommandError, Refused
+from protocol import messages as wire
+from protocol.auth import NoneSigner
+from protocol.constants import NO_VAL, JobReason, JobState
+from protocol.errno import Errno
+
+
+def record(job_id, state, task=NO_VAL, **more):
+    return wire.JobInfo(job_id=job_id, job_state=state, array_task_id=task, batch_flag=1, **more)
+
+
+SHOWN = {
+    12: [
+        record(12, JobState.PENDING, array_job_id=12, array_task_str="6-9", state_reason=JobReason(1)),
+        record(14, JobState.FAILED, 4, array_job_id=12, exit_code=3 << 8),
+        record(0, JobState.CANCELLED, 5, array_job_id=12),
+    ],
+    20: [record(20 + part, JobState.COMPLETE, het_job_id=20, het_job_offset=part) for part in (0, 1)],
+    30: [record(30, JobState.FAILED, 2, array_job_id=30), record(31, JobState.RUNNING, 1, array_job_id=30)],
+}
+FORGOTTEN = {12: [record(13, JobState.COMPLETE, 3, array_job_id=12)]}
+
+
+def refusing(number):
+    def refuse(*_, **__):
+        raise Refused(number)
+
+    return refuse
+
+
+@pytest.fixture
+def controller(monkeypatch):
+    controller = Controller([], NoneSigner(0, 0, "here"))
+    monkeypatch.setattr(everyday, "cluster", lambda _: contextlib.nullcontext(controller))
+    monkeypatch.setattr(following, "_shown", lambda job_id, _: SHOWN.get(job_id, []))
+    monkeypatch.setattr(remembered, "_asked", lambda job_id, _: FORGOTTEN.get(job_id, []))
+    monkeypatch.setattr(
+        following.Output, "news", lambda _, job, stream, must: [b"%d\n" % job.job_id] * (stream == "stdout")
+    )
+    monkeypatch.setattr(
+        controller, "fetch", lambda _, __, job: wire.WillRunResponse(job_submit_user_msg=f"of {job.job_id}")
+    )
+    return controller
+
+
+def said(module, *words):
+    return CliRunner().invoke(module.command, words, catch_exceptions=False).output.splitlines()
+
+
+@pytest.mark.parametrize(
+    ("name", "lines"),
+    [
+        ("12_[3-5]", ["12_3 COMPLETED 0", "12_4 FAILED 3", "12_5 CANCELLED 1"]),
+        ("12_[3,5%2]", ["12_3 COMPLETED 0", "12_5 CANCELLED 1"]),
+        ("20+1", ["20+1 COMPLETED 0"]),
+    ],
+)
+def test_those_are_waited_for_that_are_named(controller, name, lines):
+    assert said(wait, name) == lines
+
+
+@pytest.mark.parametrize("name", ["12_[70-77]", "12+0", "20+2", "20_[0-1]", "12_[1,3,..."])
+def test_a_name_that_means_no_job_is_refused(controller, name):
+    with pytest.raises(Refused):
+        following.known_of(name, controller)
+
+
+def test_output_is_shown_of_the_first_part_and_of_each_task_of_a_range(controller):
+    assert said(logs, "20+0") == ["20"]
+    assert said(logs, "12_[4,7-8]") == ["flurm: job 12_4:", "14", "flurm: job 12_[7-8] waits: Priority"]
+
+
+def test_the_task_that_is_proposed_is_one_of_the_array(controller):
+    with pytest.raises(CommandError, match="as in 12_4"):
+        said(logs, "12")
+
+
+@pytest.mark.parametrize(
+    ("name", "line"),
+    [
+        ("12_[7-8]", "of 12"),
+        ("12_5", "Job 12_5 does not wait: it is CANCELLED."),
+        ("20+1", "of 21"),
+        ("30", "of 31"),
+    ],
+)
+def test_why_asks_about_the_record_that_is_meant_where_there_is_one(controller, name, line):
+    assert said(why, name) == [line]
+
+
+def test_a_job_is_not_unknown_because_the_controllers_have_gone_between_two_questions(controller, monkeypatch):
+    def gone(*_):
+        raise CommandError("Connection refused")
+
+    monkeypatch.setattr(remembered, "_asked", gone)
+    monkeypatch.setattr(controller, "ask", refusing(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
+    with pytest.raises(flurm.Unreachable):
+        flurm.Job(controller, 7).info()
+    with pytest.raises(flurm.Unreachable):
+        described("true", {}, {}, controller, after=7)
+
+
+def test_that_nothing_waits_for_an_unknown_job_is_told(controller, caplog):
+    described("true", {}, {}, controller, after=["12_3", "12_77"])
+    assert [each.getMessage().split()[3] for each in caplog.records] == ["12_77"]
