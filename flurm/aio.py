@@ -128,7 +128,7 @@ class Cluster:
         /,
         *iterables: Iterable[Any],
         timeout: float | None = None,
-        chunksize: int = 1,
+        chunksize: int | None = 1,
         **options: Any,
     ) -> list[_T]:
         """As `flurm.map`. To cancel it cancels the calls and their jobs."""

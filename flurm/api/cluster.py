@@ -114,7 +114,7 @@ class Cluster:
         /,
         *iterables: Iterable[Any],
         timeout: float | None = None,
-        chunksize: int = 1,
+        chunksize: int | None = 1,
         **options: Any,
     ) -> list[_T]:
         """The results of calling a function on the cluster with each of the values, in their order.

@@ -24,6 +24,7 @@ from flurm.api.earlier import check_forgotten
 from flurm.api.errors import asking
 from flurm.api.handle import Job, submitted
 from flurm.api.names import Named, several
+from flurm.api.numbers import check_timeout, whole
 from flurm.api.options import Value, described
 from flurm.calls import pickling, worker
 from flurm.client.nodes import load_nodes
@@ -36,6 +37,7 @@ __all__ = ["Executor", "abort_all"]
 
 MOST_WORKERS = 64
 """Where nobody says how many."""
+RETRIES = 2
 _TOGETHER = ("ntasks", "nodes", "ntasks_per_node", "ntasks_per_gpu")
 """With one of these, workers are the tasks of one job."""
 _state_dirs: weakref.WeakKeyDictionary[Crew, Path] = weakref.WeakKeyDictionary()
@@ -64,7 +66,7 @@ class Executor(concurrent.futures.Executor):
         self,
         max_workers: int | None = None,
         *,
-        retries: int = 2,
+        retries: int | None = RETRIES,
         python: str | Path | None = None,
         address: str | None = None,
         env: Mapping[str, str] | None = None,
@@ -74,7 +76,9 @@ class Executor(concurrent.futures.Executor):
     ) -> None:
         options = {name: value for name, value in options.items() if value is not None}
         is_one_job = any(name in options for name in _TOGETHER)
-        _check(max_workers, retries, options, is_one_job)
+        max_workers = None if max_workers is None else whole("max_workers", max_workers, 1)
+        retries = RETRIES if retries is None else whole("retries", retries, 0)
+        _check(max_workers, cluster, options, is_one_job)
         self._pid = os.getpid()
         controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
@@ -118,17 +122,16 @@ class Executor(concurrent.futures.Executor):
         return call.future
 
     def map(
-        self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1
+        self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = 1
     ) -> Iterator[_T]:
         """The results in the values' order. The function travels once to a worker, values `chunksize` at a time."""
         if not iterables:
             raise TypeError("map() needs values to call the function with")
-        if chunksize < 1:
-            raise ValueError(f"chunksize={chunksize}: expected 1 or more")
-        if chunksize == 1:
+        check_timeout(timeout)
+        if (size := 1 if chunksize is None else whole("chunksize", chunksize, 1)) == 1:
             return super().map(_pickled(fn), *iterables, timeout=timeout)
         values = zip(*iterables, strict=False)
-        chunks = iter(lambda: list(itertools.islice(values, chunksize)), [])
+        chunks = iter(lambda: list(itertools.islice(values, size)), [])
         each = _pickled(lambda chunk: [fn(*args) for args in chunk])
         return itertools.chain.from_iterable(super().map(each, chunks, timeout=timeout))
 
@@ -171,11 +174,9 @@ def _pickled(function: Callable[..., Any]) -> Any:
     return _Pickled(pickling.dumps(function))
 
 
-def _check(max_workers: int | None, retries: int, options: Mapping[str, Value], is_one_job: bool) -> None:
-    if max_workers is not None and max_workers < 1:
-        raise ValueError(f"max_workers={max_workers}: expected 1 or more")
-    if retries < 0:
-        raise ValueError(f"retries={retries}: expected 0 or more")
+def _check(max_workers: int | None, cluster: object, options: Mapping[str, Value], is_one_job: bool) -> None:
+    if cluster is not None and not hasattr(cluster, "config"):
+        raise TypeError(f"cluster={cluster!r}: expected a flurm.Cluster")
     if is_one_job and max_workers is not None:
         raise ValueError("with ntasks or nodes the workers are the tasks of one job: leave max_workers out")
     if "array" in options:

@@ -12,6 +12,7 @@ from typing import Any, Literal
 
 from flurm.api.connecting import Connection, Whence
 from flurm.api.errors import Error, JobFailed, NoSuchJob, Refused, Unreachable, asking
+from flurm.api.numbers import check_timeout, whole
 from flurm.api.records import JobInfo, job_infos
 from flurm.client import federation, following, jobs, submitting
 from flurm.client.connection import Controller
@@ -86,6 +87,7 @@ class Job:
 
     def task(self, task_id: int) -> Job:
         """One task of an array."""
+        task_id = whole("task_id", task_id, 0)
         task = Job(self._controller, self.id, task_id)
         task._seen = {key: each for key, each in self._seen.items() if each.array_task_id == task_id}
         task._roll = self._roll.of_task(task_id)
@@ -185,6 +187,7 @@ class Waiting:
     """Waiting for a job, for whoever does the sleeping."""
 
     def __init__(self, job: Job, timeout_s: float | None, check: bool) -> None:
+        check_timeout(timeout_s)
         self._job, self._timeout_s, self._check = job, timeout_s, check
         self._until_s = time.monotonic() + (math.inf if timeout_s is None else timeout_s)
         self._pauses = following.pauses()

@@ -57,10 +57,13 @@ def started(**shape: Unpack[Shape]) -> Iterator[Path]:
     """The flurm.toml of a cluster that runs."""
     from flurm.api import Error
     from flurm.api.executor import abort_all
+    from flurm.api.numbers import whole
 
     if unknown := shape.keys() - USUAL.keys():
         raise TypeError(f"a cluster has no {', '.join(sorted(unknown))}; it has {', '.join(USUAL)}")
-    argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(USUAL | shape)]
+    whole_shape = {**USUAL, **{name: value for name, value in shape.items() if value is not None}}
+    whole_shape |= {name: whole(name, whole_shape[name], 0) for name in ("nodes", "cpus", "gpus")}
+    argv = [sys.executable, "-P", "-m", "flurm.testing.keeper", json.dumps(whole_shape)]
     pid = os.getpid()
     with subprocess.Popen(
         argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=_without_others(), start_new_session=True, bufsize=0
