@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from collections.abc import Callable, Iterator
 
@@ -9,12 +10,14 @@ import msgspec
 from starlette.responses import RedirectResponse, Response
 
 from flurm.client.scontrol.update import empty_job_change
+from flurm.core.records.cluster import Cluster
 from flurm.web.asking import Asker, TurnedDown
 from flurm.web.pages.answers import Form
 from flurm.web.pages.visit import Trouble, Visit, local_path
 from protocol.constants import INFINITE, NO_VAL, MessageType
 from protocol.errno import errno_text
 from protocol.errors import EncodeError
+from protocol.job_ids import JOB_ID
 from protocol.messages import JobArrayErrors, KillStep, RequeueJob, StepId
 from protocol.schema import Record
 
@@ -37,11 +40,19 @@ async def carry_out(visit: Visit, form: Form) -> Response:
     asker, action, jobs = visit.user(), form.get("action", ""), form.getlist("job")
     if action not in ACTIONS or not jobs:
         raise Trouble(400, "Nothing was done", f"Choose some jobs, and one of: {', '.join(ACTIONS)}.")
+    jobs = _without_parts(visit.context.cluster, jobs)
     refused = await asker.in_turn(lambda: [list(_refusals(asker, action, job)) for job in jobs])
     if lines := [line for of_one in refused for line in of_one]:
         others = ["All others were done."] if not all(refused) else []
         raise Trouble(409, f"The controller does not {action} these", *lines, *others)
     return RedirectResponse(local_path(form.get("back")), 303)
+
+
+def _without_parts(cluster: Cluster, names: list[str]) -> list[str]:
+    """What is done with the first part of a heterogeneous job is done with the others, too."""
+    known = (cluster.jobs.get(int(name)) for name in names if re.fullmatch(JOB_ID, name))
+    others = {str(part) for job in known if job and job.parts[:1] == (job.id,) for part in job.parts[1:]}
+    return [name for name in names if name not in others]
 
 
 def _refusals(asker: Asker, action: str, job: str) -> Iterator[str]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import re
 import time
 from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
@@ -16,6 +15,7 @@ from flurm.bridge.rights import unlisted_nodes
 from flurm.bridge.step_ids import to_wire
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.arrays import label, records_of
+from flurm.core.jobs.targets import Target, parse_target
 from flurm.core.outcome import is_operator
 from flurm.core.places.names import compress
 from flurm.core.records.enums import JobState
@@ -119,11 +119,12 @@ async def _named(visit: Visit) -> Job:
     visitor is like one that is not there. Raises Trouble."""
     context, asker, gathered = visit.context, visit.asker, visit.gathered
     found: list[Job] = []
-    if named := re.fullmatch(rows.JOB_NAME, visit.request.path_params["job"]):
-        job_id, task_id = int(named[1]), int(named[2]) if named[2] else None
-        found = _records(context, job_id, task_id)
+    if target := parse_target(visit.request.path_params["job"]):
+        found = _records(context, target)
+        if not found and not visit.site.system.env.listener.is_open:
+            raise Trouble(503, "The controller cannot answer now", "It is starting, or does not reach the others.")
         if not found and asker and "job" not in gathered:  # a page that is open keeps what only the controller had
-            gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, job_id, task_id))
+            gathered["past"] = await asker.in_turn(lambda: past.remembered(asker, target))
         if not found and gathered.get("past"):
             found = [gathered["past"].job]
     if (job := next(listed(context, found), None)) is None:
@@ -140,10 +141,13 @@ def _one_among_others(visit: Visit, job: Job) -> str | None:
     return named if "_" in named and job.array and job.array.task_id is None else None
 
 
-def _records(context: Context, job_id: int, task_id: int | None) -> list[Job]:
-    if task_id is None:
-        return [context.cluster.jobs[job_id]] if job_id in context.cluster.jobs else []
-    return [job for job in records_of(context.cluster, job_id) if rows.is_meant(job, job_id, task_id)]
+def _records(context: Context, target: Target) -> list[Job]:
+    jobs = context.cluster.jobs
+    if target.tasks is not None:
+        return [job for job in records_of(context.cluster, target.job_id) if rows.is_meant(job, target)]
+    if (job := jobs.get(target.job_id)) is None or target.part is None:
+        return [job] if job else []
+    return [jobs[each] for each in job.parts if each in jobs and rows.is_meant(jobs[each], target)]
 
 
 async def _private(visit: Visit, job: Job) -> Private:

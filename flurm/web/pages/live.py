@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import AsyncIterator
+from http import HTTPStatus
 
 import anyio
 import anyio.to_thread
@@ -68,7 +69,8 @@ class Stream(StreamingResponse):
                 await drawing.gather(visit, self._name)
                 parts = await visit.work(lambda: drawing.parts(visit, self._name))
             except Trouble as trouble:
-                yield _event("gone", trouble.heading)
+                if trouble.status != HTTPStatus.SERVICE_UNAVAILABLE:  # that passes, and the browser comes again
+                    yield _event("gone", trouble.heading)
                 return
             except TurnedDown:  # the browser comes again
                 return

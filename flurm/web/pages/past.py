@@ -8,7 +8,10 @@ from typing import Any, NamedTuple
 import msgspec
 
 from flurm.accounting.tres import amounts
+from flurm.bridge.task_lists import ranges, task_ids
 from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.core.jobs.targets import MOST_TASKS, Target, parse_tasks
+from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import ArrayTask, Job, JobSpec, Script
@@ -33,14 +36,11 @@ class Past(NamedTuple):
     peak_mib: float = 0.0
 
 
-def remembered(asker: Asker, job_id: int, task_id: int | None) -> Past | None:
+def remembered(asker: Asker, target: Target) -> Past | None:
     """The last job of this name; None where the accounts tell him of none. Waits; raises Trouble."""
-    if job_id >= NO_VAL:
+    if target.job_id >= NO_VAL:
         return None
-    named = SelectedStep(StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL if task_id is None else task_id, NO_VAL)
-    found = [
-        each for each in _asked(asker, JobCondFlag(0), step_list=[named]) if task_id is not None or each.jobid == job_id
-    ]
+    found = _meant(asker, target)
     if (told := max(found, key=lambda each: each.submit, default=None)) is None:
         return None
     cpu_s = sum(step.tot_cpu_sec + step.tot_cpu_usec / 1e6 for step in told.steps)
@@ -54,6 +54,28 @@ def ended_since(asker: Asker, since_s: int) -> list[Job]:
     found = _asked(asker, flags, userid_list=[str(asker.uid)], usage_start=since_s)
     cluster = asker.system.env.published.cluster
     return [_as_job(each, cluster) for each in sorted(found, key=lambda each: (-each.end, -each.jobid))]
+
+
+def _meant(asker: Asker, target: Target) -> list[DbJob]:
+    """An array may be long: a task that has a record of its own is asked for alone."""
+
+    def of(task_id: int) -> list[DbJob]:
+        named = SelectedStep(StepId(0, target.job_id, NO_VAL, NO_VAL), task_id, NO_VAL)
+        return _asked(asker, JobCondFlag(0), step_list=[named])
+
+    if target.part is not None:
+        return [each for each in of(NO_VAL) if (each.het_job_id, each.het_job_offset) == (target.job_id, target.part)]
+    if (tasks := target.tasks) is None:
+        return [each for each in of(NO_VAL) if each.jobid == target.job_id]
+    first = (tasks & -tasks).bit_length() - 1
+    return of(first) or [each for each in of(NO_VAL) if _tasks(each) & tasks]
+
+
+def _tasks(told: DbJob) -> int:
+    """Those of an array that a record stands for, as a bitmap: several where they were cancelled as they waited."""
+    if told.array_task_id != NO_VAL:
+        return 1 << told.array_task_id
+    return parse_tasks(ranges(task_ids(told.array_task_str or "")), MOST_TASKS) or 0
 
 
 def _asked(asker: Asker, flags: JobCondFlag, **wanted: Any) -> list[DbJob]:
@@ -91,11 +113,17 @@ def _as_job(told: DbJob, cluster: Cluster) -> Job:
     names = _names(told)
     return Job(
         told.jobid, spec, script, JobState(told.state & JOB_STATE_BASE), priority=told.priority,
-        array=ArrayTask(told.array_job_id, told.array_task_id) if told.array_task_id != NO_VAL else None,
+        array=_in_array(told),
         partition=told.partition or "", time_limit_min=None if told.timelimit == NO_VAL else told.timelimit,
         submit_s=told.submit, start_s=told.start if names else 0, end_s=told.end, node_names=names,
         exit_status=told.exitcode, restarts=told.restart_cnt,
     )  # fmt: skip
+
+
+def _in_array(told: DbJob) -> ArrayTask | None:
+    if told.array_task_id != NO_VAL:
+        return ArrayTask(told.array_job_id, told.array_task_id)
+    return ArrayTask(told.array_job_id, waiting=as_mask(tasks)) if (tasks := _tasks(told)) else None
 
 
 def _names(told: DbJob) -> tuple[str, ...]:

@@ -7,7 +7,6 @@ the page reaches: a sort holds every other thread until it is done.
 from __future__ import annotations
 
 import heapq
-import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from itertools import chain, groupby, islice
@@ -15,6 +14,7 @@ from typing import Any, NamedTuple
 
 from flurm.bridge.context import Context
 from flurm.bridge.states import job_state_compact, job_state_named
+from flurm.core.jobs.targets import parse_target
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job
 from flurm.web.pages import rows
@@ -102,10 +102,9 @@ def _filtered(kinds: list[Kind], query: Mapping[str, str]) -> list[Kind]:
 
 def _search(text: str) -> Callable[[Job], bool]:
     """A piece of a job's name, or its id: that of an array means all its tasks."""
-    if not (named := re.fullmatch(rows.JOB_NAME, text)):
+    if (target := parse_target(text)) is None:
         return lambda job: text in job.script.name.casefold()
-    job_id, task_id = int(named[1]), int(named[2]) if named[2] else None
-    return lambda job: rows.is_meant(job, job_id, task_id) or text in job.script.name
+    return lambda job: rows.is_meant(job, target) or text in job.script.name.casefold()
 
 
 def _as_squeue(kinds: list[Kind], context: Context) -> Iterator[Job]:

@@ -8,7 +8,7 @@ from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import user_name
 from flurm.core.jobs.arrays import label, tasks_of
-from flurm.core.jobs.targets import describe
+from flurm.core.jobs.targets import Target, describe
 from flurm.core.outcome import may_touch
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.names import compress
@@ -16,10 +16,8 @@ from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job
 
-__all__ = ["JOB_NAME", "Row", "cpus_of", "gpus_of", "is_meant", "state_number", "url_of", "used_s", "user_of"]
+__all__ = ["Row", "cpus_of", "gpus_of", "is_meant", "state_number", "url_of", "used_s", "user_of"]
 
-JOB_NAME = r"([0-9]{1,10})(?:_([0-9]{1,7}))?"
-"""A job, or a task of an array."""
 _TONES = {
     JobState.PENDING: "waits",
     JobState.SUSPENDED: "waits",
@@ -101,10 +99,14 @@ def gpus_of(job: Job) -> int:
     return sum(ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1) for ask in asks)
 
 
-def is_meant(job: Job, job_id: int, task_id: int | None) -> bool:
-    """Whether a record is that job, of that array, or has that task of it."""
-    is_of_array = job.array is not None and job.array.job_id == job_id
-    return is_of_array or job.id == job_id if task_id is None else is_of_array and bool(tasks_of(job) >> task_id & 1)
+def is_meant(job: Job, target: Target) -> bool:
+    """Whether a record is that job or a part of it, is of that array, or has one of those tasks."""
+    if target.part is not None:
+        return job.parts[:1] == (target.job_id,) and job.parts.index(job.id) == target.part
+    is_of_array = job.array is not None and job.array.job_id == target.job_id
+    if target.tasks is not None:
+        return is_of_array and bool(tasks_of(job) & target.tasks)
+    return is_of_array or target.job_id in (job.id, *job.parts[:1])
 
 
 def _actions(job: Job) -> list[str]:
