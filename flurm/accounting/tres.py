@@ -5,6 +5,8 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 
+from protocol.constants import INFINITE64
+
 __all__ = ["amounts", "name", "text"]
 
 _AMOUNT = re.compile(r"([0-9]{1,9})=(-?[0-9]{1,20})")
@@ -22,5 +24,5 @@ def name(kind: str, which: str | None) -> str:
 
 
 def text(of: Mapping[int, int]) -> str | None:
-    """The text for these; None for none."""
-    return ",".join([f"{tres}={amount}" for tres, amount in sorted(of.items())]) or None
+    """The text for these; None for none. -1 is written without its sign, which slurmdbd 26.05 takes for "one less"."""
+    return ",".join([f"{tres}={amount & INFINITE64}" for tres, amount in sorted(of.items())]) or None

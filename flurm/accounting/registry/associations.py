@@ -76,6 +76,7 @@ def update(action: int, row: Association, record: wire.DbAssocMembers, draft: Dr
     """Give it what a record says. Raises TurnedDown."""
     if record.flags & AssocFlag.USER_COORD:
         raise TurnedDown(Errno.ESLURM_NOT_SUPPORTED, "FLURM has no UsersAreCoords: add each coordinator")
+    record = limits.absolute(record, row.limits, draft.version)
     qos = _with_qos(row.qos, qos_words(record.qos_list, draft)) if record.qos_list else row.qos
     comment = row.comment if record.comment is None else record.comment
     draft.change(action, row, limits=limits.changed(row.limits, record), qos=qos, comment=comment, **more)

@@ -4,15 +4,19 @@ INFINITE (what -1 becomes) takes it away."""
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Iterable
-from typing import Any
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
 
 from flurm.accounting import tres
 from flurm.core.records.registry import Limits
 from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos
+from protocol.versions import Version
 
-__all__ = ["changed", "exceed", "inherited", "shown"]
+__all__ = ["absolute", "changed", "exceed", "inherited", "shown"]
 
 _UNSET: dict[type, dict[str, Any]] = {
     DbAssocMembers: {"shares_raw": 1, "def_qos_id": 0, "priority": INFINITE},
@@ -26,6 +30,22 @@ for _kind in (DbAssocMembers, DbQos):
     _names = (name for name in _kind.__struct_fields__ if name.startswith(("grp_", "max_", "min_")))
     _UNSET[_kind] |= {name: None if "tres" in name else INFINITE for name in _names}
 _NOT_INHERITED = ("grp_", "shares_raw")
+_RELATIVE = re.compile(r"([0-9]{1,9})=([+-][0-9]{1,18})(?![0-9])")
+_R = TypeVar("_R", DbAssocMembers, DbQos)
+
+
+def absolute(request: _R, limits: Limits, version: int) -> _R:
+    """The request with what `cpu+=2` and `cpu-=2` come to, which 26.05 sends as amounts with a sign. A limit that is
+    not set counts as 0, and none falls below that."""
+
+    def of(name: str, given: str) -> str:
+        before: Any = limits.get(name, {})
+        return _RELATIVE.sub(lambda it: f"{it[1]}={max(0, before.get(int(it[1]), 0) + int(it[2]))}", given)
+
+    if version < Version.V26_05:
+        return request
+    texts = {name: getattr(request, name) for name in _UNSET[type(request)] if "tres" in name}
+    return replace(request, **{name: of(name, given) for name, given in texts.items() if given})
 
 
 def changed(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:

@@ -55,7 +55,7 @@ def _update(action: int, row: Qos, record: wire.DbQos, draft: Draft) -> None:
         flags=changed_flags(row.flags, int(record.flags)),
         preempts=tuple(sorted(preempts)),
         preempt_mode=row.preempt_mode if record.preempt_mode == NO_VAL16 else record.preempt_mode,
-        limits=limits.changed(row.limits, record),
+        limits=limits.changed(row.limits, limits.absolute(record, row.limits, draft.version)),
     )
     try:
         TopologicalSorter({each.id: each.preempts for each in listed(draft.registry.qos)}).prepare()
