@@ -59,3 +59,14 @@ def test_accounts_and_qos_may_be_named_in_capitals(monkeypatch):
     monkeypatch.setattr(LISTED[1], "account", "lab")
     monkeypatch.setattr(LISTED[1], "qos", "normal")
     assert cancelled("-A", "LAB", "-q", "Normal") == ["7_1"]
+
+
+def test_a_wckey_is_also_that_of_jobs_which_have_it_by_default(monkeypatch):
+    monkeypatch.setattr(LISTED[1], "wckey", "*key")
+    assert cancelled("--wckey=key") == cancelled("--wckey=*key") == ["7_1"]
+
+
+def test_nodes_are_named_in_a_file(monkeypatch, tmp_path):
+    monkeypatch.setattr(LISTED[1], "nodes", "n2")
+    (tmp_path / "nodes").write_text("n1\nn2\n")
+    assert cancelled("-w", str(tmp_path / "nodes")) == ["7_1"]

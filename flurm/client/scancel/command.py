@@ -16,6 +16,7 @@ from flurm.bridge.users import uid_of
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.hostfiles import names_in
 from flurm.client.jobs import job_id_text, on_node, ranges, task_ids
 from flurm.client.options import Argument, flag, parse, takes
 from flurm.client.squeue.arrays import narrowed
@@ -41,7 +42,7 @@ OPTIONS = (
     takes("account", "A", variable="SCANCEL_ACCOUNT"),
     flag("batch", "b", variable="SCANCEL_BATCH"),
     flag("ctld", ""),
-    flag("cron", "", variable="SCANCEL_CRON"),
+    flag("cron", "c", variable="SCANCEL_CRON"),
     flag("full", "f", variable="SCANCEL_FULL"),
     flag("help", ""),
     flag("hurry", "H", variable="SCANCEL_HURRY"),
@@ -153,6 +154,8 @@ def understand(argv: list[str]) -> Request:
         _check_state(options["state"] or "")
     if "user" in options:
         options["user"] = str(_uid(options["user"] or ""))
+    if "/" in (path := options.get("nodelist") or ""):
+        options["nodelist"] = names_in(path, "scancel", "--nodelist")
     if "nodelist" in options and not expand(options["nodelist"]):
         raise CommandError("scancel: error: --nodelist names no node")
     if options.get("sibling") == "":
@@ -239,13 +242,18 @@ def _fits(options: dict[str, str | None], job: JobInfo) -> bool:
         and _is_in_any_case(options, "account", job.account)
         and _is_in_any_case(options, "qos", job.qos)
         and _is(options, "reservation", job.resv_name)
-        and _is(options, "wckey", job.wckey)
+        and (_is(options, "wckey", job.wckey) or _is(options, "wckey", _without_mark(job.wckey)))
         and (not states or job.job_state & 0xFF in [job_state_named(each) for each in states.split(",")])
     )
 
 
 def _is(options: dict[str, str | None], name: str, value: str | None) -> bool:
     return name not in options or options[name] == value
+
+
+def _without_mark(wckey: str | None) -> str | None:
+    """A star marks the key that a job has by default."""
+    return (wckey or "").removeprefix("*") or None
 
 
 def _is_in_any_case(options: dict[str, str | None], name: str, value: str | None) -> bool:
