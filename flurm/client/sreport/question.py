@@ -35,7 +35,9 @@ class Question:
     ) -> None:
         self.asked, self.said, now_s = asked, _said(words, own), int(time.time())
         self.start_s = _whole_hour(moment(self.said.get("start"))) or day_of(now_s, -1)
-        self.end_s = max(_whole_hour(moment(self.said.get("end"))) or day_of(now_s), self.start_s + _HOUR_S)
+        end_s = _whole_hour(moment(self.said.get("end"))) or day_of(now_s)
+        end_of_this_hour_s = _whole_hour(now_s + _HOUR_S // 2 - 30)
+        self.end_s = max(min(end_s, end_of_this_hour_s), self.start_s + _HOUR_S)
         self.unit = table.named(options.get("unit") or "minutes", UNITS, "unit")
         tres = options.get("tres") or os.environ.get("SREPORT_TRES") or ""
         self.names_tres = bool(tres)
