@@ -6,9 +6,16 @@ from types import SimpleNamespace
 
 import pytest
 
+from flurm.accounting import tres
+from flurm.accounting.periods import day_of
 from flurm.client.accounting.asking import Accounts
-from flurm.client.sacctmgr import command
+from flurm.client.sacctmgr import command, values
+from flurm.client.sacctmgr.changes import change
+from flurm.client.sreport.question import Question
 from flurm.net.persistent import TurnedDown
+from protocol import messages as wire
+from protocol.constants import INFINITE64
+from protocol.constants import DbdMessageType as Dbd
 from tests.accounting.ledger import UIDS
 
 
@@ -153,3 +160,80 @@ def test_a_coordinator_takes_an_operator_out_of_his_account_and_no_further(sacct
     ledger.coordinate("lab", "ben")
     assert sacctmgr("delete user ann account=lab", by=UIDS["ben"])[0] == 0
     assert sacctmgr("list user ann withassoc format=user,account") == (0, ["ann|"])
+
+
+@pytest.mark.parametrize(
+    ("line", "listed", "then"),
+    [
+        ("modify user ann set qos+=a qos+=b qos-=normal", "assoc user=ann format=qos", ["a,b"]),
+        ("modify user ann set qos=a qos=b", "assoc user=ann format=qos", ["a,b"]),
+        ("modify qos normal set preempt+=a preempt+=b", "qos normal format=preempt", ["a,b"]),
+        ("modify qos a set flags+=nodecay flags+=noreserve", "qos a format=flags", ["NoReserve,NoDecay"]),
+        ("add cluster far features=x features=y", "cluster far format=features", ["x,y"]),
+        ("add user eve account=lab defaultwckey=k wckeys=l", "wckey user=eve format=wckey", ["k", "l"]),
+        ("list qos", "tres type=cpu type=mem format=type", ["cpu", "mem"]),
+    ],
+)
+def test_a_key_that_comes_again_names_more(sacctmgr, line, listed, then):
+    sacctmgr("add qos a,b")
+    assert sacctmgr(line)[0] == 0
+    assert sacctmgr(f"list {listed}") == (0, then)
+
+
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        ("modify user ann set qos=normal qos-=normal", "two ways"),
+        ("modify qos normal set flags+=nodecay flags-=noreserve", "two ways"),
+        ("modify user ann set qos=-1", "give no value"),
+        ("modify qos normal set usagefactor=-2", "no factor"),
+        ("modify qos normal set preemptmode=cancel,requeue", "only gang and within"),
+        ("modify account lab set grptres=cpu+=2", "not the difference"),
+        ("add coordinator account=nope names=ann", "no account 'nope'"),
+        ("add coordinator account=lab names=nobody", "no user 'nobody'"),
+    ],
+)
+def test_what_would_not_be_done_as_typed_is_refused(sacctmgr, line, why):
+    with pytest.raises(ValueError, match=why):
+        sacctmgr(line)
+
+
+def test_a_limit_is_taken_away_without_a_sign_which_slurmdbd_would_subtract():
+    asked = SimpleNamespace(id_of=lambda *_: 1, tres={1: "cpu"})
+    assert values.TRES.read("cpu=-1", asked) == tres.text({1: -1}) == f"1={INFINITE64}"
+
+
+def test_a_default_account_that_is_none_of_the_users_is_refused_though_slurmdbd_takes_it():
+    slurmdbd = SimpleNamespace(ask=lambda *_: wire.DbdLines(["ann"]), items=lambda *_: [])
+    with pytest.raises(ValueError, match="ann is no user of the account 'shop'"):
+        change("modify", ["user", "ann", "set", "defaultaccount=shop"], slurmdbd)
+
+
+@pytest.mark.parametrize(
+    ("sent", "then"),
+    [("1=+2", "cpu=6"), ("1=-1", "cpu=3"), ("1=-9", "cpu=0"), ("4=+2", "cpu=4,node=2"), (f"1={INFINITE64}", "")],
+)
+def test_slurms_sacctmgr_adds_to_a_limit_and_takes_from_it(sacctmgr, ledger, sent, then):
+    sacctmgr("modify user ann set grptres=cpu=4")
+    sacctmgr("modify qos normal set grptres=cpu=4")
+    ask, ann = ledger.client(), wire.DbAssocCond(user_list=["ann"])
+    ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(ann, wire.DbAssocMembers(grp_tres=sent)))
+    ask(Dbd.DBD_MODIFY_QOS, wire.DbdModifyQos(wire.DbQosCond(name_list=["normal"]), wire.DbQos(grp_tres=sent)))
+    ask()
+    assert sacctmgr("list assoc user=ann format=grptres") == sacctmgr("list qos format=grptres") == (0, [then])
+
+
+def test_a_coordinator_does_not_pass_the_limit_above_in_small_steps(sacctmgr, ledger):
+    sacctmgr("modify account lab set maxtres=cpu=5")
+    sacctmgr("modify user ann set maxtres=cpu=4")
+    ledger.coordinate("lab", "ann")
+    more = wire.DbdModifyAssocs(wire.DbAssocCond(user_list=["ann"]), wire.DbAssocMembers(max_tres_pj="1=+2"))
+    with pytest.raises(TurnedDown, match="no more than"):
+        ledger.client(UIDS["ann"])(Dbd.DBD_MODIFY_ASSOCS, more)
+
+
+def test_a_report_ends_with_the_current_hour(monkeypatch):
+    midnight_s = day_of(1_800_000_000)
+    monkeypatch.setattr("time.time", lambda: midnight_s + 10 * 3600 + 600)
+    asked = SimpleNamespace(id_of=lambda *_: 1, cluster="cluster")
+    assert Question(asked, {}, ["start=today", "end=tomorrow"], [], None).end_s == midnight_s + 11 * 3600

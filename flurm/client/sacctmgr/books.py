@@ -191,13 +191,17 @@ _OTHER_NAMES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", "as
 
 
 def _read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
-    """The request, and the format that is given."""
-    cond, formats = book.begin(asked), []
+    """The request, and the format that is given. A filter that comes again names more."""
+    cond, formats, said = book.begin(asked), [], dict[str, Any]()
     for word in (each for each in words if each.lower() != "where"):
         is_bare = "=" not in word and word.lower() not in _SWITCHES
         key, _, text = (next(iter(book.filters)), "", word) if is_bare else word.partition("=")
         if chosen := table.named(key, {"format": None, **book.filters}, "option"):
-            setattr(cond, chosen[0], chosen[1](unquoted(text)))
+            field, value = chosen[0], chosen[1](unquoted(text))
+            if (before := said.get(field)) and isinstance(value, list | str):
+                value = before + value if isinstance(value, list) else f"{before},{value}"
+            said[field] = value
+            setattr(cond, field, value)
         else:
             formats.append(unquoted(text))
     return cond, ",".join(formats)

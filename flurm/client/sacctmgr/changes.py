@@ -61,15 +61,28 @@ def _add(said: Sentence) -> str:
     if said.kind in ("account", "user"):
         return _add_with_associations(said)
     if said.kind == "coordinator":
-        said.asked.ask(said.number("ADD"), said.cond())
-        users = _list("Adding Coordinator User(s)", said.which["users"])
-        return users + _list("To Account(s) and all sub-accounts", said.which["accounts"])
+        return _add_coordinators(said)
     return _add_by_name(said)
+
+
+def _add_coordinators(said: Sentence) -> str:
+    """Keepers take any names, because a load sends them before their accounts and users."""
+    users, accounts = said.which["users"], said.which["accounts"]
+    for kind, names in (("account", accounts), ("user", users)):
+        of_them = Sentence("list", [kind, f"names={','.join(names)}"], said.asked)
+        there = {each.name.lower() for each in said.asked.items(of_them.number("GET"), of_them.cond())}
+        if lacking := {*names} - there:
+            raise ValueError(f"there is no {kind} '{min(lacking)}'")
+    said.asked.ask(said.number("ADD"), said.cond())
+    return _list("Adding Coordinator User(s)", users) + _list("To Account(s) and all sub-accounts", accounts)
 
 
 def _add_with_associations(said: Sentence) -> str:
     get = said.which.get
     where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))
+    if said.kind == "user":
+        keys = [*get("wckeys", ()), said.record.default_wckey]
+        where.wckey_list = [*dict.fromkeys(filter(None, keys))] or None
     number, request, title = {
         "account": (Dbd.DBD_ADD_ACCOUNTS_COND, wire.DbdAddAccounts, "Settings"),
         "user": (Dbd.DBD_ADD_USERS_COND, wire.DbdAddUsers, "Non Default Settings"),
@@ -127,11 +140,26 @@ def _modify(said: Sentence) -> str:
         request: Any = body_class(number)
         changed = _if_any(lambda: ask(number, request(said.cond(), said.record)))
         done += _lines(f"Modified {_PLURALS.get(said.kind, said.kind)}", changed)
+        if done and said.kind == "user":
+            _check_defaults(changed.items, said)
     if sets_limits:
         changed = _if_any(lambda: ask(Dbd.DBD_MODIFY_ASSOCS, wire.DbdModifyAssocs(said.places(), said.limits)))
         whose = "cluster defaults for" if said.kind == "cluster" else said.kind
         done += _lines(f"Modified {whose} associations", changed)
     return _cluster_settings(said) * (said.kind == "cluster") + _or_in_vain(done, "modified")
+
+
+def _check_defaults(users: list[Any], said: Sentence) -> None:
+    """slurmdbd calls a user modified whose new default is none of his."""
+    clusters, account, key = said.which.get("clusters"), said.record.default_acct, said.record.default_wckey
+    if account and (
+        lacking := {*users} - _users_in(wire.DbAssocCond([account], clusters, user_list=users), said.asked)
+    ):
+        raise ValueError(f"{min(lacking)} is no user of the account '{account}'")
+    if key:
+        keys = said.asked.items(Dbd.DBD_GET_WCKEYS, wire.DbWckeyCond(clusters, name_list=[key], user_list=users))
+        if lacking := {*users} - {each.user for each in keys}:
+            raise ValueError(f"{min(lacking)} has no wckey '{key}'")
 
 
 def _delete(said: Sentence) -> str:

@@ -78,6 +78,8 @@ class Sentence:
         self.says_where = "where" in map(str.lower, words[1:])
         of_lists = f"format {self.thing.filters} {_BY_VALUE.get(self.kind, '')}"
         self._filters = (of_lists if verb == "list" else self.thing.filters).split()
+        self._filters += ["wckeys"] * ((verb, self.kind) == ("add", "user"))
+        self._is_change = verb == "modify"
         sets = False
         for word in words[1:]:
             if word.lower() in ("set", "where"):
@@ -103,7 +105,7 @@ class Sentence:
         found = named(key.rstrip("+-"), known, "option")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
-        if isinstance(found, v.Value) and not parts(text) and (sign or found.field in _NEVER_EMPTY):
+        if isinstance(found, v.Value) and not parts(text) and (sign or self._needs_text(found)):
             raise ValueError(f"{key}= names nothing")
         if isinstance(found, v.Value):
             found.put(self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked))
@@ -113,6 +115,10 @@ class Sentence:
             raise ValueError(f"{key}= names nothing")
         else:
             self.which.setdefault(found, []).extend(parts(text.lower()))
+
+    def _needs_text(self, value: v.Value) -> bool:
+        """No keeper takes amounts away for an empty list of them, and FLURM's keep a text that is set to nothing."""
+        return value.field in _NEVER_EMPTY or (self._is_change and (value.kind is v.TRES or value in v.OF_ACCOUNTS))
 
     def _may_be_none(self, word: str, *, is_quoted: bool) -> bool:
         """`partition=""` are associations without one. Where users are changed, no value at all may be a slip."""

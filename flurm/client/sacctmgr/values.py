@@ -13,7 +13,7 @@ from flurm.client.accounting.table import named
 from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, CPU, LEVELS, MEMORY, NODE
-from protocol.constants import INFINITE, NO_VAL, PreemptMode
+from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
 from protocol.dbd_constants import QosFlag
 from protocol.messages import DbCluster
 
@@ -59,6 +59,8 @@ def _count(text: str, asked: Accounts) -> int:
 
 
 def _tres(text: str, asked: Accounts) -> str:
+    if re.search("[+-]=", text):
+        raise ValueError(f"'{text}': name the new amount, as in cpu=8, not the difference")
     pairs = (each.partition("=") for each in parts(text))
     return ",".join(_amount(asked.id_of("tres", name), n, asked) for name, _, n in pairs)
 
@@ -68,7 +70,7 @@ def _amount(kind: int, text: str, asked: Accounts) -> str:
     if found := re.fullmatch(r"([0-9]{1,9})\.50?([kmgtp])", text.lower()):
         text = f"{1024 * int(found[1]) + 512}{' kmgt'['kmgtp'.index(found[2])].strip()}"
     if text == "-1" or asked.tres[kind] in IN_MIB:
-        return f"{kind}={text if text == '-1' else memory_mib(text)}"
+        return f"{kind}={INFINITE64 if text == '-1' else memory_mib(text)}"
     if not (found := re.fullmatch("([0-9]{1,18})([kmgt]?)", text.lower())):
         raise ValueError(f"{asked.tres[kind]}={text}: expected a count such as 500 or 2k, or -1 for none")
     return f"{kind}={int(found[1]) * 1024 ** ' kmgt'.index(found[2] or ' ')}"
@@ -91,6 +93,8 @@ def _signed(text: str, asked: Accounts) -> list[str]:
 
 def _qos(text: str, asked: Accounts) -> list[str]:
     """The sign of the first counts for all that have none."""
+    if text == "-1":  # it would take away the QOS that has this number
+        raise ValueError("-1 does not clear a list of QOS: give no value, as in qos=")
     sign = text[0] if text.startswith(("+", "-")) else ""
     signed = ((each[0], each[1:]) if sign and each[0] in "+-" else (sign, each) for each in parts(text[len(sign) :]))
     return [f"{its}{asked.id_of('qos', name)}" for its, name in signed] or [""]
@@ -104,10 +108,14 @@ def _qos_names(ids: list[str] | None, asked: Accounts) -> str:
 
 def _qos_flags(text: str, asked: Accounts) -> int:
     if text == "-1":
-        return INFINITE
+        return int(QosFlag.REMOVE) | (QosFlag.NOTSET.value - 1)
     words = _signed(text, asked)
     how = {"+": QosFlag.ADD, "-": QosFlag.REMOVE}.get(text[:1], 0)
     return sum({how, *(named(each.lstrip("+-"), _QOS_FLAGS, "flag") for each in words)})
+
+
+def _flag_names(flags: int, asked: Accounts) -> str:
+    return "" if flags & QosFlag.REMOVE else ",".join(name for name, its in _QOS_FLAGS.items() if flags & its)
 
 
 def _seconds(text: str, asked: Accounts) -> int:
@@ -116,6 +124,19 @@ def _seconds(text: str, asked: Accounts) -> int:
         return INFINITE
     has_seconds = text.count(":") == 2 or (":" in text and "-" not in text)
     return 60 * minutes - (-int(text.rpartition(":")[2]) % 60 if has_seconds else 0)
+
+
+def _factor(text: str, asked: Accounts) -> float:
+    if text != "-1" and not 0 <= float(text) < NO_VAL:
+        raise ValueError(f"'{text}' is no factor, and not -1 for none")
+    return float(INFINITE if text == "-1" else text)
+
+
+def _preempt_mode(text: str, asked: Accounts) -> int:
+    modes = {named(each, _PREEMPT_MODES, "preempt mode") for each in parts(text)}
+    if len(modes - {PreemptMode.GANG, PreemptMode.WITHIN}) > 1:
+        raise ValueError(f"'{text}': only gang and within go with another preempt mode")
+    return sum(modes)
 
 
 def _span(seconds: int, asked: Accounts) -> str | None:
@@ -136,7 +157,7 @@ MINUTES = Kind(
     lambda text, _: INFINITE if text == "-1" else parse_minutes(text),
     lambda value, _: full_span(60 * value) if value < NO_VAL else None,
 )
-FACTOR = Kind(lambda text, _: float(INFINITE if text == "-1" else text), lambda n, _: f"{n:f}" if n < NO_VAL else None)
+FACTOR = Kind(_factor, lambda n, _: f"{n:f}" if n < NO_VAL else None)
 TRES = Kind(_tres, lambda value, asked: asked.tres_text(value))
 QOS = Kind(lambda t, asked: INFINITE if t == "-1" else asked.id_of("qos", t), lambda value, asked: asked.qos.get(value))
 SOME_QOS = Kind(_qos, _qos_names)
@@ -144,10 +165,10 @@ LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, 
 FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
 MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
 FED_STATE = Kind(lambda text, _: named(text, STATES, "federation state"), lambda state, _: state_text(state))
-QOS_FLAGS = Kind(_qos_flags, lambda flags, _: ",".join(name for name, its in _QOS_FLAGS.items() if flags & its))
+QOS_FLAGS = Kind(_qos_flags, _flag_names)
 PREEMPTED = Kind(_qos, _preempted)
 PREEMPT_MODE = Kind(
-    lambda text, _: sum({named(each, _PREEMPT_MODES, "preempt mode") for each in parts(text)}),
+    _preempt_mode,
     lambda mode, _: ",".join(name for name, its in _PREEMPT_MODES.items() if mode & its) or "cluster",
 )
 SIGNED = (SOME_QOS, FEATURES, MEMBERS, QOS_FLAGS, PREEMPTED)
@@ -171,9 +192,22 @@ class Value(NamedTuple):
         return self.word, self.title or self.word, self.word.replace("PerUser", "PU").replace("PerAccount", "PA")
 
     def put(self, record: Any, value: object) -> None:
-        """Set it; amounts add up, as in GrpCPUs=4 GrpNodes=2."""
-        before = getattr(record, self.field) if "tres" in self.field else None
-        setattr(record, self.field, f"{before},{value}" if before else value)
+        """Set it; amounts and lists add up, as in GrpCPUs=4 GrpNodes=2 and QOS+=high QOS-=low. Raises ValueError."""
+        before = getattr(record, self.field)
+        if "tres" in self.field and before:
+            value = f"{before},{value}"
+        elif self.kind in SIGNED and before != getattr(type(record)(), self.field):
+            value = self._both(before, value)
+        setattr(record, self.field, value)
+
+    def _both(self, before: Any, more: Any) -> object:
+        """One request either replaces a list or changes it, and of flags it either adds or takes away."""
+        if self.kind is QOS_FLAGS:
+            if not (before ^ more) & (QosFlag.ADD | QosFlag.REMOVE):
+                return before | more
+        elif len({getattr(each, "name", each).startswith(("+", "-")) for each in (*before, *more)}) <= 1:
+            return [*before, *more]
+        raise ValueError(f"{self.title or self.word} is set in two ways: give each a command of its own")
 
 
 _GROUP = (

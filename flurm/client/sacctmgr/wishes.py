@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from copy import copy
 from typing import Any
 
-from flurm.accounting.tres import amounts
+from flurm.accounting.tres import amounts, text
 from flurm.client.accounting.asking import Accounts
 from flurm.client.sacctmgr import values as v
 from flurm.client.sacctmgr.flat_file import LIMITS, OWN, Entry, Line, entry_of, told_at
@@ -66,8 +66,10 @@ def _add_to_cluster(root: DbAssocMembers, entry: Entry) -> None:
         raise ValueError(f"line {entry.line.number}: the account {ROOT} takes limits alone")
     for value in LIMITS:
         if (told := getattr(entry.place, value.field)) != getattr(DbAssocMembers(), value.field):
-            adds = value.kind is v.SOME_QOS and told[0].startswith(("+", "-"))
-            value.put(root, [*(root.qos_list or ()), *told] if adds else told)
+            if value.kind is v.SOME_QOS:
+                root.qos_list = [*(root.qos_list or ()), *told] if told[0].startswith(("+", "-")) else told
+            else:
+                value.put(root, told)
 
 
 def with_qos_of(lines: list[Line], asked: Accounts) -> Accounts:
@@ -87,7 +89,7 @@ def changes(values: Iterable[v.Value], wanted: Any, there: Any, asked: Accounts,
             has = {kind: amount for kind, amount in amounts(now).items() if amount >= 0}
             whole = (dict.fromkeys(has, -1) if is_clean else {}) | amounts(wish)
             if any(has.get(kind, -1) != amount for kind, amount in whole.items()):
-                setattr(found, value.field, ",".join(f"{kind}={amount}" for kind, amount in whole.items()))
+                setattr(found, value.field, text(whole))
         elif is_named or is_clean:
             wish = wish if is_named else _none_of(value)
             kind = v.SOME_QOS if value.told_in else value.kind
