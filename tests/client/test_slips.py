@@ -10,7 +10,9 @@ from flurm.client.sacctmgr.changes import change
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
+from flurm.client.steps.nodes import Nodes
 from flurm.client.strigger import command as strigger
+from protocol.constants import ShowFlag
 from protocol.messages import JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
 from tests.client.test_sbatch import Submissions
 
@@ -36,7 +38,15 @@ def sent(line):
         "scontrol shutdown ''",
         "scontrol shutdown slurmctld n1",
         "scontrol -M '' shutdown",
-        "scontrol setdebug debug nodes=n1",
+        "scontrol setdebug debug nodes=",
+        "scontrol setdebug debug n1",
+        "scontrol fsdampeningfactor 2 3",
+        "scontrol schedloglevel 0 1",
+        "scontrol wait_job 7 8",
+        "scontrol write batch_script 7 - more",
+        "scontrol update reservation=r users+=ann users-=ben",
+        "scontrol update reservation=r skip=no",
+        "scontrol create reservation=r start=2037-05-08 duration=5 end=2037-05-09 users=root",
         "scontrol setdebugflags ''",
         "scontrol delete reservation r1 r2",
         "scontrol delete nodename=n1 n2",
@@ -79,6 +89,8 @@ def test_an_update_is_asked_for_as_the_user_of_uid():
         "modify user ann set qos+=",
         "modify qos high set flags=",
         "modify account lab set parent=",
+        "modify account lab set grptres=",
+        "modify qos high set description=",
         "delete user ann format=user",
         "delete user ann set",
     ],
@@ -98,3 +110,28 @@ def test_who_reconfigures_is_told_what_is_wrong_in_the_file():
     refusing = Submissions(Refused(1, "slurm.conf:5: KillWiat: unknown key"))
     with pytest.raises(CommandError, match="KillWiat"):
         scontrol.run(["reconfigure"], lambda: refusing)
+
+
+def test_the_log_level_of_nodes_is_not_the_controllers(monkeypatch):
+    told = []
+    monkeypatch.setattr(Nodes, "ask", lambda self, name, kind, record, _: told.append((name, record.debug_level)))
+    assert sent("scontrol setdebug debug nodes=n[1-2]") == []
+    assert sorted(told) == [("n1", 5), ("n2", 5)]
+
+
+@pytest.mark.parametrize(
+    ("line", "variable", "flag"),
+    [
+        ("-F show node", "X", ShowFlag.FUTURE),
+        ("show node", "SCONTROL_FUTURE", ShowFlag.FUTURE),
+        ("show job", "SCONTROL_ALL", ShowFlag.ALL),
+        ("details show job", "X", ShowFlag.DETAIL),
+    ],
+)
+def test_scontrol_asks_for_what_is_otherwise_not_shown(monkeypatch, line, variable, flag):
+    monkeypatch.setenv(variable, "1")
+    controller, asked = Submissions(), []
+    controller.fetch = lambda expected, kind, record: asked.append(record) or expected()
+    monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
+    scontrol.run(line.split(), lambda: controller)
+    assert asked[0].show_flags & flag

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 from collections.abc import Callable
 from functools import partial
@@ -12,18 +13,16 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.options import flag, maybe, parse, takes
-from flurm.client.scontrol import completing, entities, reboot
+from flurm.client.scontrol import completing, entities, logs, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
+from flurm.client.scontrol.pairs import at_most_one
 from flurm.client.scontrol.show import Settings, ping, show
 from flurm.client.shortened import Word, find, in_full
-from flurm.config.show_fields import DEBUG_FLAGS
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
 from protocol.messages import (
     LastUpdate,
-    SetDebugFlags,
-    SetDebugLevel,
     SetFsDampeningFactor,
     ShutdownRequest,
     TokenRequest,
@@ -52,7 +51,6 @@ OPTIONS = (
 )
 _UPDATE = Word("update", 1)
 _LONGEST_LIFESPAN_S = 0x7FFFFFFE
-_LEVELS = ("quiet", "fatal", "error", "info", "verbose", "debug", "debug2", "debug3", "debug4", "debug5")
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
@@ -60,10 +58,12 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     given, words = parse("scontrol", OPTIONS, argv)
     named = dict(given)
     controller = clusters.one("scontrol", named, controller)
-    settings = Settings("oneliner" in named, "details" in named, "all" in named, "verbose" in named, named)
     for word in ("oneliner", "details", "all"):
         if words[:1] == [word]:
-            words.pop(0)
+            named[words.pop(0)] = None
+    named |= {name: None for name in ("all", "future") if f"SCONTROL_{name.upper()}" in os.environ}
+    shows_all = "all" in named and "hide" not in named
+    settings = Settings("oneliner" in named, "details" in named, shows_all, "verbose" in named, named)
     if "version" in named or words[:1] == ["version"]:
         from flurm.client.version import VERSION_TEXT
 
@@ -101,20 +101,13 @@ def _dispatch(name: str, words: list[str], settings: Settings, controller: Calla
     raise CommandError(f"invalid keyword: {name}{meant(name, KEYWORDS)}")
 
 
-def _at_most_one(words: list[str], keyword: str) -> str | None:
-    """A further word would narrow the command: it is not passed over."""
-    if words[1:]:
-        raise CommandError(f"too many arguments for keyword:{keyword}")
-    return words[0] if words else None
-
-
 def _reconfigure(words: list[str], controller: Callable[[], Controller]) -> int:
     asked(controller(), MessageType.REQUEST_RECONFIGURE, None, "slurm_reconfigure error")
     return 0
 
 
 def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
-    word = _at_most_one(words, "shutdown")
+    word = at_most_one(words, "shutdown")
     if word is not None and word.lower() not in ("slurmctld", "controller"):
         raise CommandError(f"invalid shutdown argument:{word}")
     only = ShutdownOp.ALL if word is None else ShutdownOp.CTLD
@@ -123,7 +116,7 @@ def _shutdown(words: list[str], controller: Callable[[], Controller]) -> int:
 
 def _takeover(words: list[str], controller: Callable[[], Controller]) -> int:
     """`takeover [N]`: the Nth controller behind the first is to lead."""
-    found, index = controller(), _at_most_one(words or ["1"], "takeover") or ""
+    found, index = controller(), at_most_one(words or ["1"], "takeover") or ""
     if not index.isdecimal() or not 0 < int(index) < len(found.addresses):
         raise CommandError(f"takeover: invalid backup controller index ({index})")
     try:
@@ -148,49 +141,12 @@ def _cancel_reboot(words: list[str], controller: Callable[[], Controller]) -> in
 
 
 def _fsdampeningfactor(words: list[str], controller: Callable[[], Controller]) -> int:
-    if not words:
+    if at_most_one(words, "fsdampeningfactor") is None:
         raise CommandError("too few arguments for keyword:fsdampeningfactor")
     if not words[0].isdecimal() or not 0 < int(words[0]) < NO_VAL16:
         raise CommandError(f"invalid dampening factor: {words[0]}")
     record, failure = SetFsDampeningFactor(int(words[0])), "slurm_set_fs_dampeningfactor error"
     return simple(controller(), MessageType.REQUEST_SET_FS_DAMPENING_FACTOR, record, failure)
-
-
-def _setdebug(words: list[str], controller: Callable[[], Controller]) -> int:
-    if not words:
-        raise CommandError("too few arguments for keyword:setdebug")
-    word = (_at_most_one(words, "setdebug") or "").lower()
-    if word not in _LEVELS and not (word.isdecimal() and int(word) < len(_LEVELS)):
-        raise CommandError(f"invalid debug level: {words[0]}")
-    level = int(word) if word.isdecimal() else _LEVELS.index(word)
-    record = SetDebugLevel(debug_level=level)
-    return simple(controller(), MessageType.REQUEST_SET_DEBUG_LEVEL, record, "slurm_set_debug_level error")
-
-
-def _setdebugflags(words: list[str], controller: Callable[[], Controller]) -> int:
-    """`setdebugflags +FLAG -FLAG ...`: each word sets or clears one."""
-    if not words:
-        raise CommandError("too few arguments for keyword:setdebugflags")
-    by_name = {name.lower(): bit for name, bit in DEBUG_FLAGS.items()}
-    masks = {"+": 0, "-": 0}
-    for word in words:
-        bits = [by_name.get(name) for name in word[1:].lower().split(",")]
-        if word[:1] not in masks or None in bits:
-            raise CommandError(f"invalid debug flag: {word}")
-        for bit in bits:
-            masks[word[0]] |= bit or 0
-    record = SetDebugFlags(debug_flags_plus=masks["+"], debug_flags_minus=masks["-"])
-    return simple(controller(), MessageType.REQUEST_SET_DEBUG_FLAGS, record, "slurm_set_debug_flags error")
-
-
-def _schedloglevel(words: list[str], controller: Callable[[], Controller]) -> int:
-    if not words:
-        raise CommandError("too few arguments for keyword:schedloglevel")
-    levels = {"disable": 0, "0": 0, "enable": 1, "1": 1}
-    if words[0].lower() not in levels:
-        raise CommandError(f"invalid schedlog level: {words[0]}")
-    record = SetDebugLevel(debug_level=levels[words[0].lower()])
-    return simple(controller(), MessageType.REQUEST_SET_SCHEDLOG_LEVEL, record, "slurm_set_schedlog_level error")
 
 
 def _token(words: list[str], controller: Callable[[], Controller]) -> int:
@@ -252,9 +208,9 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "pin[g]": ping,
     "reb[oot] reboot_[nodes]": _reboot,
     "rec[onfigure]": _reconfigure,
-    "sch[edloglevel]": _schedloglevel,
-    "se[tdebug]": _setdebug,
-    "setdebugf[lags]": _setdebugflags,
+    "sch[edloglevel]": logs.set_scheduler_level,
+    "se[tdebug]": logs.set_level,
+    "setdebugf[lags]": logs.set_flags,
     "shutdown": _shutdown,
     "takeover": _takeover,
     "tok[en]": _token,

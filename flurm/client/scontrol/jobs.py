@@ -16,6 +16,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.job_names import own_id
 from flurm.client.jobs import is_over, task_ids
+from flurm.client.scontrol.pairs import at_most_one
 from flurm.client.scontrol.update import Change, empty_job_change
 from flurm.client.shortened import Word
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
@@ -258,7 +259,7 @@ def _notify(words: list[str], controller: Controller) -> int:
 
 
 def _wait_job(words: list[str], controller: Controller) -> int:
-    number = _job_number(words[0], controller)
+    number = _job_number(at_most_one(words, "wait_job") or "", controller)
     record = JobIdRequest(job_id=number, step_id=StepId(job_id=number), show_flags=0)
     pauses = iter(_POLL_S)
     while True:
@@ -285,7 +286,7 @@ def _write(words: list[str], controller: Controller) -> int:
     if len(words) < 2:
         raise CommandError("too few arguments for keyword:write")
     number = _job_number(words[1], controller)
-    target = words[2] if len(words) > 2 else f"slurm-{number}.sh"
+    target = at_most_one(words[2:] or [f"slurm-{number}.sh"], "write") or ""
     record = JobIdRequest(job_id=number, step_id=StepId(job_id=number))
     try:
         script = controller.fetch(BatchScript, MessageType.REQUEST_BATCH_SCRIPT, record).data or ""

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from flurm.client.errors import CommandError
 from flurm.client.shortened import find
 
-__all__ = ["Pair", "Setter", "integer", "limit", "set_all", "text", "unsupported"]
+__all__ = ["Pair", "Setter", "at_most_one", "integer", "limit", "set_all", "text", "unsupported"]
 
 
 class Pair(NamedTuple):
@@ -27,6 +27,13 @@ class Pair(NamedTuple):
 def unsupported(pair: Pair) -> CommandError:
     """There is no such thing to change."""
     return CommandError(f"Update of this parameter is not supported: {pair}\nRequest aborted")
+
+
+def at_most_one(words: list[str], keyword: str) -> str | None:
+    """A further word would narrow the command: it is not passed over."""
+    if words[1:]:
+        raise CommandError(f"too many arguments for keyword:{keyword}")
+    return words[0] if words else None
 
 
 Setter = Callable[[Any, Pair, str], None]

@@ -31,20 +31,27 @@ _FLAGS = {
     "USER_DELETE": (F.USER_DEL, F.NO_USER_DEL), "FORCE_START": (F.FORCE_START, 0),
 }  # fmt: skip
 """What sets each and what clears it, in the order in which they are shown."""
+_LISTS = {"Accounts", "Features", "Groups", "Licenses", "Nodes", "Users"}
+"""Of `Users+=ann Users-=ben` a request could hold only the last."""
 _NONE = "No reservations in the system"
 
 
 def change(pairs: Sequence[Pair]) -> ReservationUpdate:
     """What the words of a create or an update say. Raises CommandError."""
-    record = ReservationUpdate(duration=NO_VAL, flags=0)
+    record, said = ReservationUpdate(duration=NO_VAL, flags=0), set[str]()
     for pair in pairs:
         found = find(pair.name, _SIGNED if pair.sign else _KEYS | _SIGNED)
         if found is None:
             raise CommandError(f"scontrol: error: Unknown parameter {pair}.  No reservation changed.")
+        if found[0] in said & _LISTS:
+            raise CommandError(f"scontrol: error: {found[0]} is given twice.  No reservation changed.")
+        said.add(found[0])
         try:
             found[1](record, pair, found[0])
         except ValueError:
             raise CommandError(f"scontrol: error: Invalid {found[0]} value: {pair.value}") from None
+    if said >= {"StartTime", "EndTime", "Duration"} and record.start_time + 60 * record.duration != record.end_time:
+        raise CommandError("scontrol: error: Duration is not the time from StartTime to EndTime: name two of them")
     record.flags = record.flags or NO_VAL64
     return record
 
@@ -93,6 +100,12 @@ def _duration(record: ReservationUpdate, pair: Pair, key: str) -> None:
     record.flags |= {"+": F.DUR_PLUS, "-": F.DUR_MINUS}.get(pair.sign, 0)
 
 
+def _skip(record: ReservationUpdate, pair: Pair, key: str) -> None:
+    if pair.value:
+        raise ValueError(key)
+    record.flags |= F.SKIP
+
+
 def _flags(record: ReservationUpdate, pair: Pair, key: str) -> None:
     for word in filter(None, _signed(pair).split(",")):
         name, _, after = word.lstrip("+-").partition("=")
@@ -114,7 +127,7 @@ _KEYS: dict[str, Setter] = {
     "T[RES]": _tres,
     "TRESP[erNode]": _tres_per_node,
     "M[axStartDelay]": _read("max_start_delay", lambda pair: _seconds(pair.value)),
-    "Sk[ip]": lambda record, pair, key: setattr(record, "flags", record.flags | F.SKIP),
+    "Sk[ip]": _skip,
 }
 _SIGNED: dict[str, Setter] = {
     "Node[s]": _read("node_list", lambda pair: pair.sign + pair.value),

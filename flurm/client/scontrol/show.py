@@ -51,7 +51,7 @@ class Settings(msgspec.Struct):
     all: bool = False
     verbose: bool = False
     options: dict[str, str | None] = {}
-    """For what they say of clusters."""
+    """For what they say of clusters and of FUTURE nodes."""
 
 
 def show(words: list[str], settings: Settings, controller: Ask) -> int:
@@ -156,7 +156,8 @@ def _steps(which: str | None, settings: Settings, controller: Ask) -> int:
 
 def _nodes(which: str | None, settings: Settings, controller: Ask) -> int:
     try:
-        found = load_nodes(controller(), _flags(settings) | ShowFlag.ALL)
+        future = ShowFlag.FUTURE if "future" in settings.options else 0
+        found = load_nodes(controller(), _flags(settings) | ShowFlag.ALL | future)
         parts = _load_partitions(controller(), show_all=True)
     except Refused as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
