@@ -9,6 +9,7 @@ from flurm.cli import install_links
 from flurm.client.errors import CommandError, Refused
 from flurm.client.sacct.fields import job_name
 from flurm.client.sbatch import command as sbatch
+from flurm.client.sbatch.environment import for_another_job
 from flurm.client.scontrol import command as scontrol
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
@@ -158,6 +159,21 @@ def test_srun_goes_by_the_variables_that_sbatch_and_scripts_set(monkeypatch):
     for name, value in told.items():
         monkeypatch.setenv(name, value)
     assert srun.in_force([]).items() >= {"gpu_bind": "closest", "gres": "gpu:1", "chdir": "/tmp"}.items()
+
+
+@pytest.mark.parametrize(
+    ("each", "bound", "meant"),
+    [
+        ("cpu=2,gres/gpu=1", "gres/gpu:per_task:1", {"cpus_per_task": "2", "gpus_per_task": "1"}),
+        ("gres/gpu:a=2,license/x=1", "gres/gpu:none", {"gpus_per_task": "a:2", "gpu_bind": "none"}),
+        ("", "gres/nic:closest+gres/gpu:map_gpu:1,0", {"gpu_bind": "map_gpu:1,0"}),
+    ],
+)
+def test_srun_binds_cards_in_a_job_that_a_newer_sbatch_has_made(each, bound, meant):
+    variables = {"SLURM_TRES_PER_TASK": each, "SLURM_TRES_BIND": bound}
+    assert srun.in_force([], variables) == meant
+    assert srun.in_force([("gpus_per_task", "3")], variables)["gpus_per_task"] == "3"
+    assert not for_another_job(variables | {"SLURM_JOB_ID": "7"}).keys() & variables.keys()
 
 
 def test_who_wants_details_is_told_the_options_in_force(capfd, monkeypatch):

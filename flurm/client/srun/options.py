@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
@@ -65,12 +66,17 @@ _HANDED_ON = {
     "unbuffered",
 }  # fmt: skip
 """From one part to the next, beside those that sbatch hands on."""
+_NEWER = (
+    ("cpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)cpu[=:](\d+)"),
+    ("gpus_per_task", "SLURM_TRES_PER_TASK", r"(?:^|,)gres/gpu[=:]([^,]+)"),
+    ("gpu_bind", "SLURM_TRES_BIND", r"(?:^|\+)gres/gpu:([^+]+)"),
+)
 
 
 def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Sequence[Given] = ()) -> Options:
     """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
     Raises CommandError."""
-    told = dict(from_environment(variables, OPTIONS))
+    told = _told_by_newer(variables) | dict(from_environment(variables, OPTIONS))
     if told.get("distribution") == "plane":
         told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
     kept: dict[str, str | None] = {}
@@ -80,3 +86,12 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     options = settled(handed | told, dict(given), "srun")
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
     return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
+
+
+def _told_by_newer(variables: Mapping[str, str]) -> dict[str, str | None]:
+    """The options of a job that Slurm's newer sbatch or salloc has made, which name them by other variables."""
+    found = ((option, re.search(pattern, variables.get(name, ""))) for option, name, pattern in _NEWER)
+    told: dict[str, str | None] = {option: match[1].replace("=", ":") for option, match in found if match}
+    if "gpus_per_task" in told and (told.get("gpu_bind") or "").startswith("per_task:"):
+        del told["gpu_bind"]  # it follows from the number, also from one that is typed
+    return told
