@@ -235,6 +235,7 @@ def test_what_our_sacctmgr_adds_it_can_delete(office):
         ("sreport cluster utilization users=bob", "Invalid option"),
         ("sreport job sizes grouping=few", "expected counts"),
         ("sacct -S 2024-02-02 -E 2024-02-01", "after end time"),
+        ("sacct -j 1 -S now+4hours", "after end time"),
         ("sacct -B", "that -j names"),
         ("sacct -o state%x", "Invalid width"),
         ("sacctmgr -i modify qos high set grptres=cpu=many", "expected a count"),

@@ -109,8 +109,9 @@ def _of_whom(given: Given) -> Given:
 
 def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
     cond = _filter(options, asked)
-    if 0 < cond.usage_end < (start_s := _start_s(cond)):
-        start, end = texts.moment(start_s), texts.moment(cond.usage_end)
+    start_s, end_s = _span_s(cond)
+    if end_s < start_s:
+        start, end = texts.moment(start_s), texts.moment(end_s)
         raise ValueError(f"Start time ({start}) requested is after end time ({end}).")
     if "verbose" in options:
         print(_window(cond), file=sys.stderr)
@@ -163,15 +164,15 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
     )
 
 
-def _start_s(cond: wire.DbJobCond) -> int:
+def _span_s(cond: wire.DbJobCond) -> tuple[int, int]:
     now_s = int(time.time())
-    return cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+    start_s = cond.usage_start or (0 if cond.step_list else now_s if cond.state_list else day_of(now_s))
+    return start_s, cond.usage_end or (start_s if cond.state_list and start_s else now_s)
 
 
 def _window(cond: wire.DbJobCond) -> str:
     """Which time is looked at, which is not obvious where it was not given."""
-    now_s, start_s = int(time.time()), _start_s(cond)
-    end_s = cond.usage_end or (start_s if cond.state_list and start_s else now_s)
+    start_s, end_s = _span_s(cond)
     which = ",".join(states.job_state(int(each or 0)) for each in cond.state_list or ()) or "Eligible"
     return f"sacct: Jobs {which} in the time window from {clock(start_s) if start_s else 'Epoch 0'} to {clock(end_s)}"
 
