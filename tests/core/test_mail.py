@@ -168,6 +168,15 @@ def test_a_dependency_that_never_comes_true_is_told_once():
     assert sent(w) == [f"Slurm Job_id={number} Name=hello Invalid dependency" for number in (before, after)]
 
 
+def test_an_array_whose_dependency_never_comes_true_is_told_of_as_a_whole():
+    w = world()
+    first = w.start()
+    array_id = submit(w, array="1-3", dependency=f"afterok:{first}")
+    w.end(first, 256)
+    w.do(c.Wake(now_s=w.now_s))
+    assert sent(w) == [f"Slurm Array Summary Job_id={array_id}_* ({array_id}) Name=hello Invalid dependency"]
+
+
 def test_parts_of_the_time_limit_are_told_as_they_are_reached():
     w = world()
     kinds = int(M.TIME_50 | M.TIME_80 | M.TIME_90 | M.TIME_100)

@@ -222,7 +222,8 @@ def _title(cluster: Cluster, job: Job, kind: MailType) -> str:
     array = job.array
     if array is None or (array.task_id is None and not _is_summary(job) and cluster.machine_version >= 2):
         return f"Slurm Job_id={job.id} Name={job.script.name}"
-    if _is_summary(job) and kind in (MailType.BEGIN, MailType.END, MailType.FAIL):
+    is_about_all = array.task_id is None and cluster.machine_version >= 2
+    if _is_summary(job) and (is_about_all or kind in (MailType.BEGIN, MailType.END, MailType.FAIL)):
         return f"Slurm Array Summary Job_id={array.job_id}_* ({job.id}) Name={job.script.name}"
     task = "*" if array.task_id is None else array.task_id
     return f"Slurm Array Task Job_id={array.job_id}_{task} ({job.id}) Name={job.script.name}"
