@@ -15,7 +15,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.options import Given, flag, maybe, parse
-from flurm.client.sbatch.options import from_environment, handed_on, settled
+from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps import allocation, groups
 from flurm.client.steps.asking import described, number, options_with, with_enough_tasks
@@ -83,7 +83,7 @@ def _options_by_part(typed: list[Given], voice: Voice) -> list[Options]:
     """Those of each part of a heterogeneous job; any other job is one part."""
     found: list[Options] = []
     told = dict(from_environment(os.environ, OPTIONS))
-    for own in map(dict, typed):
+    for own in map(gathered, typed):
         kept = handed_on(found[-1], told | own) if found else {}
         said = with_hostfiles(settled(kept | told, own, "salloc"), "salloc", os.environ.get(VARIABLE))
         found.append(with_enough_tasks(said, voice))

@@ -18,7 +18,7 @@ from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.jobs import is_over
 from flurm.client.options import parse
 from flurm.client.sbatch.directives import from_script, parts_of
-from flurm.client.sbatch.options import OPTIONS, from_environment, handed_on, memory_left_out, settled
+from flurm.client.sbatch.options import OPTIONS, from_environment, gathered, handed_on, memory_left_out, settled
 from flurm.client.sbatch.request import Options, Script, describe
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
@@ -47,7 +47,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     while operands[:1] == [":"]:
         given, operands = parse("sbatch", OPTIONS + plugins.present().options, operands[1:], operands_end=True)
         in_order += given
-        parts.append(dict(given))
+        parts.append(gathered(given))
     typed = {name: value for part in parts[::-1] for name, value in part.items()}
     if "version" in typed or "help" in typed or "usage" in typed:
         from flurm.client.main import run as run_command
@@ -79,7 +79,7 @@ def _options_by_part(script: Script, typed: list[dict[str, str | None]]) -> list
     """Those of each part of a heterogeneous job; any other job is one part."""
     found: list[Options] = []
     for text, own in zip_longest(parts_of(script.text), typed):
-        told = dict(from_script(text or "", script.name)) | dict(from_environment(os.environ))
+        told = gathered(from_script(text or "", script.name)) | dict(from_environment(os.environ))
         Voice("sbatch").tell(memory_left_out(told, own or {}))
         kept = handed_on(found[-1], told | (own or {})) if found else {}
         found.append(with_hostfiles(settled(kept | told, own or {}), "sbatch", os.environ.get(VARIABLE)))

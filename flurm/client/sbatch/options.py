@@ -6,7 +6,7 @@ in the table of job fields.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from itertools import combinations
 
 from flurm.client.errors import CommandError
@@ -14,7 +14,7 @@ from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
 from flurm.client.options import Argument, Given, Option, flag, maybe, takes
 
-__all__ = ["OPTIONS", "from_environment", "handed_on", "memory_left_out", "settled"]
+__all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled"]
 
 _OF_MEMORY = ("mem", "mem_per_cpu", "mem_per_gpu")
 _OF_REQUEUE = ("requeue", "no_requeue")
@@ -58,13 +58,22 @@ def from_environment(environment: Mapping[str, str], options: Sequence[Option] =
     return found
 
 
+def gathered(given: Iterable[tuple[str, str | None]]) -> dict[str, str | None]:
+    """By name. Of one that is given again the last counts, unless they add up."""
+    found: dict[str, str | None] = {}
+    for name, value in given:
+        earlier = found.get(name)
+        found[name] = _added(name, earlier, value) if earlier and value else value
+    return found
+
+
 def settled(
     weaker: Mapping[str, str | None], typed: Mapping[str, str | None], program: str = "sbatch"
 ) -> dict[str, str | None]:
     """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
     if len({*_OF_MEMORY} & typed.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
-    options = {**weaker, **typed}
+    options = gathered([*weaker.items(), *typed.items()])
     for one, other in (*combinations(_OF_MEMORY, 2), _OF_REQUEUE, ("exclusive", "oversubscribe")):
         if one in options and other in options:
             order = list(typed)
@@ -87,6 +96,15 @@ def memory_left_out(weaker: Mapping[str, str | None], typed: Mapping[str, str | 
     if len(asked) < 2 or typed.keys() & {*_OF_MEMORY}:
         return None
     return f"Warning: {' and '.join(asked)} exclude each other: only {asked[0]} counts"
+
+
+def _added(name: str, earlier: str, later: str) -> str:
+    """Kinds of mail add up unless NONE comes last, and `verbose` goes with the binding of memory beside it."""
+    if name == "mail_type" and "NONE" not in f"{earlier},{later}".upper().split(","):
+        return f"{earlier},{later}"
+    if name == "mem_bind" and "verbose" in (earlier.lower(), later.lower()):
+        return f"verbose,{earlier if later.lower() == 'verbose' else later}"
+    return later
 
 
 def _each_task(given: str, program: str) -> dict[str, str]:

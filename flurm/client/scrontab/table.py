@@ -11,7 +11,7 @@ from string import Template
 
 from flurm.client.errors import CommandError
 from flurm.client.options import UsageError, parse
-from flurm.client.sbatch.options import OPTIONS, settled
+from flurm.client.sbatch.options import OPTIONS, gathered, settled
 from flurm.client.sbatch.request import Script, describe
 from protocol.field_constants import CronFlag
 from protocol.messages import CronEntry, JobDescription
@@ -45,7 +45,7 @@ def jobs_of(text: str, home: str) -> Iterator[JobDescription]:
                 given, strays = parse("scrontab", OPTIONS, shlex.split(known, comments=True))
                 if strays:
                     raise ValueError(f"{strays[0]} is no option")
-                options, first = options | dict(given), first or number
+                options, first = gathered([*options.items(), *given]), first or number
             elif variable := _VARIABLE.fullmatch(line):
                 variables[variable[1]] = variable[3]
             elif line and line[0] != "#":

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
 from flurm.client.options import Given, flag, maybe, takes
-from flurm.client.sbatch.options import from_environment, handed_on, settled
+from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import options_with
 
@@ -83,7 +83,7 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     for own in (*map(dict, before), told | dict(given)):
         handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}
         kept = handed | own
-    options = settled(handed | told, dict(given), "srun")
+    options = settled(handed | told, gathered(given), "srun")
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
     return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
 

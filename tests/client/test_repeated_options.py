@@ -1,0 +1,60 @@
+"""Of an option that is given twice the last counts, but for those that add up in Slurm."""
+
+import pwd
+from types import SimpleNamespace
+
+import pytest
+from starlette.datastructures import ImmutableMultiDict
+
+from flurm.client import submitting
+from flurm.client.salloc import command as salloc
+from flurm.client.sbatch.request import Script
+from flurm.client.scrontab.table import jobs_of
+from flurm.client.srun.options import in_force
+from flurm.client.steps.voice import Voice
+from flurm.web.pages import submit
+from protocol.constants import MailFlag, MemBind
+from tests.client.test_habits import submitted
+
+BEGIN, END, FAIL = MailFlag.JOB_BEGIN, MailFlag.JOB_END, MailFlag.JOB_FAIL
+SCRIPT = "#!/bin/sh\n#SBATCH --mail-type=begin\n#SBATCH --mail-type=end\ntrue\n"
+TYPED = [("mail_type", "fail"), ("mail_type", "requeue")]
+FOUR = BEGIN | END | FAIL | MailFlag.JOB_REQUEUE
+
+
+@pytest.mark.parametrize(
+    ("typed", "kinds"),
+    [("", BEGIN | END), ("fail requeue", FOUR), ("None", 0), ("fail none", 0), ("none fail", BEGIN | END | FAIL)],
+)
+def test_kinds_of_mail_add_up_unless_none_comes_last(tmp_path, typed, kinds):
+    (tmp_path / "job").write_text(SCRIPT)
+    assert submitted(*(f"--mail-type={each}" for each in typed.split()), f"{tmp_path}/job").mail_type == kinds
+
+
+def test_they_add_up_for_srun_and_salloc():
+    assert in_force(TYPED, {})["mail_type"] == "fail,requeue"
+    assert salloc._options_by_part([TYPED], Voice("salloc"))[0]["mail_type"] == "fail,requeue"
+
+
+def test_they_add_up_in_a_crontab():
+    (job,) = jobs_of("#SCRON --mail-type=begin\n#SCRON --mail-type=fail\n@daily true\n", "/")
+    assert job.mail_type == BEGIN | FAIL
+
+
+def test_they_add_up_for_python_and_on_the_page():
+    assert submitting.described(Script(SCRIPT, "job", []), TYPED, "", None).mail_type == FOUR
+    asker = SimpleNamespace(uid=pwd.getpwall()[0].pw_uid, gid=1)
+    assert submit.described(ImmutableMultiDict(script=SCRIPT), asker, 0).mail_type == BEGIN | END
+
+
+@pytest.mark.parametrize(
+    ("typed", "kind"),
+    [
+        ("local verbose", MemBind.LOCAL | MemBind.VERBOSE),
+        ("verbose local", MemBind.LOCAL | MemBind.VERBOSE),
+        ("map_mem:0,1 verbose", MemBind.MAP | MemBind.VERBOSE),
+        ("local none", MemBind.NONE),
+    ],
+)
+def test_asking_to_be_told_of_a_binding_of_memory_does_not_undo_it(typed, kind):
+    assert submitted(*(f"--mem-bind={each}" for each in typed.split()), "--wrap=true").mem_bind_type == kind
