@@ -6,6 +6,7 @@ with an errno, 0 where all is done. Standard library only.
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import signal
 import socket
@@ -14,14 +15,14 @@ from typing import Any
 from flurm.node import private_dirs
 from flurm.node.bcast import write_block
 from flurm.node.identity import become_user, let_go, reset_signals
-from flurm.node.outputs import read_piece
+from flurm.node.outputs import add_complaint, read_piece
 from flurm.portable.sockets import NO_SIGNAL
 
 __all__ = ["PATIENCE_S", "run_errand"]
 
 PATIENCE_S = 60
 """So long a file system has for a block."""
-_ERRANDS = {"write": write_block, "read": read_piece}
+_ERRANDS = {"write": write_block, "read": read_piece, "complain": add_complaint}
 
 
 def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None:
@@ -33,7 +34,7 @@ def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None
         signal.alarm(PATIENCE_S + 1)
         if order.get("private"):
             private_dirs.enter(order["private"])
-        become_user(order | {"umask": 0o022})
+        become_user({"umask": 0o022} | order)
         _ERRANDS[order["do"]](order, block)
         number = 0
     except OSError as error:
@@ -41,4 +42,5 @@ def run_errand(order: dict[str, Any], block: int, answer: socket.socket) -> None
     except ValueError:
         number = errno.EINVAL
     finally:
-        answer.send(str(number).encode(), NO_SIGNAL)
+        with contextlib.suppress(BrokenPipeError):  # nobody waits
+            answer.send(str(number).encode(), NO_SIGNAL)

@@ -201,6 +201,14 @@ class Launcher:
         ends.write_down(self.spool_dir / key.name, status)
         return StepFailedToStart(key, "prolog", error, wait_status, slurm_rc)
 
+    def complain(self, key: StepKey, text: str) -> None:
+        """Has a line written to the error output of a batch step that has waited, as its user; waits for nothing."""
+        with contextlib.suppress(OSError, KeyError):
+            order = outputs.complaint(spool.read_record(self.spool_dir / key.name, spool.PLAN) or {}, text)
+            block, answer = socket.socketpair()
+            with block, answer:
+                self.hand_over(json.dumps(order), (block.fileno(), answer.fileno()))
+
     def signal(
         self, job_id: int, signum: int, target: SignalTarget = SignalTarget.ALL, *, of: Which = _any_step
     ) -> bool:

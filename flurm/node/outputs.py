@@ -1,4 +1,4 @@
-"""Where the batch jobs of this node have written, for `flurm logs`; and the child that reads a piece of it as the user.
+"""Where the batch jobs of this node have written, for `flurm logs`; and the child that reads or adds to it as the user.
 
 The spool has a note for each of the last jobs, which outlasts the job: whose it was, and its two files.
 Standard library only.
@@ -15,9 +15,9 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
-from flurm.node.task_files import enter_directory
+from flurm.node.task_files import complain, enter_directory, make_folder_of, writing
 
-__all__ = ["note", "noted", "read_piece", "stale_before_ns"]
+__all__ = ["add_complaint", "complaint", "note", "noted", "read_piece", "stale_before_ns"]
 
 FOLDER = "outputs"
 KEPT = 10_000
@@ -65,6 +65,20 @@ def read_piece(order: dict[str, Any], block: int) -> None:
         return
     handle = os.open(order["path"], os.O_RDONLY | os.O_NONBLOCK | os.O_NOCTTY)
     os.write(block, os.pread(handle, PIECE, order["offset"]))
+
+
+def complaint(plan: dict[str, Any], text: str) -> dict[str, Any]:
+    """The order that says something in the error output of a batch step which will not begin."""
+    order = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "private", "work_dir")}
+    return order | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
+
+
+def add_complaint(order: dict[str, Any], block: int) -> None:
+    """What the file holds stays: the job's next run may be writing to it. Raises OSError."""
+    enter_directory(order["work_dir"])
+    make_folder_of(order["path"])
+    handle = os.open(order["path"], writing({"append": True}) | os.O_NONBLOCK | os.O_NOCTTY, 0o666)
+    complain(handle, order["text"], "slurmstepd")
 
 
 def _is_ours(spool_dir: Path) -> bool:

@@ -16,7 +16,7 @@ from flurm.node import processes, spool
 from flurm.node.plan import make_plan
 from flurm.node.spec import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepKey, StepStarted, WaitingStep
 from flurm.portable.machine import boot_id
-from tests.node.node import PATIENCE_S, Node, batch, make_workplace
+from tests.node.node import PATIENCE_S, Node, batch, make_workplace, wait_until
 
 ROOT = Path(flurm.__file__).parent.parent
 
@@ -341,6 +341,16 @@ def test_a_step_whose_prolog_failed_has_ended_and_never_runs(node):
     story = node.launcher.refuse(spec.key, "the prolog ended with 3", wait_status=256, slurm_rc=4022)
     assert node.launcher.recover() == [FinishedStep(spec.key, story)]
     assert not (node.work / "slurm-9.out").exists()
+
+
+def test_a_complaint_about_a_step_that_waits_cuts_nothing_off(node):
+    spec, output = batch(9, "echo ran", node.work), node.work / "slurm-9.out"
+    output.write_text("earlier\n")
+    output.chmod(0o666)
+    node.launcher.launch(spec, prolog={})
+    node.launcher.complain(spec.key, "no")
+    wait_until(lambda: "no" in output.read_text())
+    assert output.read_text() == "earlier\nslurmstepd: error: no\n"
 
 
 @pytest.mark.parametrize("record", [spool.PLAN, spool.WAITS])

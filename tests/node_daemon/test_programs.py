@@ -39,7 +39,10 @@ def test_a_job_whose_prolog_fails_is_put_back_in_the_queue_and_the_node_says_tha
     assert requeued.flags == JobStateFlag.REQUEUE_HOLD | JobStateFlag.LAUNCH_FAILED
     told = [site.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record.status for _ in range(2)]
     assert told == [0, Errno.ESLURMD_PROLOG_FAILED]
-    assert not (site.work / "slurm-7.out").exists()
+    output = site.work / "slurm-7.out"
+    until(lambda: output.exists() and output.read_text())
+    assert output.read_text() == "slurmstepd: error: the job did not begin: its prolog failed on n1\n"
+    assert output.stat().st_uid == USER.pw_uid
 
 
 def test_a_text_of_a_user_keeps_no_prolog_from_running(site):
