@@ -99,6 +99,7 @@ def settings_of(
     name = config.slurmd.node_name or hostname
     dynamic = dynamic_node(joins_with or "")
     own = _joining(_declared(config, name), dynamic, config.config_overrides)
+    usual_gres = config.node_defaults.get("Gres") if joins_with is not None and config.node(name) is None else None
     controllers = own.controllers or config.all_controllers
     overridden = (own.cpus, own.sockets, own.cores_per_socket, own.threads_per_core)
     task_plugin = config.task_plugin or ("task/affinity" if config.slurm_conf is None else "task/none")
@@ -136,7 +137,7 @@ def settings_of(
         programs=programs_of(config),
         topology=address_variables(config.switches, name),
         node_addresses={each.name: (each.address or each.hostname or each.name, each.port) for each in config.nodes},
-        **_resources(config, name, hostname, dynamic.node.gres or own.gres),
+        **_resources(config, name, hostname, dynamic.node.gres or own.gres or usual_gres),
     )
 
 

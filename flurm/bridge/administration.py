@@ -178,7 +178,7 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
         Refusal.INVALID_NODE_STATE, "Only State=FUTURE and State=CLOUD allowed for nodes created by scontrol"
     )
     try:
-        found = node_line(line, context.config.slurmd_port)
+        found = node_line(line, context.config.slurmd_port, context.config.node_defaults)
     except (ConfigError, ValueError) as error:
         if isinstance(error, ConfigError) and error.key == "State":
             return only

@@ -161,7 +161,7 @@ def slurm_user_id(config: Config) -> int:
 def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
     """A node as the core has it before it registers."""
     state, flags = _node_state(node.state)
-    reason = node.reason if state is NodeState.DOWN or flags else None
+    reason = node.reason if flags or node.state.upper() in ("DOWN", "FUTURE", "CLOUD") else None
     new = Node(
         name=node.name,
         index=index,

@@ -8,6 +8,7 @@ the machine has less, it is drained.
 from __future__ import annotations
 
 import re
+from collections.abc import Mapping
 
 import msgspec
 
@@ -16,7 +17,7 @@ from flurm.config.from_slurm import node_line
 from flurm.config.records import NodeConfig
 from flurm.config.slurmconf import parse_slurm_conf
 
-__all__ = ["DynamicNode", "dynamic_node"]
+__all__ = ["DynamicNode", "dynamic_node", "joining_defaults"]
 
 _PROCESSORS = frozenset({"CPUs", "Procs", "Boards", "Sockets", "SocketsPerBoard", "CoresPerSocket", "ThreadsPerCore"})
 _NAME = re.compile(r"(?i)(?:^|\s)nodename\s*=")
@@ -43,6 +44,12 @@ class DynamicNode(msgspec.Struct, frozen=True):
     def settled(self) -> frozenset[str]:
         """The keys of which nothing but this line has a say."""
         return self.keys | _PROCESSORS if self.has_processors else self.keys
+
+
+def joining_defaults(site: Mapping[str, str]) -> dict[str, str]:
+    """What a node that joins takes of a site's NodeName=DEFAULT: its daemon tells its place and hardware."""
+    own = {*_PROCESSORS, *_SAID_ELSEWHERE, "RealMemory", "State", "Reason"}
+    return {key: text for key, text in site.items() if key not in own}
 
 
 def dynamic_node(line: str) -> DynamicNode:

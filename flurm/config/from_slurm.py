@@ -66,6 +66,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)
     usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
     site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, site_nodes, usual, faults))
+    found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
     found["node_sets"] = {
         each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"))
         for each in conf.records["NodeSet"]
@@ -119,10 +120,13 @@ class Faults:
             raise ConfigError.of_all(self.found)
 
 
-def node_line(text: str, default_port: int, **usual: object) -> tuple[NodeConfig, ...]:
+def node_line(
+    text: str, default_port: int, site: Mapping[str, str] | None = None, **usual: object
+) -> tuple[NodeConfig, ...]:
     """Return the nodes of one line NodeName=..., as administrators and dynamic nodes send it.
 
-    usual: attributes of NodeConfig for what the line leaves out. Raises ConfigError, ValueError.
+    What the line leaves out is taken from site (key -> text, as of NodeName=DEFAULT), else from usual (attributes of
+    NodeConfig). Raises ConfigError, ValueError.
     """
     if "\n" in text or not text.lower().startswith("nodename="):
         raise ConfigError("expected one line that begins with NodeName=", value=text[:80])
@@ -130,7 +134,9 @@ def node_line(text: str, default_port: int, **usual: object) -> tuple[NodeConfig
     records = conf.records["NodeName"]
     if conf.settings or len(records) != 1:
         raise ConfigError("expected the names of nodes", value=text[:80])
-    return tuple(_nodes_of(records[0], default_port, [], usual))
+    (own,) = records
+    inherited = {key: Setting(key, value, "NodeName=DEFAULT", 0) for key, value in (site or {}).items()}
+    return tuple(_nodes_of(Record(own.name, inherited | own.settings), default_port, [], usual))
 
 
 def share_of(given: Mapping[str, object], number: int, count: int) -> dict[str, object]:

@@ -262,6 +262,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
 
     slurmd: SlurmdConfig = SlurmdConfig()
     nodes: tuple[NodeConfig, ...] = ()
+    node_defaults: dict[str, str] = {}
+    """Key -> text of NodeName=DEFAULT at the end of slurm.conf, for nodes that are created or join later."""
     node_sets: dict[str, NodeSetConfig] = {}
     partitions: tuple[PartitionConfig, ...] = ()
     slurm: dict[str, str] = {}

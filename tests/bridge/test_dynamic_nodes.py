@@ -2,30 +2,51 @@
 
 import pytest
 
+from flurm.config import load
 from flurm.core import commands as c
+from flurm.core.apply import apply
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
-from tests.bridge.sent import ALICE, ROOT, ask, context
+from tests.bridge.sent import ALICE, ROOT, ask, cluster, context
 
 LINE = "NodeName=d1 CPUs=2 Boards=1 SocketsPerBoard=1 CoresPerSocket=2 RealMemory=500 Feature=x,y Weight=7 Gres=gpu:2"
 
 
-def mapped(message, record, uid=ROOT):
-    return ask(MessageType[message], record, context(uid))
+SITE = """SlurmctldHost=ctl
+NodeName=DEFAULT CPUs=8 Sockets=2 CoresPerSocket=4 RealMemory=1000 Feature=usual Weight=7
+NodeName=n1
+NodeName=DEFAULT Weight=9 Gres=nic:2 Port=17001 State=CLOUD
+PartitionName=p Nodes=ALL
+"""
 
 
-def joins(line=LINE, kind=DynamicNode.NORM, feature=None):
+@pytest.fixture
+def site(tmp_path):
+    (tmp_path / "slurm.conf").write_text(SITE)
+    (tmp_path / "flurm.toml").write_text('[flurm]\nslurm_conf = "slurm.conf"\n')
+    return load(str(tmp_path / "flurm.toml"))
+
+
+def mapped(message, record, uid=ROOT, **where):
+    return ask(MessageType[message], record, context(uid, **where))
+
+
+def joins(*what, **how):
+    return registers(*what, **how).joins
+
+
+def registers(line=LINE, kind=DynamicNode.NORM, feature=None, **where):
     record = wire.NodeRegistration(
         node_name="d1", hostname="host", cpus=4, boards=1, sockets=1, cores=4, threads=1, real_memory=9000,
         dynamic_type=kind, dynamic_conf=line, dynamic_feature=feature,
     )  # fmt: skip
-    return mapped("MESSAGE_NODE_REGISTRATION_STATUS", record).command.joins
+    return mapped("MESSAGE_NODE_REGISTRATION_STATUS", record, **where).command
 
 
-def created(line, uid=ROOT):
-    return mapped("REQUEST_CREATE_NODE", wire.NodeUpdate(extra=line), uid)
+def created(line, uid=ROOT, **where):
+    return mapped("REQUEST_CREATE_NODE", wire.NodeUpdate(extra=line), uid, **where)
 
 
 def test_a_dynamic_node_is_its_line_on_the_hardware_that_it_registers():
@@ -121,3 +142,25 @@ def test_no_node_joins_with_hardware_that_there_cannot_be(hardware):
     usual = {"cpus": 4, "boards": 1, "sockets": 1, "cores": 4, "threads": 1, "real_memory": 9000}
     record = wire.NodeRegistration(node_name="d1", dynamic_type=DynamicNode.NORM, **usual | hardware)
     assert mapped("MESSAGE_NODE_REGISTRATION_STATUS", record) == Rejected(Refusal.INVALID_ARGUMENT)
+
+
+def test_a_created_node_has_the_sites_last_defaults_where_its_line_says_nothing(site):
+    (node,) = created("nodename=d1 feature=own", config=site).command.nodes
+    assert (node.cpus, node.sockets, node.real_memory_mib, node.port) == (8, 2, 1000, 17001)
+    assert (node.features, node.weight, node.gres) == (("own",), 9, "nic:2")
+    assert node.flags & NodeFlag.CLOUD
+
+
+def test_a_node_that_joins_has_the_sites_defaults_but_for_its_hardware_and_place(site):
+    node = joins("NodeName=d1 CPUs=2", config=site)
+    assert (node.features, node.weight, node.gres) == (("usual",), 9, "nic:2")
+    assert (node.cpus, node.real_memory_mib, node.port, node.flags) == (4, 9000, 6818, NodeFlag.DYNAMIC_NORM)
+
+
+@pytest.mark.parametrize("word", ["future", "cloud"])
+def test_a_created_node_has_its_reason_until_it_comes(word):
+    state = apply(
+        cluster().with_(machine_version=2), created(f"nodename=d1 state={word} reason=ordered").command
+    ).cluster
+    assert state.nodes["d1"].reason == "ordered"
+    assert apply(state, registers("NodeName=d1", state=state)).cluster.nodes["d1"].reason is None

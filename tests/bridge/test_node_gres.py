@@ -87,3 +87,12 @@ def test_what_flurmd_registers_is_what_its_node_is_said_to_have(given, wanted):
     )
     assert shortage(wanted, told.gres_info, Version.V24_11) is None
     assert shortage("nic:1", told.gres_info, Version.V24_11) is not None
+
+
+@pytest.mark.parametrize(("given", "has_it"), [("", True), ("Gres=fpga:2", False), (None, False)])
+def test_a_flurmd_that_joins_has_the_gres_of_the_sites_default_line(given, has_it):
+    settings = settings_of(Config(node_defaults={"Gres": "nic:2"}), own_uid=0, joins_with=given)
+    told = registration.registration(
+        settings, inventory.hardware(), (), Version.V24_11, started_s=1, now_s=1, first=True
+    )
+    assert (shortage("nic:2", told.gres_info, Version.V24_11) is None) is has_it

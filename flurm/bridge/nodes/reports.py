@@ -9,6 +9,7 @@ from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import ConfigError
+from flurm.config.dynamic_node import joining_defaults
 from flurm.config.from_slurm import node_line
 from flurm.config.nodes import MOST_MEMORY_MIB
 from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
@@ -127,11 +128,11 @@ def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node |
     if record.dynamic_type != DynamicNode.NORM:
         return None
     line = record.dynamic_conf or f"NodeName={name}"
-    memory = {"real_memory_mib": record.real_memory}
+    port, site = context.config.slurmd_port, joining_defaults(context.config.node_defaults)
     try:
-        found = node_line(line, context.config.slurmd_port, **memory)
+        found = node_line(line, port, site, real_memory_mib=record.real_memory)
     except (ConfigError, ValueError):
-        found = node_line("NodeName=unnamed", context.config.slurmd_port, **memory)
+        found = node_line("NodeName=unnamed", port, real_memory_mib=record.real_memory)
     node = node_of(found[0], 0, context.now_s)
     return node.with_(
         name=name,

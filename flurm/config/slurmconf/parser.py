@@ -57,6 +57,8 @@ class Parsed(msgspec.Struct):
     faults: list[ConfigError] = msgspec.field(default_factory=list)
     warnings: list[str] = msgspec.field(default_factory=list)
     included: list[str] = msgspec.field(default_factory=list)
+    defaults: dict[str, dict[str, Setting]] = msgspec.field(default_factory=dict)
+    """For each kind of record, the DEFAULT values in force at the end."""
 
     def last(self) -> dict[str, Setting]:
         """Return the setting in force of each key: the last one, as Slurm has it."""
@@ -98,7 +100,7 @@ class _Reader:
 
     def __init__(self, grammar: Grammar, found: Parsed) -> None:
         self.grammar, self.found = grammar, found
-        self._defaults: dict[str, dict[str, Setting]] = {each: {} for each in grammar.records}
+        found.defaults = {each: {} for each in grammar.records}
         self._seen: dict[str, Setting] = {}
 
     def take(self, line: Line) -> None:
@@ -143,9 +145,9 @@ class _Reader:
                     self.found.warnings.append(f"{where}: {key.name} is there twice, the last one counts")
                 values[key.name] = setting
         if kind.has_defaults and name.value.upper() == "DEFAULT":
-            self._defaults[kind.name] |= values
+            self.found.defaults[kind.name] |= values
         else:
-            self.found.records[kind.name].append(Record(name, self._defaults[kind.name] | values))
+            self.found.records[kind.name].append(Record(name, self.found.defaults[kind.name] | values))
 
     def _is_good(self, setting: Setting, key: Key) -> bool:
         try:

@@ -63,6 +63,8 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
         node = reboots.come_back(node, command.now_s)
     elif node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs):
         node = _revived(cluster, node)
+    if before is not None and before.facts is None and cluster.machine_version >= 2:
+        node = _arrived(node)
     if drain_reason is not None:
         node = lifecycle.drained(node, drain_reason, command.now_s)
     if not node.last_busy_s:
@@ -133,6 +135,12 @@ def _revived(cluster: Cluster, node: Node) -> Node:
                 state=NodeState.IDLE, reason=node.reason if kept else None, reason_s=node.reason_s if kept else 0
             )
     return node
+
+
+def _arrived(node: Node) -> Node:
+    """The reason that a node was declared with has said why it was not there."""
+    is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL) or node.reboot is not None
+    return node if is_out else node.with_(reason=None)
 
 
 def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:

@@ -125,13 +125,13 @@ def _create_nodes(call: Call) -> None:
         call.ask(MessageType.REQUEST_CREATE_NODE, call.body)
     except TurnedDown as refusal:
         if refusal.number == Errno.SLURM_ERROR:
-            _check_node_line(line, call.config.slurmd_port)
+            _check_node_line(line, call)
         raise
 
 
-def _check_node_line(line: str, usual_port: int) -> None:
+def _check_node_line(line: str, call: Call) -> None:
     try:
-        node_line(line, usual_port)
+        node_line(line, call.config.slurmd_port, call.config.node_defaults)
     except (ConfigError, ValueError) as error:
         why = str(error).partition(": ")[2] if isinstance(error, ConfigError) else str(error)  # without a file's name
         raise Failure(f"node_conf: {why[:400]}", source="node_conf") from None
