@@ -31,7 +31,7 @@ from flurm.core.nodes.partitions import SIGNS
 from flurm.core.places.names import known_nodes
 from flurm.core.records.enums import NodeFlag, PartitionState, Refusal
 from flurm.core.records.enums import NodeState as CoreNodeState
-from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.nodes import CREATED, Node, Partition
 from flurm.core.records.power import IS_OFF
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
@@ -191,7 +191,7 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
 
 def _created(config: NodeConfig, now_s: int) -> Node:
     """A node that waits for its daemon: FUTURE ones are hidden, CLOUD ones are powered down."""
-    node = node_of(config, 0, now_s).with_(declared="created")
+    node = node_of(config, 0, now_s).with_(declared=CREATED)
     if config.state.upper() == "FUTURE":
         return node
     return node.with_(state=CoreNodeState.IDLE, flags=NodeFlag.CLOUD | NodeFlag.POWERED_DOWN, last_busy_s=now_s)

@@ -164,3 +164,11 @@ def test_a_created_node_has_its_reason_until_it_comes(word):
     ).cluster
     assert state.nodes["d1"].reason == "ordered"
     assert apply(state, registers("NodeName=d1", state=state)).cluster.nodes["d1"].reason is None
+
+
+def test_a_created_node_keeps_what_its_daemons_line_does_not_name(site):
+    state = apply(cluster(), created("nodename=d1 state=future feature=big weight=50 gres=fpga:1").command).cluster
+    for line, weight in (("RealMemory=900", 50), ("RealMemory=901", 50), ("Weight=3", 3)):
+        state = apply(state, registers(f"NodeName=d1 {line}", state=state, config=site)).cluster
+        node = state.nodes["d1"]
+        assert (node.features, node.weight, node.gres) == (("big",), weight, "fpga:1")

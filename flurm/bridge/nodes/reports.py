@@ -18,7 +18,7 @@ from flurm.core.jobs.targets import Target
 from flurm.core.outcome import is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import Node, NodeFacts
+from flurm.core.records.nodes import CREATED, Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS, means
 from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
@@ -123,20 +123,23 @@ def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:
 def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node | None:
     """The node that a daemon wants to be (`slurmd -Z`): what its line says, on the hardware that it registers.
 
-    It is reached where it came from. Of a line that makes no sense nothing is taken: the node is its hardware.
+    One that was created keeps what the line does not name. It is reached where it came from.
+    Of a line that makes no sense nothing is taken: the node is its hardware.
     """
     if record.dynamic_type != DynamicNode.NORM:
         return None
     line = record.dynamic_conf or f"NodeName={name}"
-    port, site = context.config.slurmd_port, joining_defaults(context.config.node_defaults)
+    given = _created_with(context.cluster.nodes.get(name))
+    site = {} if given else joining_defaults(context.config.node_defaults)
+    usual = {**given, "real_memory_mib": record.real_memory}
     try:
-        found = node_line(line, port, site, real_memory_mib=record.real_memory)
+        found = node_line(line, context.config.slurmd_port, site, **usual)
     except (ConfigError, ValueError):
-        found = node_line("NodeName=unnamed", port, real_memory_mib=record.real_memory)
+        found = node_line("NodeName=unnamed", context.config.slurmd_port, site, **usual)
     node = node_of(found[0], 0, context.now_s)
     return node.with_(
         name=name,
-        declared=line,
+        declared=f"{CREATED} {line}" if given else line,
         partitions=_partitions_of(record),
         state=node.state if node.state is NodeState.DOWN else NodeState.UNKNOWN,
         flags=node.flags | NodeFlag.DYNAMIC_NORM,
@@ -148,6 +151,14 @@ def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node |
         cores_per_socket=record.cores,
         threads_per_core=record.threads,
     )
+
+
+def _created_with(node: Node | None) -> dict[str, object]:
+    """What no daemon can know of a node that was created, as attributes of NodeConfig; nothing for any other."""
+    if node is None or not (node.declared or "").startswith(CREATED):
+        return {}
+    kept = {"core_spec_count": node.system_cores.bit_count(), "mem_spec_limit_mib": node.system_memory_mib}
+    return {"features": node.features, "weight": node.weight, "gres": node.gres, **kept}
 
 
 def _partitions_of(record: wire.NodeRegistration) -> tuple[str, ...]:

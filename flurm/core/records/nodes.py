@@ -8,6 +8,8 @@ from flurm.core.records.resources import NOTHING, Resources
 
 NOBODY = 0xFFFFFFFE
 """In the place of the user who has given a reason."""
+CREATED = "created"
+"""How `Node.declared` begins where an administrator has created the node."""
 _AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
 _UNFIT = int(NodeFlag.DRAIN | NodeFlag.FAIL)
 
@@ -72,7 +74,7 @@ class Node(Record, frozen=True):
     instance_type: str | None = None
     """Of the cloud's machine that it is."""
     declared: str | None = None
-    """The line with which a dynamic node joined, or was created; None: the configuration names it."""
+    """The line with which a dynamic node joined, after CREATED if it was; None: the configuration names it."""
     partitions: tuple[str, ...] = ()
     """Where a dynamic node says that it belongs, whether or not there are such partitions yet."""
     state: NodeState = NodeState.UNKNOWN
