@@ -1,4 +1,4 @@
-"""The time limit of a job that names none and several partitions, as Slurm 22.05 to 26.05 were seen to give it."""
+"""The time limit of a job that names none, as Slurm 22.05 to 26.05 were seen to give it."""
 
 import pytest
 
@@ -39,6 +39,24 @@ def test_the_default_time_of_the_first_partition_alone_counts(named, runs, shown
     assert duration_s(wanted_of(waiting.spec), partitions[runs]) == 60 * given
     assert world.schedule() == [job]
     assert (world.job(job).partition, world.job(job).time_limit_min) == (runs, given)
+
+
+@pytest.mark.parametrize(("named", "given"), [("debug", 10), ("long", 90)])
+def test_a_default_time_that_comes_later_does_not_cut_a_waiting_job_short(named, given):
+    world = world_where_only(named)
+    job, partitions = world.submit(partition=named), world.cluster.partitions
+    world.cluster = world.cluster.with_(partitions=partitions.set(named, partitions[named].with_(default_time_min=2)))
+    assert world.schedule() == [job]
+    assert world.job(job).time_limit_min == given
+
+
+@pytest.mark.parametrize(("named", "runs", "given"), [("debug", "long", 10), ("long", "debug", 60)])
+def test_a_job_that_is_moved_does_not_take_the_default_time_of_its_new_partition(named, runs, given):
+    world = World(default_time_min=10)
+    job = world.submit(partition=named)
+    world.update(job, partitions=(runs,))
+    assert world.schedule() == [job]
+    assert world.job(job).time_limit_min == given
 
 
 def test_in_a_log_of_the_first_release_each_partitions_own_counts():

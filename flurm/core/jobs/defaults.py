@@ -43,20 +43,19 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
     spec = _with_memory(cluster, spec if partitions == spec.partitions else spec.with_(partitions=partitions), first)
     if cluster.machine_version < 2:
         return spec
+    spec = with_time_of_first(spec, first)
     if len(partitions) > 1:
-        return with_time_of_first(spec, first)
+        return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
         spec = spec.with_(min_nodes=first.min_nodes)
     return _within_limits(cluster, spec, first)
 
 
 def with_time_of_first(spec: JobSpec, first: Partition) -> JobSpec:
-    """Of several partitions only the first one's DefaultTime counts, wherever the job runs."""
+    """Only the first partition's DefaultTime counts, as it is now, wherever and whenever the job runs."""
     if spec.time_limit_min is not None:
         return spec
-    is_open = len(spec.partitions) > 1
-    default = first.default_time_min if is_open else None
-    return spec.with_(time_limit_min=default, takes_max_time=is_open and default is None)
+    return spec.with_(time_limit_min=first.default_time_min, takes_max_time=first.default_time_min is None)
 
 
 def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:

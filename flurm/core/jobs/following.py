@@ -32,7 +32,7 @@ def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[st
         spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
     if (spec.num_tasks, spec.cpus_per_task, spec.min_nodes) != (was.num_tasks, was.cpus_per_task, was.min_nodes):
         spec = _with_cpus(was, spec, named)
-    if "partitions" in named and spec.partitions and (first := cluster.partitions.get(spec.partitions[0])):
+    if "partitions" in named and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
         spec = with_time_of_first(spec, first)
     return _with_memory(cluster, spec, named)
 
