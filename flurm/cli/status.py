@@ -19,6 +19,7 @@ from flurm.config import Config
 
 INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
 _FAILURES = (
+    ("closed", "drained", "no new jobs are taken until `flurm resume`: "),
     ("log_failure", "disk", "takes no commands, so this controller keeps nothing new: "),
     ("snapshot_failure", "snapshots", "fail, so the log grows and starts take longer: "),
     ("checkpoint_failure", "checkpoints", "fail, so there is no new one to restore: "),

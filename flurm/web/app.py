@@ -61,12 +61,13 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
 
     def status() -> dict[str, Any]:
         config, (host, port) = system.env.config, system.env.listener.address
-        page = system.env.published.page
+        page, cluster = system.env.published.page, system.env.published.known_cluster
         own = {
             "state_dir": config.state_dir,
             "native_core": native.state(),
             "page": page.address,
             "page_failure": page.failure,
+            "closed": cluster.closed if cluster is not None else None,
             "serves": system.env.listener.is_open,
             "waits_for": system.env.published.waits_for(config.member_name),
         }

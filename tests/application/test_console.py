@@ -84,7 +84,9 @@ def test_a_drained_controller_refuses_jobs_until_it_is_resumed(config):
     refused = flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config)
     assert (refused.returncode, "System submissions disabled" in refused.stderr) == (1, True)
     assert "no: backup" in evaluated(config, "status()")
+    assert "drained     no new jobs are taken until `flurm resume`: backup" in flurm("status", config=config).stdout
     assert flurm("resume", config=config).returncode == 0
+    assert "drained" not in flurm("status", config=config).stdout
     assert flurm("sbatch", "-o", "/dev/null", "--wrap", "true", config=config).returncode == 0
 
 
