@@ -128,6 +128,11 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             first = f", the first with {ahead[0].priority}" if ahead else ""
             return f"has priority {job.priority}, and waits behind {count} in {there}{first}"
         case Reason.LICENSES:
+            have = licenses.parse(licenses.configured(cluster))
+            for name, wanted in licenses.parse(spec.licenses).items():
+                if wanted > (most := have.get(name, 0)):
+                    asked = f"it asks for the licenses {spec.licenses}"
+                    return f"cannot start as it is: {asked}, and there are {most} of {name}"
             free = licenses.free(cluster)
             left = ", ".join(f"{max(0, free.count(name))} of {name}" for name in licenses.parse(spec.licenses))
             return f"waits for the licenses {spec.licenses}, with {left} not in use"

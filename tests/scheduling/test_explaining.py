@@ -138,3 +138,14 @@ def test_a_small_job_that_waits_among_idle_cpus_is_said_to_want_a_node_for_itsel
     first = site.run(1)
     node = site.cluster.jobs[first].node_names[0]
     assert f", on {node}, beside no other job" in site.why(site.run(1, required_nodes=node, exclusive=0))
+
+
+@pytest.mark.parametrize(("left", "count"), [("sim:1", 1), ("other:2", 0)])
+def test_a_job_is_told_that_its_licenses_have_become_too_few(left, count):
+    site = Site("Licenses=sim:2")
+    job = site.submit(licenses="sim:2")
+    site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(licenses=left))
+    site.wait()
+    assert (
+        site.why(job) == f"Job 1 cannot start as it is: it asks for the licenses sim:2, and there are {count} of sim."
+    )
