@@ -6,6 +6,7 @@ know. Registration finds the version out, everything else uses what it found.
 
 from __future__ import annotations
 
+import errno
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -145,6 +146,9 @@ def retry_delay_s(failures: int, most_s: float) -> float:
 
 def refusal(code: int | None) -> str:
     """What the log says of a controller's error number."""
+    if code == errno.ENOENT:
+        why = "it was deleted, is not configured, or MaxNodeCount leaves no room"
+        return f"the controller answered {code}: no such node; {why}"
     said = f"the controller answered {code}: {errno_text(code or 0)}"
     return said + "; compare the clocks and the keys" * (code == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
 

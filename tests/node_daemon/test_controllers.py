@@ -26,4 +26,5 @@ def test_a_report_that_a_controller_may_yet_read_goes_on_under_its_name(monkeypa
 
 def test_a_refusal_is_logged_in_words():
     assert refusal(1007).endswith("1007: Protocol authentication error; compare the clocks and the keys")
+    assert refusal(2).endswith("2: no such node; it was deleted, is not configured, or MaxNodeCount leaves no room")
     assert refusal(2018).endswith("2018: Invalid node name specified")
