@@ -20,6 +20,7 @@ DIFFERENT = {
     "sbatch --nice=x": "what is no number is refused, not taken for 0",
     "sbatch --priority=x": "and not left out",
     "sbatch --nodelist=n[1": "a list without its end is refused",
+    "sbatch --partition=": "the default partition, as under 26.05",
     "sbatch --share": NEWER,
     "sbatch --export=NIL": NEWER,
     "sbatch --extra=words": NEWER,

@@ -78,13 +78,18 @@ class Figures:
             if count > self._before.get(kind, 0)
         }
 
+    def _logged(self) -> str:
+        return self._cluster.log.read_text()[self._offset :]
+
+    def _warnings(self) -> list[str]:
+        return [line for line in self._logged().splitlines() if '"level": "warning"' in line]
+
     def expect(self, **counts: int) -> None:
         """Wait until exactly this has been counted, then find it in the log."""
         self._cluster.await_that(f"{counts} counted", lambda: self.gained() == counts, 10)
-        logged = self._cluster.log.read_text()[self._offset :]
-        lines = [line for line in logged.splitlines() if '"level": "warning"' in line]
-        assert len(lines) == sum(counts.values()), logged
-        assert "Traceback" not in logged
+        self._cluster.await_that(f"{counts} logged", lambda: len(self._warnings()) >= sum(counts.values()), 10)
+        assert len(self._warnings()) == sum(counts.values()), self._logged()
+        assert "Traceback" not in self._logged()
 
 
 @pytest.fixture
