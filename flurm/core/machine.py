@@ -80,6 +80,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
 - a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
   (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
+- a waiting job that is released loses the exit status of its last run (`flurm.core.jobs.updates`);
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);

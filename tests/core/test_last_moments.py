@@ -124,3 +124,16 @@ def test_a_job_that_is_requeued_after_its_end_is_on_no_node():
     world.end(job := world.start())
     world.requeue(job)
     assert world.job(job).node_names == ()
+
+
+@pytest.mark.parametrize(("version", "status"), [(1, 4 << 8), (2, 0)])
+def test_a_job_that_is_released_no_longer_has_the_exit_status_of_its_last_run(version, status):
+    world = World()
+    world.cluster = world.cluster.with_(machine_version=version)
+    job = world.start()
+    world.end(job, 4 << 8)
+    world.requeue(job, hold=True)
+    assert world.job(job).exit_status == 4 << 8
+    world.update(job, priority=UNLIMITED)
+    world.kill(job)
+    assert (world.state(job), world.job(job).exit_status) == (JobState.CANCELLED, status)

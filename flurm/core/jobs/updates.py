@@ -265,8 +265,8 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
             job = job.with_(has_fixed_priority=False)
         if job.priority:
             return cluster, job
-        if job.state is not JobState.PENDING and cluster.machine_version >= 2:
-            job = job.with_(reason=Reason.NONE)
+        if cluster.machine_version >= 2:
+            job = job.with_(exit_status=0) if job.state is JobState.PENDING else job.with_(reason=Reason.NONE)
         released = job.spec.with_(requested_priority=None)
         cluster, priority = first_priority(cluster, released, held=False)
         return cluster, job.with_(
