@@ -240,8 +240,12 @@ def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
         std_out=(job.std_err if stream == "stderr" else job.std_out) or "",
     )  # fmt: skip
     pattern = filenames.stdout_pattern(names)
-    host = nodes.first_host if nodes and re.search("%[0-9]*N", pattern) else job.batch_host or ""
-    return Path(job.work_dir or "", filenames.expand(pattern, names, host))
+    by_node = Path(job.work_dir or "", filenames.expand(pattern, names, job.batch_host or ""))
+    if not nodes or not re.search("%[0-9]*N", pattern):
+        return by_node
+    by_host = Path(job.work_dir or "", filenames.expand(pattern, names, nodes.first_host))
+    # slurmd 26.05 takes the node's name for %N, 24.11 the host's
+    return by_node if os.access(by_node, os.F_OK) else by_host
 
 
 def _named(name: str, *sources: Callable[[int], list[wire.JobInfo]]) -> list[wire.JobInfo]:

@@ -222,8 +222,9 @@ def test_a_line_in_many_pieces_is_put_together_once(monkeypatch):
     assert time.process_time() - began_s < 2
 
 
-def test_a_file_that_is_named_after_its_host_is_found_where_the_node_has_another_name(tmp_path, monkeypatch):
-    (tmp_path / "rack7.log").write_text("here")
+@pytest.mark.parametrize("name", ["rack7.log", "n1.log"])
+def test_a_file_is_found_by_the_name_of_its_host_or_of_its_node(name, tmp_path, monkeypatch):
+    (tmp_path / name).write_text("here")
     monkeypatch.setattr(Nodes, "ask", lambda *_: None)
     monkeypatch.setattr(Nodes, "_told_of", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org"))
     job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
