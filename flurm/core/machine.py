@@ -63,7 +63,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
-- of a job's partitions only the first one's default time counts (the same);
+- of a job's partitions only the first one's default time counts, as it is at the submission (the same);
 - no memory for each CPU is all memory of the nodes (the same);
 - a job has the defaults of the partition that runs it, and an update changes what followed from its request
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
@@ -73,7 +73,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - to resume a node takes back the reboot that it waits for (`flurm.core.nodes.updates`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);
 - a run that fails is told under FAIL also where the job is requeued (the same);
-- a mail about tasks that have never begun has their array's number (the same);
+- a mail about tasks that have never begun has their array's number, and is a summary if theirs are (the same);
 - nodes are shared, or one user's, as partitions have it (`flurm.core.places.demand`);
 - of more required nodes than a job may have any will do (the same);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
@@ -85,6 +85,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
+- a node that registers for the first time loses the reason that it was declared with (the same);
 - a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
 - jobs that run hold their memory once that is counted (the same);
 - an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);

@@ -9,8 +9,9 @@ from types import SimpleNamespace
 import pytest
 
 from flurm.cli import main as cli
+from flurm.client.accounting import table
 from flurm.client.sacct import command as sacct
-from flurm.client.sacct.fields import job_name
+from flurm.client.sacct.fields import COLUMNS, NEWER, job_name
 from protocol.constants import NO_VAL
 from protocol.messages import DbJob
 
@@ -46,3 +47,12 @@ def test_of_the_jobs_of_one_second_sacct_lists_arrays_last():
         )
     ]
     assert [job_name(job) for job in sorted(jobs, key=sacct.place_in_list)] == ["4", "5", "2_0", "2_1", "6"]
+
+
+def test_sacct_has_newer_columns_by_name_and_keeps_all_and_short_names_as_they_were():
+    job = DbJob(jobid=7, eligible=10, start=70, req_cpus=2, restart_cnt=1, std_out="o.%j", licenses="solver:1")
+    columns = table.chosen("planned,PlannedCPURAW,restarts,stdout,licenses,st,p", COLUMNS, NEWER)
+    line = SimpleNamespace(job=job, it=job, step=None)
+    assert [str(each.value(line)) for each in columns[:5]] == ["00:01:00", "120", "1", "o.%j", "solver:1"]
+    assert [each.title for each in columns[5:]] == ["Start", "Partition"]
+    assert table.chosen("all", COLUMNS, NEWER) == COLUMNS

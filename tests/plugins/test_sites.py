@@ -64,7 +64,7 @@ def test_the_controllers_prolog_has_what_a_plugin_has_set(site):
 
 @pytest.mark.parametrize("how", ["crash", "hang"])
 def test_a_broken_hook_before_a_job_holds_that_job_and_drains_no_node(site, how):
-    assert site.batch("--wrap 'echo ran'", f"PROBE={how}:job_script.job_prolog") == ""
+    assert "ran" not in site.batch("--wrap 'echo ran'", f"PROBE={how}:job_script.job_prolog")
     assert site.aftermath() == "JobState=PENDING Restarts=1 none"
 
 

@@ -43,12 +43,14 @@ def options_of(given: Given, *lists: str) -> dict[str, str | None]:
     return options
 
 
-def chosen(wanted: str, columns: Iterable[Column], **others: str) -> list[Column]:
-    """Those of a format such as `jobid,state%-20`; `others` are further names for some. Raises ValueError."""
-    known, found = {each.title: each for each in columns}, list[Column]()
+def chosen(wanted: str, columns: Iterable[Column], by_name: Iterable[Column] = (), /, **others: str) -> list[Column]:
+    """Those of a format such as `jobid,state%-20`; `all` leaves out those that go `by_name` alone, and `others` are
+    further names for some. Raises ValueError."""
+    usual, found = {each.title: each for each in columns}, list[Column]()
+    known = usual | {each.title: each for each in by_name}
     for name, _, width in (each.partition("%") for each in parts(wanted)):
         if name.lower() == "all":
-            found += known.values()
+            found += usual.values()
         else:
             if not re.fullmatch("([+-]?[0-9]+)?", width):
                 raise ValueError(

@@ -21,7 +21,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, Given, UsageError, flag, maybe, parse, takes
 from flurm.client.sacct import completion
-from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, Line, job_name, state_named
+from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, NEWER, Line, job_name, state_named
 from flurm.client.steps.names import selected
 from flurm.client.texts import clock
 from flurm.core.records.bits import bits_of
@@ -79,7 +79,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError("sacct: fatal: --batch-script and --env-vars are for the jobs that -j names")
     with accounts("sacct", controller()) as asked:
         formats = [options.get("format"), _BRIEF * ("brief" in options), LONG * ("long" in options)]
-        columns = table.chosen(",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _USUAL), COLUMNS)
+        wanted = ",".join(filter(None, formats)) or os.environ.get("SACCT_FORMAT", _USUAL)
+        columns = table.chosen(wanted, COLUMNS, NEWER)
         unit = unit_named(options.get("units"), converts="noconvert" not in options)
         if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
             options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())

@@ -21,7 +21,7 @@ from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import part_text
 from protocol.messages import DbJob, DbStep
 
-__all__ = ["COLUMNS", "FLAGS", "LONG", "Line", "job_name", "state_named"]
+__all__ = ["COLUMNS", "FLAGS", "LONG", "NEWER", "Line", "job_name", "state_named"]
 
 STEPS = {BATCH_STEP: "batch", EXTERN_STEP: "extern", INTERACTIVE_STEP: "interactive"}
 LONG = (
@@ -231,3 +231,16 @@ _COLUMNS = (
 )
 COLUMNS = sorted(_COLUMNS, key=lambda each: each.title.lower())
 """In the order of `--format=ALL`, which also decides what a shortened name means."""
+NEWER = (
+    _waited("Planned", full_span),
+    _waited("PlannedCPU", full_span, for_each_cpu=True),
+    _waited("PlannedCPURAW", str, for_each_cpu=True)._replace(width=13),
+    Column("StdErr", 20, lambda line: line.it.std_err),
+    Column("StdIn", 20, lambda line: line.it.std_in),
+    Column("StdOut", 20, lambda line: line.it.std_out),
+    _of_job("Extra", 14, "extra"),
+    _of_job("Licenses", 10, "licenses"),
+    _of_job("ReqReservation", 20, "resv_req"),
+    _of_job("Restarts", 8, "restart_cnt"),
+)
+"""Of releases after 22.05, whose `ALL` programs count the places of."""
