@@ -2,6 +2,7 @@
 
 from flurm.core.commands import ChangeRegistry, Reported
 from flurm.core.effects import ScheduleSoon
+from flurm.core.jobs.open_times import retimed
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.licenses import with_deficits
 from flurm.core.policy import usage
@@ -93,12 +94,15 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     """Take rows in, unless the registry is no longer the one for which they were decided."""
     if command.based_on != cluster.registry.version:
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
-    if cluster.machine_version >= 2 and any(map(cluster.registry.has, command.rows)):  # new rows alone delay no plan
+    changes = any(map(cluster.registry.has, command.rows))
+    if cluster.machine_version >= 2 and changes:  # new rows alone delay no plan
         cluster = cluster.with_(terms_version=cluster.terms_version + 1)
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
     cluster = usage.without_removed(cluster.with_(**{which: registry}), cluster.registry, command.rows)
     cluster = with_deficits(cluster, command.rows)
+    if cluster.accounting.has_limits and (changes or any(getattr(row, "limits", None) for row in command.rows)):
+        cluster = retimed(cluster, command.now_s)
     return Outcome(cluster, effects=(ScheduleSoon(),) if cluster.pending else ())
 
 

@@ -62,6 +62,8 @@ def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec
     """What a job is told that it has, which starts in this partition; the same record where that says so already."""
     if cluster.machine_version < 2:
         return spec
+    if spec.takes_max_time and spec.time_limit_min is not None:  # its limits gave that for this run only
+        spec = spec.with_(time_limit_min=None)
     return _within_limits(cluster, with_usual_memory(cluster, spec, partition), partition)
 
 

@@ -2,12 +2,10 @@
 is submitted, and again when it is changed."""
 
 from flurm.core.effects import Rejected
-from flurm.core.jobs import accounts
+from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import time_limit_of, with_defaults
 from flurm.core.policy import tally
-from flurm.core.policy.limits import Measure
 from flurm.core.policy.terms import ENFORCE_USAGE_THRES, groups_in, terms_of
-from flurm.core.policy.tres import WALL
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -19,8 +17,7 @@ _COMPLETED = Memo[JobSpec, JobSpec]("settings partitions registry accounting mac
 
 
 def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    """The job with all that its user has left open; without a time limit or a default it has its MaxWall, and
-    under DenyOnLimit no more than any limit on minutes allows."""
+    """The job with all that its user has left open."""
     known = _COMPLETED.of(cluster)
     if (found := known.get(spec)) is None:
         found = _completed(cluster, spec)
@@ -31,13 +28,9 @@ def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
     spec = accounts.filled_in(cluster, with_defaults(cluster, spec))
-    if not cluster.accounting.has_limits or spec.time_limit_min is not None:
-        return spec
-    partition = cluster.partitions[spec.partitions[0]]
-    terms = terms_of(cluster, spec, partition.name)
-    most = tally.longest(cluster, spec, partition.name) if terms.denies else terms.most(WALL, Measure.MINUTES)
-    is_shorter = partition.default_time_min is None and 0 < most < terms.relaxed(partition).max_time_min
-    return spec.with_(time_limit_min=most) if is_shorter else spec
+    if spec.takes_max_time and spec.time_limit_min is None and (most := open_times.allowed(cluster, spec)):
+        return spec.with_(time_limit_min=most)
+    return spec
 
 
 def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None) -> Rejected | None:

@@ -7,7 +7,9 @@ that is made smaller would wait for as much as before. What the update names its
 import re
 from collections.abc import Collection
 
+from flurm.core.jobs.accounts import filled_in
 from flurm.core.jobs.defaults import with_time_of_first, with_usual_memory
+from flurm.core.jobs.open_times import timed
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
@@ -34,7 +36,7 @@ def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[st
         spec = _with_cpus(was, spec, named)
     if "partitions" in named and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
         spec = with_time_of_first(spec, first)
-    return _with_memory(cluster, spec, named)
+    return _with_time(cluster, _with_memory(cluster, spec, named), named)
 
 
 def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
@@ -57,6 +59,14 @@ def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     if spec.tres_per_task and spec.cpus_per_task:
         spec = spec.with_(tres_per_task=with_cpus_of_a_task(spec.tres_per_task, spec.cpus_per_task))
     return spec
+
+
+def _with_time(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:
+    if not spec.takes_max_time or not spec.partitions:
+        return spec
+    if "time_limit_min" in named and spec.time_limit_min is not None:
+        return spec.with_(takes_max_time=False)
+    return spec.with_(time_limit_min=timed(cluster, filled_in(cluster, spec)).time_limit_min)
 
 
 def _with_memory(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:

@@ -24,7 +24,7 @@ from flurm.core.commands import (
     SubmitterGone,
 )
 from flurm.core.effects import Effect, JobEnded, News, PingNodes, ScheduleSoon, TerminateJob
-from flurm.core.jobs import accounts, allocators, step_ends
+from flurm.core.jobs import accounts, allocators, open_times, step_ends
 from flurm.core.jobs.dependents import before_forgetting, ends_unsatisfied, look_again
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
@@ -300,9 +300,10 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
     job = without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
+    spec = open_times.after_a_run(cluster, job.spec)
     again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
-        spec=job.spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
+        spec=spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
         is_drawn=False,
         pause=NO_PAUSE,
         reason=reason,

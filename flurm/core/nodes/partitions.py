@@ -2,6 +2,7 @@
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.jobs.open_times import retimed
 from flurm.core.nodes.numbering import members
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, compress, expand, split
@@ -117,6 +118,7 @@ def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
             if other.is_default and other.name != partition.name:
                 table = table.set(other.name, other.with_(is_default=False))
     table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition)))
+    cluster = cluster.with_(partitions=table, partitions_changed_s=now_s)
     if known.name and cluster.machine_version >= 2:
-        cluster = cluster.with_(terms_version=cluster.terms_version + 1)
-    return Outcome(cluster.with_(partitions=table, partitions_changed_s=now_s), effects=(ScheduleSoon(),))
+        cluster = retimed(cluster.with_(terms_version=cluster.terms_version + 1), now_s)
+    return Outcome(cluster, effects=(ScheduleSoon(),))

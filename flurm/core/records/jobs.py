@@ -170,7 +170,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     waivers: tuple[str, ...] = ()
     """What an operator has set, and no limit holds for (`flurm.core.policy.waivers`)."""
     takes_max_time: bool = False
-    """Without a time limit it has the MaxTime of the partition that runs it, also where that has a DefaultTime."""
+    """Without a time limit it has the MaxTime of the partition that runs it, also where that has a DefaultTime.
+    A time limit beside it is the less that its limits allow (`flurm.core.jobs.open_times`)."""
 
     @property
     def cpus(self) -> int:
