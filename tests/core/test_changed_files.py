@@ -3,10 +3,16 @@
 import pytest
 
 from flurm.bridge import configure
+from flurm.bridge.nodes import orders
+from flurm.bridge.shown.cores import on_nodes
+from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.resources import job_resources
 from flurm.core import commands as c
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.resources import NOTHING
 from flurm.core.records.steps import StepSpec
+from protocol.codec import decode_body, encode_body
+from protocol.versions import NEWEST, Version
 from tests.core.world import ALICE
 from tests.scheduling.site import Site, config_of
 
@@ -76,6 +82,37 @@ def test_so_do_their_steps():
     site.do(c.CreateStep(now_s=site.now_s, user_id=ALICE, job_id=job, spec=StepSpec(num_tasks=2, cpus=2)))
     reconfigure(site, SINGLE, OWN)
     assert [share.cores for step in site.cluster.steps[job].running for share in step.shares] == [0b11]
+
+
+@pytest.fixture(params=[SINGLE, DOUBLE], ids=["fewer cores", "no threads"])
+def shrunk(request):
+    """A site whose node has two CPUs left of four, and the job that has the other two."""
+    site = Site(request.param, OWN)
+    site.run(2, partition="p")
+    job = site.run(2, partition="p")
+    reconfigure(site, "NodeName=x CPUs=2 RealMemory=1000", OWN)
+    return site, site.job(job)
+
+
+@pytest.mark.parametrize("version", [Version.V22_05, NEWEST])
+def test_a_job_on_cores_that_its_node_no_longer_has_can_be_ended(shrunk, version):
+    site, job = shrunk
+    node = site.cluster.nodes["x"]
+    msg_type, record = orders.termination(job.id, job, node, version=version, now_s=1, cluster=site.cluster)
+    assert decode_body(msg_type, encode_body(msg_type, record, version), version).step_id.job_id == job.id
+
+
+def test_such_a_job_has_its_cores_for_steps(shrunk):
+    site, job = shrunk
+    site.do(c.CreateStep(now_s=site.now_s, user_id=ALICE, job_id=job.id, spec=StepSpec(num_tasks=2, cpus=2)))
+    assert [share.cores for step in site.cluster.steps[job.id].running for share in step.shares] == [0b1100]
+
+
+def test_it_is_shown_with_them_and_its_node_with_no_more_in_use_than_it_has(shrunk):
+    site, job = shrunk
+    assert [each.cores for each in on_nodes(job_resources(site.cluster, job, 2))] == [[2, 3]]
+    shown = node_info(site.cluster.nodes["x"], None)
+    assert (shown.alloc_cpus, shown.select_nodeinfo.alloc_cpus) == (2, 2)
 
 
 def test_no_job_gets_an_id_beyond_a_highest_one_that_was_lowered():

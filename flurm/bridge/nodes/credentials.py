@@ -61,7 +61,7 @@ def _cores(job: Job, cluster: Cluster, step: Step | None = None) -> list[NodeCor
         own = of_step.get(node.name)
         found.append(
             NodeCores(
-                sockets=_sockets(node),
+                sockets=_sockets(node, share.cores),
                 cores_per_socket=node.cores_per_socket,
                 job_mask=share.cores,
                 step_mask=share.cores if step is None else own.cores if own is not None else 0,
@@ -122,6 +122,6 @@ def sluid_of(job: Job | None, version: int) -> int:
     return (job.submit_s << 32) | job.id if job is not None and version >= Version.V25_11 else 0
 
 
-def _sockets(node: Node) -> int:
-    """Sockets that have room for all cores that jobs are given out of."""
-    return max(node.sockets, -(-node.cores // node.cores_per_socket))
+def _sockets(node: Node, held: int) -> int:
+    """Sockets that have room for all cores that jobs are given out of, and for those `held` since the node had more."""
+    return max(node.sockets, -(-max(node.cores, held.bit_length()) // node.cores_per_socket))

@@ -157,6 +157,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
     active = features if node.active_features is None else ",".join(node.active_features) or None
     used = tres.amounts(cluster, "", node.used.cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
     used_tres = tres_text(cluster, used, BILLING) if node.used.cpus or node.used_gres else None
+    used_cpus = min(node.used.cpus, node.job_cpus)  # it may have had more; clients subtract without a sign
     threads = node.cpus_per_core
     system_cpus = sum((1 << threads) - 1 << core * threads for core in bits_of(node.system_cores))
     return NodeInfo(
@@ -191,9 +192,9 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         last_busy=node.last_busy_s,
         slurmd_start_time=facts.daemon_start_s if facts else 0,
         select_nodeinfo=SelectNodeInfo(
-            SELECT_CONS_TRES, node.used.cpus, node.used.memory_mib, used_tres, float(node.used.cpus)
+            SELECT_CONS_TRES, used_cpus, node.used.memory_mib, used_tres, float(node.used.cpus)
         ),
-        alloc_cpus=node.used.cpus,
+        alloc_cpus=used_cpus,
         alloc_memory=node.used.memory_mib,
         alloc_tres_fmt_str=used_tres,
         arch=facts.arch if facts else None,

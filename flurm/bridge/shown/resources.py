@@ -7,12 +7,13 @@ of which it is whole halves.
 from __future__ import annotations
 
 from itertools import groupby
+from math import prod
 
 from flurm.core.policy.tres import Amounts
 from flurm.core.records import buffers
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, NodeShare
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, STANDARD_TRES
@@ -86,11 +87,11 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
     shares = job.allocation.shares
     nodes = [cluster.node_at(share.node) for share in shares]
     values, reps = cpu_groups(job)
-    shapes = [(shape, len(list(run))) for shape, run in groupby(map(_shape, nodes))]
+    shapes = [(shape, len(list(run))) for shape, run in groupby(map(_shape, nodes, shares))]
     cores, size = 0, 0
     for share, node in zip(shares, nodes, strict=True):
         cores |= share.cores << size
-        size += _cores(node)
+        size += max(prod(_shape(node, share)), node.cores)
     memory_counts = cluster.settings.memory_is_consumed
     whole = job.allocation.whole_nodes
     return JobResources(
@@ -117,9 +118,7 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
     )
 
 
-def _shape(node: Node) -> tuple[int, int]:
-    return node.sockets, node.cores_per_socket
-
-
-def _cores(node: Node) -> int:
-    return max(node.sockets * node.cores_per_socket, node.cores)
+def _shape(node: Node, share: NodeShare) -> tuple[int, int]:
+    """With further sockets for cores that the job holds and the node no longer has."""
+    gone = share.cores.bit_length() if share.cores >> node.cores else 0
+    return max(node.sockets, -(-gone // node.cores_per_socket)), node.cores_per_socket

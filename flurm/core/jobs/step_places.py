@@ -207,11 +207,12 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
         all_mib, others = held.held.memory_mib, steps.get(node.name, 0)
         threads = min(node.cpus_per_core, spec.threads_per_core or node.cpus_per_core)
         own = tuple(Device(e.name, e.index, e.type, e.count or UNLIMITED, is_consumed=e.count > 0) for e in held.gres)
+        gone = held.cores & -1 << node.cores  # the job has started when the node had more
         rooms.append(
             Room(
                 node.name, threads, node.cpus_per_core, cores, held.cores, all_mib - used, all_mib, others,
                 own if spec.overlap or not own else devices.left(own, granted.get(node.name, ())), own,
-                sockets=tuple(sockets_of(node)),
+                sockets=(*sockets_of(node), gone) if gone else tuple(sockets_of(node)),
             )
         )  # fmt: skip
     return rooms
