@@ -65,6 +65,11 @@ def test_cards_are_not_numbered_anew_under_a_job_and_their_loss_waits_for_an_adm
     assert site.cards(site.gres("gpu:3")) == [0, 1, 2]
 
 
+def test_an_amount_that_is_taken_out_of_the_files_is_no_lost_card():
+    site = GpuSite(gres="", found=(*CARDS, Device("disk", count=8)))
+    assert site.register("g1", CARDS).reason is None
+
+
 def test_a_node_that_declares_fewer_cards_than_it_has_gives_so_many():
     site = GpuSite(gres="Gres=gpu:b:1")
     assert site.cards(site.gres("gpu")) == [2]

@@ -24,8 +24,10 @@ def fault(node: Node, found: Devices) -> str | None:
 
 
 def loss(node: Node, found: Devices) -> str | None:
-    """Why a node that declares nothing is drained, until an administrator has seen it."""
-    return None if node.gres else _lack(totals(node.devices if node.found else ()), totals(found), "before")
+    """Why a node that declares nothing is drained, until an administrator has seen it. Only cards get lost: an amount
+    is what the files say."""
+    cards = (each for each in node.devices if each.index != COUNTED) if node.found else ()
+    return None if node.gres else _lack(totals(cards), totals(found), "before")
 
 
 def unconfined(cluster: Cluster | None) -> dict[str, int]:
