@@ -205,10 +205,11 @@ class StepWithPlugins(StepManager):
         self._say()
 
     def _of_tasks(self) -> list[int]:
-        """The step's processes but for those that plugins have started in the host."""
+        """The step's processes but for those that plugins have started in the host. A search misses the tasks where
+        the host ends meanwhile, as it does after a hook that has failed."""
         own = {child.pid for child in self.tasks if child.lives}
         theirs = set(processes.descendants(self._host.pid)) - own if self._host.lives else set()
-        return [pid for pid in self.ending.everyone() if pid not in theirs]
+        return [*own, *(pid for pid in self.ending.everyone() if pid not in theirs and pid not in own)]
 
     def _clean_up(self) -> None:
         self._wait(lambda: "idle" in self._heard)
