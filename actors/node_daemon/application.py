@@ -129,9 +129,9 @@ class NodeDaemon:
         if self.munge is not None:
             self.munge.close()
         self._plugins.stop()
+        log.info("node daemon stopped")  # before a successor, which waits for the lock, writes to the same log
         if self.lock is not None:
             self.lock.release()
-        log.info("node daemon stopped")
 
     def reconfigure(self, sent: ConfigResponse | None = None) -> None:
         """Read the configuration again and use it; a faulty one changes nothing. What is LASTING stays. `sent` are
@@ -201,7 +201,8 @@ class NodeDaemon:
             for _ in range(HANDLERS):
                 self.system.start_child(POOL, {})
         except OtpError as error:
-            log.warning("no request handler", reason=str(error))
+            if not self._stop.is_set():
+                log.warning("no request handler", reason=str(error))
 
 
 def _is_of_another_key(authority: Authority, config: Config) -> bool:
