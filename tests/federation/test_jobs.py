@@ -16,7 +16,7 @@ from flurm.core.records.ties import Phase
 from flurm.sched.why import why
 from protocol.versions import Version
 from tests.core.world import ALICE, BOB, ROOT, World, code
-from tests.federation.league import DRAIN, INACTIVE, League
+from tests.federation.league import ACTIVE, DRAIN, INACTIVE, League
 
 
 def away(league: League, **asked) -> int:
@@ -361,3 +361,20 @@ def test_nobody_but_its_origin_has_a_say_about_a_copy_and_nobody_but_the_holder_
         member.do(ended), member.do(unlock)
         assert member.job(job) == before
     assert code(league.a.do(ended.with_(sibling=9))) is Refusal.INVALID_CLUSTER_NAME
+
+
+@pytest.mark.parametrize("state", [DRAIN, INACTIVE])
+def test_a_job_that_is_freed_while_its_origin_takes_no_new_ones_can_still_run_there(state):
+    league = League()
+    league.b.do(c.DeletePartition(ROOT, "long", now_s=1000))
+    first = league.a.start(partition="long")
+    second = league.a.submit(partition="long", dependency=f"afterok:{first}")
+    league.states["a"] = state
+    league.announce()
+    league.a.end(first)
+    league.talk()
+    if state == INACTIVE:
+        assert league.a.schedule() == []
+        league.states["a"] = ACTIVE
+        league.announce()
+    assert league.a.schedule() == [second]

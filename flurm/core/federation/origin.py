@@ -54,7 +54,7 @@ def _in_phase(cluster: Cluster, job: Job) -> Tie:
     phase = Phase.OFFERED if job.priority and not job.dependencies else Phase.KEPT
     if phase is tie.phase:
         return tie
-    now = viable(federation_of(cluster), job.spec, is_array=job.array is not None)
+    now = viable(federation_of(cluster), job.spec, is_array=job.array is not None, is_new=False)
     active = 0 if tie.phase is Phase.OVER else tie.active
     return tie.with_(
         phase=phase, viable=tie.viable if isinstance(now, Rejected) else now, active=active, declined=0, holder=0

@@ -6,13 +6,15 @@ from flurm.core.records.jobs import JobSpec
 from flurm.core.records.ties import Membership, bit
 
 
-def viable(federation: Membership, spec: JobSpec, *, is_array: bool = False) -> int | Rejected:
+def viable(federation: Membership, spec: JobSpec, *, is_array: bool = False, is_new: bool = True) -> int | Rejected:
     """Those that it names, that have one of its features, and that take jobs. An array stays where it is submitted,
-    as does a job whose data are staged in before it starts; and one that is not to wait, if it may."""
+    as does a job whose data are staged in before it starts; and one that is not to wait, if it may. An origin
+    that takes no new jobs still counts for those that it has: it may be the only one that can run them."""
     featured = _featured(federation, spec.cluster_features)
     if not featured:
         return Rejected(Refusal.INVALID_CLUSTER_FEATURE)
     open_ = sum(bit(number) for number, each in federation.members.items() if each.takes_jobs)
+    open_ |= 0 if is_new else bit(federation.own)
     found = _named(federation, spec.clusters) & featured & open_
     here = found & bit(federation.own)
     stays = "a job array" if is_array else "a job with a burst buffer" if spec.burst_buffer else None
