@@ -6,7 +6,7 @@ from flurm.bridge import configure
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.records.enums import Reason, Refusal
-from tests.federation.league import League
+from tests.federation.league import ACTIVE, League
 
 
 def settled(league: League) -> None:
@@ -101,3 +101,24 @@ def test_a_dependency_has_failed_when_either_cluster_leaves(leaves):
     del league.states[leaves]
     league.announce()
     assert league.a.job(waits).reason is Reason.DEPENDENCY_NEVER_SATISFIED
+
+
+@pytest.mark.parametrize("heir", [False, True], ids=["old number free", "old number taken"])
+def test_jobs_go_on_waiting_for_each_other_when_their_cluster_comes_back_under_another_number(heir):
+    league = League()
+    a = league.a
+    first, tasks = a.start(), a.submit(array="0-1")
+    waiting = [a.submit(dependency=f"afterok:{each}") for each in (first, tasks)]
+    league.states = {}
+    league.announce()
+    a.number, league.b.number = 3, 1 if heir else 2
+    league.states = {"a": ACTIVE, "b": ACTIVE}
+    league.announce()
+    waiting.append(a.submit(dependency=f"afterok:{first}"))
+    settled(league)
+    assert [a.job(each).reason for each in waiting] == [Reason.DEPENDENCY] * 3
+    a.end(first)
+    for _ in range(2):
+        (task,) = a.schedule()
+        a.end(task)
+    assert not any(a.job(each).dependencies for each in waiting)

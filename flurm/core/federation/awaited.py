@@ -60,8 +60,12 @@ def _asked_of(cluster: Cluster, job: Job | None, sibling: int) -> tuple[Dependen
         each.with_(agreed=0)
         for each in job.dependencies
         if each.state == UNFULFILLED
-        and (sibling in dependencies.silent(cluster, job, each) or origin_of(each.job_id) == sibling)
+        and (sibling in dependencies.silent(cluster, job, each) or _is_judged_by(cluster, each, sibling))
     )
+
+
+def _is_judged_by(cluster: Cluster, dependency: Dependency, sibling: int) -> bool:
+    return origin_of(dependency.job_id) == sibling and dependencies.is_remote(cluster, dependency)
 
 
 def judged(cluster: Cluster, job: Job, sibling: int, word: Verdicts, now_s: int) -> Outcome:

@@ -135,6 +135,15 @@ def silent(cluster: Cluster, job: Job, dependency: Dependency) -> list[int]:
     return [each for each in federation.siblings if is_own and not dependency.agreed & bit(each)]
 
 
+def is_remote(cluster: Cluster, dependency: Dependency) -> bool:
+    """Whether it is for another cluster to judge. Jobs from an earlier membership of this one carry a number that it
+    may no longer have, and are its own all the same."""
+    if cluster.federation is None or not cluster.federation.is_foreign(dependency.job_id):
+        return False
+    job = cluster.jobs.get(dependency.job_id)
+    return job is None or job.tie is not None
+
+
 class Look:
     """One look at what waiting jobs depend on. What several of them ask is found out once: thousands may wait for the
     same array, or be singletons."""
@@ -153,7 +162,7 @@ class Look:
             state = (
                 UNFULFILLED if silent(self._cluster, job, dependency) or self._has_earlier_namesake(job) else FULFILLED
             )
-        elif (federation := self._cluster.federation) is not None and federation.is_foreign(dependency.job_id):
+        elif (federation := self._cluster.federation) is not None and is_remote(self._cluster, dependency):
             state = dependency.state if origin_of(dependency.job_id) in federation.members else FAILED
         elif self._is_by_task(job, dependency):
             states = list(self._states_of(tasks_of(job), dependency))
