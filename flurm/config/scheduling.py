@@ -42,7 +42,7 @@ def _preempting(config: Config) -> Preempting:
     return Preempting(
         by=(config.preempt_type or "none").lower().removeprefix("preempt/"),
         modes=tuple(sorted(lower_words(config.preempt_mode) - {"off"})),
-        exempt_s=60 * (config.preempt_exempt_time or 0),
+        exempt_s=config.preempt_exempt_s or 0,
         youngest_first=config.preempt_youngest_first,
         reorders=config.preempt_reorder_count,
         sends_user_signal=config.preempt_send_user_signal,

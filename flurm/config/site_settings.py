@@ -89,10 +89,10 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     priority_calc_period: int | None = 5
     priority_decay_half_life: int | None = 7 * 24 * 60
     priority_max_age: int | None = 7 * 24 * 60
-    preempt_exempt_time: int | None = 0
     resv_over_run: int = 0
     bf_window: int = 0
-    """The six up to here are in minutes."""
+    """The five up to here are in minutes."""
+    preempt_exempt_s: int | None = 0
     bf_job_part_count_reserve: int | None = None
     bf_max_job_part: int = 0
     bf_max_job_test: int = 0

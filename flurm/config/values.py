@@ -99,17 +99,24 @@ def minutes(value: object) -> int | None:
         return None
     if isinstance(value, int) and not isinstance(value, bool) and 0 <= value < 0xFFFFFFF0:
         return value
+    return -(-_span_s(value, "minutes") // 60)
+
+
+def exact_minutes(value: object) -> int | None:
+    """The same in seconds, and not rounded up."""
+    return None if is_unlimited(value) else _span_s(value, "minutes")
+
+
+def _span_s(value: object, unit: str) -> int:
+    """Slurm's text, in which a number alone is minutes; `unit` is what the caller takes such a number for."""
     found = _TIME.fullmatch(value) if isinstance(value, str) else None
     if found is None:
-        raise ValueError('expected minutes, "[days-]hours:minutes:seconds" or "unlimited"')
+        raise ValueError(f'expected {unit}, "[days-]hours:minutes:seconds" or "unlimited"')
     days, *rest = found.groups()
     given = [int(part) for part in rest if part is not None]
-    if days is not None:
-        hours, mins, secs = [*given, 0, 0][:3]
-        return int(days) * 1440 + hours * 60 + mins + (secs > 0)
-    if len(given) == 3:
-        return given[0] * 60 + given[1] + (given[2] > 0)
-    return given[0] + (len(given) == 2 and given[1] > 0)
+    has_hours = days is not None or len(given) == 3
+    hours, mins, secs = ([*given, 0, 0] if has_hours else [0, *given, 0])[:3]
+    return int(days or 0) * 86400 + hours * 3600 + mins * 60 + secs
 
 
 def over_time_limit(value: object) -> int:
@@ -132,11 +139,7 @@ def seconds(value: object) -> int | None:
         return int(value)
     if isinstance(value, int) and not isinstance(value, bool) and value >= 0:
         return value
-    if isinstance(value, str) and (":" in value or "-" in value):
-        whole = minutes(re.sub(r":\d+$", "", value)) if value.count(":") == 2 else minutes(value)
-        tail = int(value.rsplit(":", 1)[1]) if value.count(":") == 2 else 0
-        return None if whole is None else whole * 60 + tail
-    raise ValueError('expected seconds, "[days-]hours:minutes:seconds" or "unlimited"')
+    return _span_s(value, "seconds")
 
 
 def memory_mib(value: object) -> int:

@@ -37,11 +37,12 @@ def test_the_mode_of_its_partition_says_what_becomes_of_a_job(mode, states):
 
 
 @pytest.mark.keys("PreemptExemptTime")
-def test_a_job_has_its_exempt_time_to_the_second():
-    site = tiers("CANCEL", "PreemptExemptTime=5")
+@pytest.mark.parametrize(("text", "seconds"), [("5", 300), ("0:20", 20), ("00:01:30", 90), ("-1", 0)])
+def test_a_job_has_its_exempt_time_to_the_second(text, seconds):
+    site = tiers("CANCEL", f"PreemptExemptTime={text}")
     low, _ = site.run(4), site.run(partition="high")
     site.wait(400)
-    assert (site.states(low), site.job(low).end_s - site.job(low).start_s) == ("PREEMPTED", 300)
+    assert (site.states(low), site.job(low).end_s - site.job(low).start_s) == ("PREEMPTED", seconds)
 
 
 @pytest.mark.keys(

@@ -11,6 +11,7 @@ from flurm.config.slurmconf.kinds import (
     AUTH_PLUGINS,
     CONTROLLER,
     CREDENTIALS,
+    EXACT_MINUTES,
     EXIT_CODES,
     HEALTH_STATES,
     LEVEL,
@@ -184,7 +185,7 @@ ACTED_ON = (
     *block(
         State.ACTS, "see scheduling.md",
         Key("FairShareDampeningFactor", U16, "fs_dampening_factor", 1, sets="fair_share_dampening_factor"),
-        Key("PreemptExemptTime", MINUTES, "preempt_exempt_time", 0, sets="preempt_exempt_time"),
+        Key("PreemptExemptTime", EXACT_MINUTES, "preempt_exempt_time", 0, sets="preempt_exempt_s"),
         Key("PreemptMode", PREEMPT, "preempt_mode", sets="preempt_mode"),
         Key("PreemptParameters", TEXT, "preempt_params", since="23.11"),
         Key("PreemptType", PREEMPT_PLUGIN, "preempt_type", was("preempt/none"), sets="preempt_type"),

@@ -202,6 +202,12 @@ def _minutes_text(value: int | None) -> str:
     return "UNLIMITED" if value is None else str(value)
 
 
+def _exact_text(span_s: int | None) -> str:
+    if span_s is None:
+        return "UNLIMITED"
+    return f"{span_s // 60}:{span_s % 60:02}" if span_s % 60 else str(span_s // 60)
+
+
 def _silence_ms(text: str) -> int:
     """How long a node may be silent, in milliseconds; 0 seconds stand for the longest time that there is."""
     return (v.integer(0, f.NO_VAL16)(whole_number(16)(text)) or f.NO_VAL16) * 1000  # type: ignore[operator]
@@ -225,6 +231,7 @@ NAMES = Kind("names", v.strings)
 YES_NO = Kind("yes/no", yes_or_no, lambda text: int(yes_or_no(text)))
 LEVEL = Kind("level", _level, _chosen(f.LEVELS))
 MINUTES = Kind("minutes", v.minutes, _span_wire(60, 0), _minutes_text)
+EXACT_MINUTES = Kind("minutes[:seconds]", v.exact_minutes, lambda text: v.exact_minutes(text) or 0, _exact_text)
 SECONDS = Kind("seconds", v.seconds, _span_wire(1, f.INFINITE))
 LIMIT = Kind("seconds, or unlimited", _limit, whole_number(16))
 SILENCE = Kind("u16", _silence_ms, whole_number(16), lambda ms: str(min(-(-ms // 1000), f.NO_VAL16)))
