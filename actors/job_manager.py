@@ -178,7 +178,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             with self._failures.of("times of jobs"):
                 self._look_at_the_clock(int(self.now_s()), state)
             with self._failures.of("reservations, crontabs and turns"):
-                for command in calendars.due(self._cluster(), int(self.now_s())):
+                for command in calendars.due(self._cluster(), int(self.now_s()), self.system.env.published.in_charge_s):
                     self._execute(command)
             with self._failures.of("triggers for controllers"):
                 self._look_at_backups(state)
@@ -260,7 +260,7 @@ class JobManager(GenServer[ControllerEnvironment]):
             self.cast(NODE_MANAGER, request)
 
     def _look_at_the_clock(self, now_s: int, state: State) -> None:
-        found = due(self._cluster(), now_s, state.purged_s)
+        found = due(self._cluster(), now_s, state.purged_s, self.system.env.published.in_charge_s)
         state.purged_s = found.purged_s
         for command in found.commands(now_s):
             self._execute(command)

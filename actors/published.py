@@ -80,6 +80,8 @@ class Published:
     Of several controllers one is in charge: it leads, and has applied everything that was committed before its term. It
     plans, talks to nodes and carries effects out; the others only follow the log. One that was in charge and lost the
     others goes on to think so for at most an election timeout; what it decides meanwhile is never committed."""
+    in_charge_s: int = 0
+    """When it last took charge, of the state manager (`flurm.core.hearing`)."""
     is_starting: bool = False
     """Of the application, until it has let clients in. A plan that is made before would hold up the first answer, and
     be dropped where the configuration is stored after it."""

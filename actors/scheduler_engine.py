@@ -291,9 +291,8 @@ class SchedulerEngine(GenServer[ControllerEnvironment]):
         env = self.system.env
         if env.published.in_charge and not state.reckoning:
             with env.failures.of("priorities"):
-                for command in reckoning.due(
-                    env.published.cluster, int(self.now_s()), env.config.fair_share_dampening_factor
-                ):
+                now_s, dampening = int(self.now_s()), env.config.fair_share_dampening_factor
+                for command in reckoning.due(env.published.cluster, now_s, dampening, env.published.in_charge_s):
                     state.reckoning = True
                     tag = "reckoning" if isinstance(command, Reckon) else "ranking"
                     self.send_request(STATE_MANAGER, m.Request(command), tag)

@@ -200,6 +200,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         if state.in_charge or not state.leading_term or state.term != state.leading_term:
             return
         state.in_charge = True
+        self.system.env.published.in_charge_s = int(self.now_s())
         self.system.env.published.in_charge = True
         log.info("in charge", term=state.term, index=state.index)
         for owner in (NODE_MANAGER, JOB_MANAGER, SCHEDULER):

@@ -8,22 +8,29 @@ from datetime import date, timedelta
 from itertools import product
 
 from flurm.core.commands import Recur, TakeTurns, TendReservations
+from flurm.core.hearing import may_have_ended
 from flurm.core.jobs import recurring, suspension
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import Reservation
+from flurm.core.reservations.access import jobs_in
 from flurm.core.reservations.upkeep import tended
 
 _LONGEST_GAP_DAYS = 8 * 366
 """From one 29 February to the next."""
 
 
-def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReservations]:
+def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> Iterator[Recur | TakeTurns | TendReservations]:
     """What time has brought to reservations, crontabs and suspended jobs."""
     offsets = ((each, _offset_at_start_s(each)) for _, each in sorted(cluster.reservations.items()))
-    if changed := {each.name: offset for each, offset in offsets if tended(cluster, each, now_s, offset) != each}:
+    if changed := {
+        each.name: offset
+        for each, offset in offsets
+        if (new_one := tended(cluster, each, now_s, offset)) != each
+        and not (new_one is None and _has_unheard_jobs(cluster, each, in_charge_s, now_s))
+    }:
         yield TendReservations(changed, now_s=now_s)
     entries = (each for user_id in sorted(cluster.crontabs) for each in recurring.jobs_of(cluster, user_id))
     begins = ((job.id, _new_begin_s(cluster, job, when, now_s)) for job, when in entries)
@@ -31,6 +38,12 @@ def due(cluster: Cluster, now_s: int) -> Iterator[Recur | TakeTurns | TendReserv
         yield Recur(new, now_s=now_s)
     if cluster.machine_version >= 2 and suspension.turns(cluster, now_s):
         yield TakeTurns(now_s=now_s)
+
+
+def _has_unheard_jobs(cluster: Cluster, known: Reservation, in_charge_s: int, now_s: int) -> bool:
+    """Whether its end would be that of a job that may have ended by itself."""
+    running = (job for job in jobs_in(cluster, known.name) if not job.is_pending)
+    return any(may_have_ended(job, in_charge_s, now_s) for job in running)
 
 
 def _new_begin_s(cluster: Cluster, job: Job, when: Recurrence, now_s: int) -> int | None:

@@ -9,6 +9,7 @@ from heapq import nsmallest
 from itertools import chain, islice
 
 from flurm.core.commands import ExpireJobs, Rank, Reckon
+from flurm.core.hearing import may_have_ended
 from flurm.core.policy import tres, usage
 from flurm.core.policy.limits import Measure
 from flurm.core.policy.priority import ageless_key, measured
@@ -24,7 +25,7 @@ from flurm.sched.shares import ShareTree
 AT_A_TIME = 2000
 
 
-def due(cluster: Cluster, now_s: int, dampening: int = 1) -> list[Reckon | Rank | ExpireJobs]:
+def due(cluster: Cluster, now_s: int, dampening: int = 1, in_charge_s: int = 0) -> list[Reckon | Rank | ExpireJobs]:
     """What is next, if anything is."""
     rules, last = cluster.scheduling.priorities, cluster.ranking
     if last.ranked_to is not None:
@@ -40,7 +41,7 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1) -> list[Reckon | Rank 
     left = _left(cluster, now_s)
     billed = usage.up_to_date(cluster, now_s, left).with_(ranking=Ranking(now_s))
     reckon = Reckon(last.reckoned_s, left, _ranking(billed, now_s, dampening).with_(basis=basis), now_s=now_s)
-    broke = _out_of_minutes(billed, now_s)
+    broke = tuple(i for i in _out_of_minutes(billed, now_s) if not may_have_ended(cluster.jobs[i], in_charge_s, now_s))
     return [reckon, ExpireJobs(broke, now_s=now_s)] if broke else [reckon]
 
 

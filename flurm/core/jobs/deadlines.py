@@ -5,6 +5,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from flurm.core import commands as c
+from flurm.core import hearing
 from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.buffers import answers as buffer_answers
@@ -45,6 +46,8 @@ class Due(NamedTuple):
 
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
+        if self.reminders:
+            yield c.RemindJobs(now_s=now_s, ids=self.reminders)
         if self.timed_out:
             yield c.ExpireJobs(now_s=now_s, ids=self.timed_out, is_by_the_clock=True)
         if self.past_deadline:
@@ -53,8 +56,6 @@ class Due(NamedTuple):
             yield c.PurgeJobs(now_s=now_s, ids=self.purgeable)
         if self.steps:
             yield c.ExpireSteps(now_s=now_s, steps=self.steps)
-        if self.reminders:
-            yield c.RemindJobs(now_s=now_s, ids=self.reminders)
         if self.triggers:
             yield c.RunTriggers(now_s=now_s)
         if self.reboots:
@@ -69,8 +70,9 @@ class Due(NamedTuple):
             yield c.Wake(now_s=now_s)
 
 
-def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
-    """All that is due at `now_s`. `purged_s` is what the last `Due` has said."""
+def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -> Due:
+    """All that is due at `now_s`. `purged_s` is what the last `Due` has said, `in_charge_s` when this controller took
+    charge (`flurm.core.hearing`)."""
     settings = cluster.settings
     timed_out: list[int] = []
     past_deadline: list[int] = []
@@ -79,11 +81,18 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
         job = cluster.jobs[job_id]
         if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
             continue
+        if hearing.may_have_ended(job, in_charge_s, now_s):
+            if warning.is_due(cluster, job, now_s):  # where it still runs, it needs all the time that is left
+                reminders.append(job_id)
+            continue
+        wants_mail = job.spec.mail_type & REMINDERS and reminders_due(job, now_s)
+        if wants_mail:
+            reminders.append(job_id)
         if is_out_of_time(cluster, job, now_s):
             timed_out.append(job_id)
         elif is_past_deadline(cluster, job, now_s):
             past_deadline.append(job_id)
-        elif (job.spec.mail_type & REMINDERS and reminders_due(job, now_s)) or warning.is_due(cluster, job, now_s):
+        elif not wants_mail and warning.is_due(cluster, job, now_s):
             reminders.append(job_id)
     wake = False
     for job_id in cluster.timed:
@@ -93,12 +102,13 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
         else:
             wake = wake or is_woken(cluster, job, now_s)
     purgeable: tuple[int, ...] = ()
-    if abs(now_s - purged_s) >= len(cluster.ended) // LOOKED_AT:
+    if abs(now_s - purged_s) >= len(cluster.ended) // LOOKED_AT and not _is_end_untold(cluster, in_charge_s, now_s):
         purgeable = tuple(islice(_purgeable(cluster, now_s), MOST_PURGED))
         purged_s = now_s if len(purgeable) < MOST_PURGED else 0
     return Due(
         tuple(timed_out), tuple(past_deadline), purgeable, wake, tuple(reminders),
-        triggers.due(cluster, now_s), reboots.due(cluster, now_s), step_times.due(cluster, now_s), purged_s,
+        triggers.due(cluster, now_s), reboots.due(cluster, now_s, in_charge_s),
+        step_times.due(cluster, now_s, in_charge_s), purged_s,
         power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
     )  # fmt: skip
@@ -107,6 +117,13 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0) -> Due:
 def _stands_still(job: Job, now_s: int) -> bool:
     """While a job waits for its nodes only its deadline comes nearer."""
     return job.awaits_nodes and not 0 < job.spec.deadline_s <= now_s
+
+
+def _is_end_untold(cluster: Cluster, in_charge_s: int, now_s: int) -> bool:
+    """Whether somebody may not have been able to ask yet how his job has ended."""
+    if not hearing.is_unheard(0, in_charge_s, now_s, min(hearing.CLIENTS_S, cluster.settings.min_job_age_s)):
+        return False
+    return any(end_s < in_charge_s for end_s in cluster.ended.values())
 
 
 def _purgeable(cluster: Cluster, now_s: int) -> Iterator[int]:

@@ -2,19 +2,21 @@
 
 from flurm.core.commands import ExpireSteps, UpdateStep
 from flurm.core.effects import Effect, ExpireStep
+from flurm.core.hearing import is_unheard
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.steps import NO_STEPS, Step, means
 
 
-def due(cluster: Cluster, now_s: int) -> tuple[tuple[int, int], ...]:
+def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> tuple[tuple[int, int], ...]:
     """Ids, of job and step, of those whose time is up."""
     return tuple(
         (job_id, step.id)
         for job_id, steps in cluster.steps.items()
         for step in steps.running
         if _is_due(step, now_s) and cluster.jobs[job_id].state is JobState.RUNNING
+        if not is_unheard(step.start_s, in_charge_s, now_s)
     )
 
 

@@ -13,6 +13,7 @@ program of `flurm.core.around.programs` instead. Reasons are those that slurmctl
 from flurm.core.around.programs import REBOOT, decide
 from flurm.core.commands import LookAtReboots, RebootNodes, RebootTold
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
+from flurm.core.hearing import is_unheard
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
@@ -68,10 +69,13 @@ def dropped(node: Node) -> Node:
     return node if node.reboot is None else node.with_(flags=node.flags & ~_FLAGS, reboot=None)
 
 
-def due(cluster: Cluster, now_s: int) -> bool:
-    """Whether `LookAtReboots` would do anything."""
-    nodes = (cluster.nodes[name] for name in cluster.rebooting if name in cluster.nodes)
-    return any(_is_free(node) or _is_late(cluster, node, now_s) for node in nodes)
+def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> bool:
+    """Whether `LookAtReboots` would do anything, and would give up no node that may be back unheard."""
+    nodes = [cluster.nodes[name] for name in cluster.rebooting if name in cluster.nodes]
+    late = [node.reboot for node in nodes if _is_late(cluster, node, now_s)]
+    if any(each is not None and is_unheard(each.issued_s, in_charge_s, now_s) for each in late):
+        return False
+    return bool(late) or any(map(_is_free, nodes))
 
 
 def _is_free(node: Node) -> bool:
