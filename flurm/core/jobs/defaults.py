@@ -88,7 +88,7 @@ def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSp
 
 def _within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
     """Memory that has been paid for in CPUs stays as it is then."""
-    limited = within_limits(cluster.settings, spec, partition)
+    limited = within_limits(cluster, spec, partition)
     return spec.with_(**limited, memory_is_default=False) if limited else spec
 
 

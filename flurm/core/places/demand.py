@@ -11,7 +11,7 @@ from flurm.core.places import features, names, oversubscription
 from flurm.core.places.asks import Ask, asks_of
 from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
-from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted, tasks_follow_nodes
+from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted, takes_whole_nodes, tasks_follow_nodes
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
@@ -125,7 +125,7 @@ def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
         wanted = wanted._replace(ntasks_per_core=1)
     spared = _spared_cores(cluster, wanted)
     is_by_cards = any(ask.memory_each_mib for ask in asks)
-    memory = Memory() if is_by_cards else memory_of(cluster.settings, wanted, partition)
+    memory = Memory() if is_by_cards else memory_of(cluster, wanted, partition)
     demand = _of_tasks(cluster, wanted._replace(exclusive=0) if spared else wanted, partition, memory)
     fills = _fills_sockets(words, wanted)
     likes_near = bool(asks) and not wanted.bit_flags & DISABLE_BINDING
@@ -201,9 +201,11 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     if wanted.ntasks_per_core and wanted.ntasks_per_core < 0xFFFF and not wanted.overcommit:
         threads = min(threads, max(1, wanted.ntasks_per_core) * unit)
     most_on_a_core = oversubscription.most_on_a_core(wanted, partition) if cluster.machine_version >= 2 else 1
-    whole_nodes = wanted.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
+    whole_nodes = takes_whole_nodes(wanted, partition)
+    cpus = max(wanted.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1)
+    too_large, too_much_memory = _beyond_limit(cluster, wanted, partition, memory, floor, cpus)
     return Demand(
-        cpus=max(wanted.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1),
+        cpus=cpus,
         floor=floor,
         unit=unit,
         ceiling=min(ceiling, partition.max_cpus_per_node),
@@ -224,13 +226,28 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         threads_per_core=wanted.threads_per_core or 0,
         features=wanted.features or None,
         required=required,
-        excluded=excluded,
+        excluded=excluded | too_large,
         most_on_a_core=most_on_a_core,
         shared_in=partition.name if most_on_a_core > 1 else None,
-        quota=None if whole_nodes or cluster.machine_version < 2 else quota_of(partition),
+        quota=None if cluster.machine_version < 2 else quota_of(partition, whole_nodes=whole_nodes),
         least_loaded=partition.least_loaded or cluster.settings.least_loaded,
-        too_much_memory=memory.is_too_much(floor),
+        too_much_memory=too_much_memory or bool(required & too_large),
     )
+
+
+def _beyond_limit(
+    cluster: Cluster, wanted: Wanted, partition: Partition, memory: Memory, floor: int, cpus: int
+) -> tuple[int, bool]:
+    """The nodes of which it would have more memory than MaxMemPerNode, and whether that is so wherever it runs."""
+    if memory.most_mib is None:
+        return 0, False
+    if cluster.machine_version < 2:
+        return 0, memory.all_of_node or memory.is_too_much(floor)
+    if not (memory.all_of_node or takes_whole_nodes(wanted, partition)):
+        return 0, memory.is_too_much(max(floor, -(-cpus // (wanted.max_nodes or UNLIMITED))))
+    nodes = cluster.nodes_in(partition.node_mask)
+    large = [node.name for node in nodes if memory.is_too_much_of(node, wanted.threads_per_core)]
+    return cluster.mask_of(large), bool(large) and len(nodes) - len(large) < wanted.min_nodes
 
 
 def _fills_its_nodes(wanted: Wanted, on_each: int) -> bool:

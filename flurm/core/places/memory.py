@@ -1,17 +1,18 @@
 """How much memory a job needs, and what limits make of that (slurm.conf(5), MaxMemPerCPU and MaxMemPerNode).
 
 A partition's limit takes the place of the site's. Who asks for more of each CPU than one may have pays for it in CPUs;
-who asks for more than a node may give waits.
+who asks for more than a node may give waits. All memory of a node (--mem=0) is paid for as that of the partition's
+poorest one, unless the job has the whole node anyway.
 """
 
 from typing import Any, NamedTuple
 
 from flurm.core.places.asks import valid_asks_of
-from flurm.core.places.wanted import Wanted
-from flurm.core.records.cluster import Settings
+from flurm.core.places.wanted import Wanted, takes_whole_nodes
+from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import JobSpec
-from flurm.core.records.nodes import Partition
+from flurm.core.records.nodes import Node, Partition
 
 __all__ = ["UNSAID", "Memory", "default_memory", "memory_of", "usual_memory", "within_limits"]
 
@@ -35,13 +36,18 @@ class Memory(NamedTuple):
 
     def is_too_much(self, least_cpus: int) -> bool:
         """Whether a node that gives so many CPUs, the least that the job takes, would exceed the limit."""
-        if self.most_mib is None:
-            return False
-        return self.all_of_node or max(self.per_node_mib, self.per_cpu_mib * least_cpus) > self.most_mib
+        return self.most_mib is not None and max(self.per_node_mib, self.per_cpu_mib * least_cpus) > self.most_mib
+
+    def is_too_much_of(self, node: Node, threads: int | None) -> bool:
+        """Whether all of this node's memory, or that for all of its CPUs with so many threads of a core, would."""
+        if self.all_of_node:
+            return self.most_mib is not None and node.job_memory_mib > self.most_mib
+        return self.is_too_much(min(node.job_cpus, node.job_cores.bit_count() * (threads or node.cpus_per_core)))
 
 
-def memory_of(settings: Settings, wanted: Wanted, partition: Partition) -> Memory:
+def memory_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Memory:
     """What is asked for, else what the partition gives, else the site."""
+    settings = cluster.settings
     if not settings.memory_is_consumed:
         return Memory()
     per_cpu, per_node = _asked(settings, wanted, partition)
@@ -52,7 +58,7 @@ def memory_of(settings: Settings, wanted: Wanted, partition: Partition) -> Memor
         per_node_mib=per_node or 0,
         all_of_node=per_node == 0,
         cpus_for_one=times,
-        least_cpus=_times(per_node or 0, most_per_cpu),
+        least_cpus=_cpus_for(cluster, wanted, partition, per_node),
         most_mib=most_per_node or None,
     )
 
@@ -78,17 +84,35 @@ def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
     return {"memory_per_node_mib": 0}
 
 
-def within_limits(settings: Settings, spec: JobSpec, partition: Partition) -> dict[str, object]:
+def within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:
     """What of a new job's request the limit of each CPU changes, so that clients and scripts are told what it gets."""
-    limit, _ = _limits(settings, partition)
-    if not settings.memory_is_consumed or not limit:
+    limit, _ = _limits(cluster.settings, partition)
+    if not cluster.settings.memory_is_consumed or not limit:
         return {}
     times = _times(spec.memory_per_cpu_mib or 0, limit)
     if spec.memory_per_cpu_mib and times > 1:
         cpus = (spec.cpus_per_task or 1) * times
         return {"cpus_per_task": cpus, "memory_per_cpu_mib": -(-spec.memory_per_cpu_mib // times)}
-    least = _times(spec.memory_per_node_mib or 0, limit)
-    return {"min_cpus_per_node": least} if least > max(1, spec.min_cpus_per_node or 1) else {}
+    least = _cpus_for(cluster, spec, partition, spec.memory_per_node_mib)
+    if least <= max(1, spec.min_cpus_per_node or 1, spec.cpus_per_task or 1):
+        return {}
+    # srun and mpirun start as many tasks as there is room for, unless they are told a number
+    return {"min_cpus_per_node": least} | ({"cpus_per_task": least} if _is_one_task_a_node(spec) else {})
+
+
+def _cpus_for(cluster: Cluster, job: JobSpec | Wanted, partition: Partition, per_node_mib: int | None) -> int:
+    """CPUs of each node that pay for this memory of it."""
+    limit, _ = _limits(cluster.settings, partition)
+    if limit and per_node_mib == 0 and cluster.machine_version >= 2 and not takes_whole_nodes(job, partition):
+        per_node_mib = min((node.job_memory_mib for node in cluster.nodes_in(partition.node_mask)), default=0)
+    return _times(per_node_mib or 0, limit)
+
+
+def _is_one_task_a_node(spec: JobSpec) -> bool:
+    """Not where cards decide the number of tasks, or their CPUs."""
+    if spec.ntasks_per_tres or any(ask.per_task or not spec.cpus_per_task for ask in valid_asks_of(spec)):
+        return False
+    return (spec.num_tasks or 1) <= spec.min_nodes and (spec.ntasks_per_node or 1) == 1 and not spec.ntasks_per_socket
 
 
 def _times(mib: int, limit: int | None) -> int:

@@ -35,9 +35,9 @@ class Quota(NamedTuple):
         return again | lowest(free, max(1, self.per_node // node.cpus_per_core) - used.bit_count())
 
 
-def quota_of(partition: Partition) -> Quota | None:
-    """The limits of a partition, if it has any."""
-    limits = partition.max_cpus_per_node, partition.max_cpus_per_socket
+def quota_of(partition: Partition, *, whole_nodes: bool = False) -> Quota | None:
+    """The limits of a partition, if it has any. That of a socket is not for jobs that take whole nodes."""
+    limits = partition.max_cpus_per_node, UNLIMITED if whole_nodes else partition.max_cpus_per_socket
     return Quota(partition.name, *limits) if min(limits) < UNLIMITED else None
 
 

@@ -5,8 +5,9 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.nodes import Partition
 
-__all__ = ["Wanted", "tasks_follow_nodes", "wanted_of"]
+__all__ = ["Wanted", "takes_whole_nodes", "tasks_follow_nodes", "wanted_of"]
 
 ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, NTASKS_SET, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x4000, 0x80000
 """Of `JobSpec.bit_flags`."""
@@ -64,6 +65,11 @@ _FIELDS = attrgetter(*Wanted._fields)
 def wanted_of(spec: JobSpec) -> Wanted:
     """What the job wants."""
     return Wanted._make(_FIELDS(spec))
+
+
+def takes_whole_nodes(wanted: Wanted | JobSpec, partition: Partition) -> bool:
+    """Whether it has its nodes for itself, by --exclusive or by the partition's rule."""
+    return wanted.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
 
 
 def tasks_follow_nodes(wanted: Wanted | JobSpec) -> bool:

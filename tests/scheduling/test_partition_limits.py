@@ -1,0 +1,67 @@
+"""MaxMemPerCPU, MaxMemPerNode and MaxCPUsPerNode for jobs that do not name what they will have of a node."""
+
+import pytest
+
+from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.resources import Resources
+from tests.scheduling.site import Site
+
+SMALL = "NodeName=small CPUs=4 RealMemory=400"
+ALL_MEMORY, WHOLE = {"memory_per_node_mib": 0}, {"exclusive": 0}
+
+
+def site_with(limit, *lines):
+    return Site(*lines, f"PartitionName=p Nodes=ALL {limit}", cpus=8)
+
+
+@pytest.mark.parametrize(
+    ("asked", "of_a_task", "in_all"),
+    [
+        ({"num_tasks": None, "cpus_per_task": 2}, 5, 5),
+        ({"num_tasks": None}, 5, 5),
+        ({"num_tasks": 2, "min_nodes": 2, "cpus_per_task": 1}, 5, 10),
+        ({"num_tasks": 3, "cpus_per_task": 1}, 1, 5),
+    ],
+)
+def test_cpus_that_pay_for_memory_make_a_task_wider_and_start_no_more_of_them(asked, of_a_task, in_all):
+    site = site_with("MaxMemPerCPU=100")
+    job = site.job(site.run(partition="p", memory_per_node_mib=500, **asked))
+    assert (job.spec.cpus_per_task, job.allocation.held.cpus) == (of_a_task, in_all)
+
+
+@pytest.mark.parametrize("partitions", [("p",), ("p", "closed")])
+def test_all_memory_of_a_node_is_paid_for_like_an_amount(partitions):
+    site = site_with("MaxMemPerCPU=200", "PartitionName=closed Nodes=ALL State=DOWN")
+    job = site.job(site.run(partitions=partitions, **ALL_MEMORY))
+    assert (job.allocation.held, job.spec.cpus_per_task) == (Resources(5, 1000), 5)
+
+
+def test_more_memory_than_all_cpus_pay_for_comes_with_the_whole_node_alone():
+    site = site_with("MaxMemPerCPU=100")
+    assert site.submit(partition="p", **ALL_MEMORY) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    assert site.states(site.run(partition="p", **ALL_MEMORY, **WHOLE)) == "RUNNING"
+
+
+@pytest.mark.parametrize("asked", [ALL_MEMORY, WHOLE])
+def test_who_takes_what_a_node_has_gets_one_that_is_within_the_limit_of_memory(asked):
+    site = site_with("MaxMemPerNode=400", SMALL)
+    assert site.job(site.run(partition="p", **asked)).node_names == ("small",)
+    assert site.reason(site.run(partition="p", required_nodes="n1", **asked)) is Reason.TOO_MUCH_MEMORY
+
+
+@pytest.mark.parametrize("asked", [ALL_MEMORY, WHOLE, {"cpus": 8, "max_nodes": 1}, {"cpus": 11, "max_nodes": 2}])
+def test_a_job_waits_that_would_have_too_much_memory_of_a_node(asked):
+    site = site_with("MaxMemPerNode=500")
+    assert site.reason(site.run(partition="p", **asked)) is Reason.TOO_MUCH_MEMORY
+
+
+def test_no_node_is_given_whole_that_has_more_cpus_than_the_partition_may_use():
+    assert site_with("MaxCPUsPerNode=4").submit(partition="p", **WHOLE) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    site = site_with("MaxCPUsPerNode=4", SMALL)
+    first, second = site.run(partition="p", **WHOLE), site.run(partition="p", **WHOLE)
+    assert (site.job(first).node_names, site.states(second)) == (("small",), "PENDING")
+
+
+def test_the_limit_of_a_socket_keeps_nobody_from_a_whole_node():
+    site = site_with("MaxCPUsPerSocket=1 MaxCPUsPerNode=8", "NodeName=two Sockets=2 CoresPerSocket=4 RealMemory=900")
+    assert site.states(site.run(partition="p", required_nodes="two", **WHOLE)) == "RUNNING"
