@@ -3,6 +3,7 @@
 from random import Random
 
 from flurm.core import commands as c
+from flurm.core.effects import RuleFailed
 from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY, NODE
@@ -49,7 +50,7 @@ class Story:
         site.qos("thin", usage_thres=0.4, grp_jobs=3)
         site.qos("urgent", preempts=(1,))
         self._unanswered, self._obey = [], site._obey
-        site._obey = self._unanswered.extend
+        site._obey = self._keep
         self._events = {
             self._submit: 16, self._submit_odd: 12, self._answer: 18, self._end: 14, self._go_on: 8, self._touch: 6,
             self._limit: 2, self._node: 2, self._partition: 1, self._reserve: 2,
@@ -82,9 +83,13 @@ class Story:
             case n:
                 site.submit(*self._size(), **draw.choice(RARE_WISHES if n == 7 else WISHES))
 
+    def _keep(self, effects):
+        assert not [each.traceback for each in effects if isinstance(each, RuleFailed)]
+        self._unanswered += effects
+
     def _answer(self):
         effects, self._unanswered[:] = self._unanswered[:], []
-        self._obey(each for each in effects if getattr(each, "job_id", None) in self.site.cluster.jobs)
+        self._obey([each for each in effects if getattr(each, "job_id", None) in self.site.cluster.jobs])
 
     def _end(self):
         for job in self._one_of(self.site.cluster.active):
@@ -126,4 +131,4 @@ class Story:
         if name in self.site.cluster.reservations:
             self._do(c.Unreserve, 0, name)
         else:
-            self.site.reserve(name, self.draw.choice((0, 900)), 20, f"{flags} IGNORE_JOBS", nodes="m[2-3]")
+            self.site.reserve(name, self.draw.choice((0, 900)), 20, f"{flags} IGN_JOBS", nodes="m[2-3]")
