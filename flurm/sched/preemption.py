@@ -219,7 +219,8 @@ class Preemptor:
                     for other in (jobs[i] for i in free.layout.nodes[index].jobs if i not in gone):
                         others |= 0 if other.pause.by_hand else _share(other, index).cores
                 kept_mib = share.held.memory_mib if mode == SUSPEND else 0
-                free.put(index, (free.cores[index] | share.cores) & ~others, free.memory[index] - kept_mib)
+                left = (free.cores[index] | share.cores) & free.layout.all_cores[index] & ~others
+                free.put(index, left, free.memory[index] - kept_mib)
                 if share.gres and mode == SUSPEND:
                     free.grant(index, share.gres)
         return cores

@@ -120,3 +120,31 @@ def test_no_job_gets_an_id_beyond_a_highest_one_that_was_lowered():
     site.cluster = site.cluster.with_(next_job_id=5000)
     reconfigure(site, "FirstJobId=7", "MaxJobId=100", "MaxJobCount=50")
     assert site.run() == 7
+
+
+@pytest.mark.parametrize("line", ["NodeName=x CPUs=2 RealMemory=1000", f"{SINGLE} CoreSpecCount=2"])
+@pytest.mark.parametrize("partition", ["high", "p"], ids=["preempting", "sharing"])
+def test_cores_that_jobs_hold_and_their_node_no_longer_gives_out_go_to_no_other(line, partition):
+    rest = (
+        f"{OWN} OverSubscribe=FORCE:2", "PartitionName=high Nodes=x PriorityTier=2",
+        "PreemptType=preempt/partition_prio", "PreemptMode=CANCEL",
+    )  # fmt: skip
+    site = Site(SINGLE, *rest)
+    site.run(4, partition="p")
+    reconfigure(site, line, *rest)
+    jobs = [site.job(site.run(2, partition=partition)) for _ in range(2)]
+    assert [job.state.name for job in jobs] == ["RUNNING", "PENDING"]
+    assert jobs[0].allocation.shares[0].cores == site.cluster.nodes["x"].job_cores
+
+
+@pytest.mark.parametrize("first", [0, 1])
+@pytest.mark.parametrize("sharing", ["NO", "FORCE:2"])
+def test_a_core_that_two_jobs_have_come_to_be_on_is_free_when_both_are_gone(sharing, first):
+    partitions = OWN, f"PartitionName=q Nodes=x OverSubscribe={sharing}"
+    site = Site(SINGLE, *partitions)
+    jobs = [site.run(partition=each) for each in "pq"]
+    reconfigure(site, DOUBLE, *partitions)
+    site.cancel(jobs[first])
+    assert site.cluster.nodes["x"].used_cores == 1
+    site.cancel(jobs[1 - first])
+    assert (site.cluster.nodes["x"].used_cores, site.cluster.nodes["x"].used) == (0, NOTHING)

@@ -118,7 +118,8 @@ class Free:
             return self
         more = self.copy()
         for node in self.shared.nodes:
-            more.put(node, self.cores[node] | self.shared.open_to(node, partition, most), self.memory[node])
+            cores = self.shared.open_to(node, partition, most) & self.layout.all_cores[node]
+            more.put(node, self.cores[node] | cores, self.memory[node])
         return more
 
     def left_to(self, quota: Quota, nodes: int) -> Free:

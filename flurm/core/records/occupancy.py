@@ -5,6 +5,10 @@ Jobs that have cores in common count them once; a node with an owner has one unt
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from functools import reduce
+from operator import or_
+
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import merged
@@ -25,7 +29,7 @@ def occupy(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         changes: dict[str, object] = {}
         held = share.held
         if allocation.shared_in is not None:
-            held = _counted(node, share, share.cores & ~node.used_cores)
+            held = _counted(node, share, share.cores & ~node.shared_cores)
             changes["shared_cores"] = node.shared_cores | share.cores
         if allocation.owner is not None:
             changes["owner"] = allocation.owner
@@ -65,12 +69,14 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
     completing = tuple(i for i in node.completing_jobs if i != job.id)
     changes: dict[str, object] = {}
     cores, held = int(share.cores), share.held
-    others = _others(cluster, job, node) if node.shared_cores or node.owner is not None else []
+    has_part_of_a_core = held.cpus < cores.bit_count() * node.cpus_per_core  # the node was given threads under it
+    others = _others(cluster, job, node) if node.shared_cores or node.owner is not None or has_part_of_a_core else []
     if allocation.shared_in is not None:
-        for other in others:
-            cores &= ~next((each.cores for each in other.shares if each.node == node.index), 0)
-        held = _counted(node, share, cores)
-        changes["shared_cores"] = node.shared_cores & ~cores
+        alone = cores & ~_cores_of(other for other in others if other.shared_in is not None)
+        held = _counted(node, share, alone)
+        changes["shared_cores"] = node.shared_cores & ~alone
+    if others:
+        cores &= ~_cores_of(others)
     if allocation.owner is not None:
         changes["owner"] = next((other.owner for other in others if other.owner is not None), None)
     if share.gres:
@@ -93,6 +99,10 @@ def vacate(cluster: Cluster, job: Job, node: Node, now_s: int) -> Cluster:
 def _counted(node: Node, share: NodeShare, cores: int) -> Resources:
     """What a share adds to a node of which it has only these cores for itself."""
     return Resources(cores.bit_count() * node.cpus_per_core, share.held.memory_mib, share.held.counts)
+
+
+def _cores_of(on_a_node: Iterable[Allocation]) -> int:
+    return reduce(or_, (share.cores for each in on_a_node for share in each.shares), 0)
 
 
 def _others(cluster: Cluster, job: Job, node: Node) -> list[Allocation]:
