@@ -66,6 +66,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - of a job's partitions only the first one's default time counts, as it is at the submission (the same);
 - a waiting job without any time follows its limits (`flurm.core.jobs.open_times`);
 - no memory for each CPU is all memory of the nodes (`flurm.core.jobs.defaults`);
+- all memory of a node, and whole nodes, count for a partition's limits; CPUs that pay for memory widen a lone task
+  (`flurm.core.places.memory`, `flurm.core.places.demand`);
 - a job has the defaults of the partition that runs it, and an update changes what followed from its request
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
