@@ -11,6 +11,7 @@ from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.places import devices, licenses
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.oversubscription import WHOLE_NODES
+from flurm.core.places.switching import reaches
 from flurm.core.places.tenancy import WITH_ITS_USER
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
@@ -18,6 +19,7 @@ from flurm.core.policy.tally import Excess
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import MEMORY
 from flurm.sched.verdict import Verdict
@@ -33,7 +35,7 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
     said = _not_in_the_queue(job, now_s)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
-        said = _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts)
+        said = _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
         said += f"; it is expected to start at {on_the_wall(verdict.start_s)}" if verdict.start_s > now_s else ""
     return f"Job {arrays.label(job)} {said}."
 
@@ -102,7 +104,7 @@ def _of_limit(cluster: Cluster, excess: Excess) -> str:
     return f"waits because {limit}, with {excess.taken:.0f}{unit} taken{more}"
 
 
-def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict]) -> str:
+def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
     spec, partition = job.spec, cluster.partitions[job.partition]
     there = f"partition {partition.name}"
     match verdict.reason:
@@ -118,7 +120,7 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             needs += f" on {_count(spec.min_nodes, 'node')}" if spec.max_nodes else ""
             needs += f" with the features {spec.features}" if spec.features else ""
             needs += f", on {spec.required_nodes}" if spec.required_nodes else ""
-            needs += _ALONE.get(spec.exclusive, "")
+            needs += _ALONE.get(spec.exclusive, "") + _how_near(cluster, job, nodes, now_s)
             return f"is next in {there}, where {cpus} of {all_cpus} CPUs in service are idle, and waits for {needs}"
         case Reason.PRIORITY if job.id in verdicts:
             before = list(islice(takewhile(job.id.__ne__, verdicts), MOST_COUNTED))
@@ -154,6 +156,20 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
     return _PLAIN.get(verdict.reason, "waits in {there}: {text}").format(
         there=there, spec=spec, text=verdict.text or verdict.reason
     )
+
+
+def _how_near(cluster: Cluster, job: Job, nodes: list[Node], now_s: int) -> str:
+    """What the topology asks of a job that takes several of these nodes."""
+    spec, switches = job.spec, cluster.settings.switches
+    if not switches or (spec.min_nodes == 1 and all(spec.cpus <= node.cpus for node in nodes)):
+        return ""
+    if switches[0].block_size:
+        return ", in as few blocks as can hold it"
+    if spec.req_switch and now_s < max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s:
+        return f", below {spec.req_switch} of the leaf switches"
+    every = cluster.partitions[job.partition].node_mask
+    is_split = all(every & ~each.nodes for each in reaches(switches, cluster.node_order))
+    return ", on nodes that a switch connects (`scontrol show topology`)" if is_split else ""
 
 
 _ALONE: dict[int | None, str] = {WHOLE_NODES: ", beside no other job", WITH_ITS_USER: ", beside no other user"}

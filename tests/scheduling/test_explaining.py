@@ -10,6 +10,7 @@ from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.jobs.dependencies import parse
 from flurm.core.records.enums import Refusal
+from flurm.core.records.nodes import Switch
 from flurm.core.records.registry import CPU
 from flurm.simulation.workload.traces import NoTrace, Past, read
 from protocol import messages as wire
@@ -149,3 +150,24 @@ def test_a_job_is_told_that_its_licenses_have_become_too_few(left, count):
     assert (
         site.why(job) == f"Job 1 cannot start as it is: it asks for the licenses sim:2, and there are {count} of sim."
     )
+
+
+LEAVES = Switch("a", 0, "n[1-2]"), Switch("b", 0, "n[3-4]")
+TREE = (*LEAVES, Switch("top", 1, "n[1-4]", "a,b"))
+
+
+@pytest.mark.parametrize(
+    ("switches", "asked", "said"),
+    [
+        (LEAVES, {}, "400 MiB, on nodes that a switch connects"),
+        (TREE, {"req_switch": 1, "wait_for_switch_s": 3000}, "400 MiB, below 1 of the leaf switches"),
+        (tuple(each.with_(block_size=2) for each in LEAVES), {}, "400 MiB, in as few blocks as can hold it"),
+        (TREE, {"exclusive": 0, "min_nodes": 3}, "beside no other job; "),
+    ],
+)
+def test_a_job_that_waits_beside_idle_nodes_is_told_of_the_topology(switches, asked, said):
+    site = Site(nodes=4)
+    site.cluster = site.cluster.with_(settings=site.cluster.settings.with_(switches=switches))
+    for name in ("n1", "n3"):
+        site.run(2, required_nodes=name)
+    assert said in site.why(site.run(4, **{"min_nodes": 2} | asked))
