@@ -25,7 +25,6 @@ from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
 from flurm.core.places import licenses
 from flurm.core.places.features import is_expression
-from flurm.core.policy.limits import Measure
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
@@ -41,8 +40,9 @@ from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
 from flurm.sched.screening import TOO_MANY_POWERED, Screen
-from flurm.sched.shapes import Shape, thinned
+from flurm.sched.shapes import Shape
 from flurm.sched.stretches import Stretch, Verdicts
+from flurm.sched.thinning import thinned
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
 from flurm.sched.waiting import BEHIND, Waiting
@@ -221,16 +221,30 @@ class Pass:
         asked = licenses.wanted(",".join(job.spec.licenses or "" for job in parts))
         if not asked.fits(self._calendar.licenses_for(every[0].fence, longest_s)):
             return Verdict(Reason.LICENSES)
-        places = together.places(every, [*map(self._candidates, every)], self.timeline.free_for(longest_s), self.now_s)
-        if places is None:
+        if (places := self._place_parts(every)) is None:
             is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
             return BEHIND if is_drawn else self._waiting.verdict_together(parts[0], every)
+        return self._start_parts_within_limits(prepared, places)
+
+    def _place_parts(self, shapes: list[Shape]) -> list[Allocation] | None:
+        free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
+        return together.places(shapes, [*map(self._candidates, shapes)], free, self.now_s)
+
+    def _start_parts_within_limits(
+        self, parts: list[tuple[Job, Shape, Standing]], places: list[Allocation]
+    ) -> Verdict | None:
+        """Those for which a limit holds that these places break are tried with less, as single jobs are."""
         if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
             return TOO_MANY_POWERED
-        placed = [(*each, place) for each, place in zip(prepared, places, strict=True)]
+        placed = [(*each, place) for each, place in zip(parts, places, strict=True)]
         needs = [(its.terms, limits.need_of(self.cluster, job.spec, shape, at)) for job, shape, its, at in placed]
         if self.cluster.accounting.has_limits and (excess := self._tally.excess_of_all(needs)):
-            return limits.verdict_of(excess)
+            thinner = [
+                (job, thinned(self.cluster, shape, excess, at) if excess.bound in its.terms.bounds else shape, its)
+                for job, shape, its, at in placed
+            ]
+            others = None if thinner == parts else self._place_parts([shape for _, shape, _ in thinner])
+            return limits.verdict_of(excess) if others is None else self._start_parts_within_limits(thinner, others)
         for job, shape, standing, place in placed:
             self._screen.take(job, shape, standing, place)
             self._note_start(job, None, shape, place)
@@ -340,14 +354,15 @@ class Pass:
     def _start_within_limits(
         self, job: Job, task_id: int | None, shape: Shape, standing: Standing, allocation: Allocation
     ) -> Verdict | None:
-        """A job that may have no further node is tried on those that its group has, and one that may not have so much
-        of a node with less of each."""
+        """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
+        may have no further node on those that its group has."""
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, allocation)
-        verdict = self._screen.over_a_limit(job, shape, standing, allocation)
-        if verdict and verdict.excess and (bound := verdict.excess.bound).limit.measure is Measure.SIZE_ON_A_NODE:
-            allocation = self._place_now(thinned(shape, bound, len(allocation.shares))) or allocation
-            verdict = self._screen.over_a_limit(job, shape, standing, allocation)
+        while (verdict := self._screen.over_a_limit(job, shape, standing, allocation)) and verdict.excess:
+            thinner = thinned(self.cluster, shape, verdict.excess, allocation)
+            if thinner is shape or (place := self._place_now(thinner)) is None:
+                break
+            shape, allocation = thinner, place
         if verdict is not None and verdict.excess is not None and verdict.excess.bound.tres == NODE:
             allocation = self._place_now(shape, self._tally.sums(verdict.excess.bound.group, NODE)[1]) or allocation
             verdict = self._screen.over_a_limit(job, shape, standing, allocation)

@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 
 import msgspec
 
 from flurm.core.places.asks import BadGres
 from flurm.core.places.names import BadNodeList, compress
 from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of, eligible_for, fits_when_idle, misfit_of
-from flurm.core.policy.limits import Bound
 from flurm.core.policy.tally import Need
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.reserved import OPEN, Fence
 from flurm.sched.timeline import YEAR_S
 from flurm.sched.verdict import Verdict
@@ -44,6 +42,8 @@ class Shape:
     unavailable: Verdict | None = None
     settled: Verdict | None = None
     """What all further ones are told, since no more of them is promised anything."""
+    thinner: dict[Demand, Shape] = field(default_factory=dict)
+    """The ways that limits have led them to try (`thinning`)."""
 
     def behind(self, fence: Fence) -> Shape:
         """One for another pass, of which nothing is known yet."""
@@ -82,21 +82,6 @@ def narrowed(demand: Demand, layout: Layout, most_nodes: int, most_switches: int
         fewer = msgspec.structs.replace(demand, max_nodes=most_nodes, target_nodes=min(demand.target_nodes, most_nodes))
         demand = fewer if fits_when_idle(fewer, layout, -1) else demand
     return msgspec.structs.replace(demand, most_switches=most_switches)
-
-
-def thinned(shape: Shape, bound: Bound, nodes: int) -> Shape:
-    """Spread so that a limit on each node holds, which a place on so many nodes would break."""
-    demand = shape.demand
-    if bound.tres in (CPU, MEMORY):
-        most = bound.most if bound.tres == CPU else bound.most // (demand.memory_per_cpu_mib or UNLIMITED)
-        most = min(demand.ceiling, most - most % demand.unit)
-        demand = msgspec.structs.replace(demand, ceiling=most) if most >= demand.floor else demand
-    else:
-        asks = tuple(e._replace(per_node=e.in_all // nodes) if e.is_dealt else e for e in demand.gres)
-        if all(each.in_all % nodes == 0 for each in demand.gres if each.is_dealt):
-            floor = max([demand.floor, *(each.per_node * each.cpus_each for each in asks)])
-            demand = msgspec.structs.replace(demand, gres=asks, floor=floor, min_nodes=nodes, max_nodes=nodes)
-    return replace(shape, demand=demand)
 
 
 def unavailable(shape: Shape, idle: Free, now_s: int) -> Verdict | None:

@@ -136,7 +136,7 @@ def test_cards_count_for_priority_bills_and_the_limit_of_a_node():
     site.cancel(job)
     assert (site.cluster.usage[5][site.gpu], site.cluster.usage[5][5]) == (200, 2100)
     site.limit("physics", max_tres_pn={site.gpu: 3})
-    assert site.reason(site.run(2, tres_per_job="gres/gpu:5")) == "AssocMaxGRESPerNode"
+    assert site.reason(site.run(2, tres_per_job="gres/gpu:7")) == "AssocMaxGRESPerNode"
 
 
 def test_cards_are_dealt_evenly_where_a_limit_on_each_node_wants_that():

@@ -9,6 +9,7 @@ import msgspec
 
 from flurm.core.places import features, names, oversubscription
 from flurm.core.places.asks import Ask, asks_of
+from flurm.core.places.caps import Caps
 from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
 from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted, takes_whole_nodes, tasks_follow_nodes
@@ -66,6 +67,8 @@ class Demand(msgspec.Struct, frozen=True):
     """The partition, where that is more than one."""
     quota: Quota | None = None
     """The limits that it shares with other jobs of the partition."""
+    caps: Caps | None = None
+    """Those that are its own."""
     least_loaded: bool = False
     """Nodes with the most free CPUs come first."""
     too_much_memory: bool = False

@@ -54,7 +54,7 @@ def capacity(demand: Demand, room: Room) -> int:
         if paid < count and demand.whole_nodes:
             return 0
         count = min(count, paid - paid % node.cores_per_socket if demand.whole_sockets else paid)
-    cpus = min(most, _cpus_of(demand, node, count))
+    cpus = min(most, cpus_of(demand, node, count))
     cpus -= cpus % demand.unit
     return cpus if cpus >= demand.floor else 0
 
@@ -90,6 +90,13 @@ def share(demand: Demand, room: Room, cpus: int, counts: Sequence[int] = ()) -> 
     return NodeShare(node.index, cores, Resources(cpus, needed or memory), grants)
 
 
+def cpus_of(demand: Demand, node: Node, cores: int) -> int:
+    """CPUs that the tasks have of so many cores."""
+    threads = min(demand.threads, node.cpus_per_core)
+    cpus = cores // -(-demand.unit // threads) * demand.unit if demand.tasks_apart else cores * threads
+    return min(cpus, demand.tasks_per_socket * node.sockets) if demand.tasks_per_socket else cpus
+
+
 def last_cores(node: Node, count: int) -> int:
     """Those that are kept for the system: the highest of each socket in turn, from the last one on."""
     rows = zip_longest(*[bits_of(each)[::-1] for each in sockets_of(node)][::-1])
@@ -112,12 +119,6 @@ def _open_cores(demand: Demand, room: Room) -> int:
 def _cores_for(demand: Demand, node: Node, cpus: int) -> int:
     threads = min(demand.threads, node.cpus_per_core)
     return -(-cpus // demand.unit) * -(-demand.unit // threads) if demand.tasks_apart else -(-cpus // threads)
-
-
-def _cpus_of(demand: Demand, node: Node, cores: int) -> int:
-    threads = min(demand.threads, node.cpus_per_core)
-    cpus = cores // -(-demand.unit // threads) * demand.unit if demand.tasks_apart else cores * threads
-    return min(cpus, demand.tasks_per_socket * node.sockets) if demand.tasks_per_socket else cpus
 
 
 def _cores(demand: Demand, node: Node, free: int, cpus: int, near: list[int]) -> int:

@@ -38,6 +38,8 @@ def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
     if demand.node_counts:
         return next(filter(None, (place(each, free, candidates) for each in _by_count(demand))), None)
     quota = demand.quota
+    if demand.caps is not None:
+        free = demand.caps.of(free, candidates, demand.gres)
     found = _place_apart(demand, free if quota is None else free.left_to(quota, candidates), candidates)
     if found is None and demand.shared_in is not None:
         opened = free.opened_to(demand.shared_in, demand.most_on_a_core)

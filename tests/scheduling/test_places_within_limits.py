@@ -1,0 +1,82 @@
+"""A job whose first place breaks a limit gets another one, if there is one that does not."""
+
+import pytest
+
+from flurm.core import commands as c
+from flurm.core.records.registry import CPU, MEMORY
+from tests.resources.gpu_site import GpuSite
+from tests.scheduling.site import Site, spec_of
+
+LIMITS = "AccountingStorageEnforce=limits"
+TWO_NODES, ONE_EACH = {"min_nodes": 2, "max_nodes": 2}, {"tres_per_task": "gres/gpu:1"}
+
+
+def site_with(limit, **amounts):
+    site = GpuSite(LIMITS, "AccountingStorageTRES=gres/gpu,gres/gpu:a")
+    known = {"cpu": CPU, "mem": MEMORY, "gpu": site.gpu, "a": site.cluster.registry.tres["gres/gpu:a"].id}
+    site.limit("physics", **{limit: {known[name]: most for name, most in amounts.items()}})
+    return site
+
+
+def cards(site, job_id):
+    allocation = site.job(job_id).allocation
+    return allocation and " ".join("".join(e.type for e in share.gres) for share in allocation.shares)
+
+
+@pytest.mark.parametrize(
+    ("limit", "tasks", "asked"),
+    [
+        ({"gpu": 2}, 4, ONE_EACH | TWO_NODES),
+        ({"gpu": 2}, 4, ONE_EACH),
+        ({"gpu": 2}, 2, {"tres_per_job": "gres/gpu:4"}),
+        ({"mem": 400}, 2, {"tres_per_job": "gres/gpu:4", "mem_per_tres": "gres/gpu:200"} | TWO_NODES),
+        ({"gpu": 2, "cpu": 4}, 8, {"tres_per_job": "gres/gpu:4"} | TWO_NODES),
+    ],
+)
+def test_cards_are_spread_so_that_the_limits_on_each_node_hold(limit, tasks, asked):
+    site = site_with("max_tres_pn", **limit)
+    assert cards(site, site.run(tasks, **asked)) == "aa aa"
+
+
+def test_the_cards_that_a_limit_on_each_node_leaves_are_those_that_the_job_names():
+    site = site_with("max_tres_pn", gpu=1)
+    assert cards(site, site.run(2, tres_per_task="gres/gpu:b:1")) == "b b"
+
+
+@pytest.mark.parametrize("asked", [{"threads_per_core": 1}, {"ntasks_per_core": 1}])
+def test_threads_that_a_job_leaves_idle_count_when_it_is_spread(asked):
+    site = Site(LIMITS, "NodeName=t[1-2] CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1000")
+    site.limit("physics", max_tres_pn={CPU: 4})
+    job = site.run(4, required_nodes="t[1-2]", **TWO_NODES, **asked)
+    assert [each.held.cpus for each in site.job(job).allocation.shares] == [4, 4]
+
+
+def test_a_part_of_a_job_is_spread_too():
+    site = site_with("max_tres_pn", gpu=2)
+    last = c.SubmitJob(spec_of(4, **ONE_EACH), now_s=site.now_s)
+    site.do(c.SubmitJob(spec_of(), followers=(last,), now_s=site.now_s))
+    site.wait()
+    assert cards(site, 2) == "aa aa"
+
+
+@pytest.mark.parametrize(
+    ("limit", "most", "asked", "given"),
+    [
+        ("max_tres_pj", 0, {"tres_per_job": "gres/gpu:1"}, "b"),
+        ("max_tres_pj", 1, {"tres_per_job": "gres/gpu:3"}, "abb"),
+        ("grp_tres", 1, {"tres_per_node": "gres/gpu:2"} | TWO_NODES, "bb bb"),
+        ("grp_tres_run_mins", 5, {"tres_per_job": "gres/gpu:1"}, "b"),
+        ("max_tres_pj", 0, {"tres_per_job": "gres/gpu:a:1"}, None),
+        ("max_tres_pj", 0, {"tres_per_job": "gres/gpu:1", "exclusive": 0}, None),
+    ],
+)
+def test_who_names_no_type_of_cards_gets_one_that_he_may_have(limit, most, asked, given):
+    site = site_with(limit, a=most)
+    assert cards(site, site.run(2, **asked)) == given
+
+
+def test_jobs_go_on_to_other_types_when_their_account_has_all_that_it_may_of_one():
+    site = site_with("grp_tres", a=1)
+    jobs = [site.run(tres_per_job="gres/gpu:1") for _ in range(6)]
+    assert [cards(site, each) for each in jobs] == ["a", "b", "b", "b", "b", None]
+    assert site.reason(jobs[-1]) == "AssocGrpGRES"
