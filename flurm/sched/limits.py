@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from flurm.core.jobs import accounts
+from flurm.core.jobs.defaults import with_usual_memory
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure
 from flurm.core.policy.tally import Excess, Need
@@ -59,11 +60,12 @@ def _refused(cluster: Cluster, spec: JobSpec, partition: Partition, terms: Terms
 
 def need_of(cluster: Cluster, spec: JobSpec, shape: Shape, allocation: Allocation | None = None) -> Need:
     """What a job counts for with a place, or at least."""
-    name = shape.partition.name
-    amounts = tres.asked_for(cluster, spec, name) if allocation is None else tres.given(cluster, spec, name, allocation)
-    on_nodes = [tres.tracked(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres] if allocation else ()
+    name, minutes = shape.partition.name, shape.duration_s // 60
+    if allocation is None:
+        return Need(tres.asked_for(cluster, with_usual_memory(cluster, spec, shape.partition), name), minutes)
+    on_nodes = [tres.tracked(cluster, tres.by_name(e.gres)) for e in allocation.shares if e.gres]
     densest = dict(sorted(pair for each in on_nodes for pair in each.items())) if on_nodes else None
-    return Need(amounts, shape.duration_s // 60, allocation, densest)
+    return Need(tres.given(cluster, spec, name, allocation), minutes, allocation, densest)
 
 
 def verdict_of(excess: Excess) -> Verdict:

@@ -5,6 +5,7 @@ import pytest
 from flurm.bridge.shares import assoc_mgr_info, share_info
 from flurm.bridge.shown.jobs import REASONS
 from flurm.core import commands as c
+from flurm.core.jobs import acceptance
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.policy import limits, terms
 from flurm.core.records.enums import Refusal
@@ -12,7 +13,7 @@ from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
 from flurm.sched.plan import plan
 from protocol.dbd_constants import QosFlag
 from protocol.messages import AssocMgrInfoRequest, DbAssocMembers, DbQos, SharesRequest
-from tests.scheduling.site import ALICE, BOB, ROWS, Site
+from tests.scheduling.site import ALICE, BOB, ROWS, Site, spec_of
 
 LIMITS = "AccountingStorageEnforce=limits"
 
@@ -252,3 +253,33 @@ def test_a_job_is_spread_so_that_a_limit_on_each_node_holds(limit, nodes):
     site = Site(LIMITS, cpus=4)
     site.limit("physics", max_tres_pn=limit)
     assert [each.held.cpus for each in site.job(site.run(4, **nodes)).allocation.shares] == [2, 2]
+
+
+def test_a_job_in_several_partitions_counts_for_the_default_memory_of_each_there():
+    site = Site(LIMITS, "PartitionName=fat Nodes=ALL DefMemPerCPU=400")
+    site.limit("physics", max_tres_pj={MEMORY: 500})
+    job = site.job(site.run(2, partitions=("fat", "debug")))
+    assert (job.state.name, job.partition) == ("RUNNING", "debug")
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_taken"), [({"min_tres_pj": {NODE: 2}}, True), ({"max_tres_pj": {NODE: 1}}, False)]
+)
+def test_deny_on_limit_counts_the_nodes_that_follow_from_the_tasks_of_each(limit, is_taken):
+    site = Site(LIMITS)
+    site.qos("strict", terms.DENY_LIMIT, **limit)
+    assert site.submit(3, ntasks_per_node=2, qos="strict") == (1 if is_taken else Refusal.ACCOUNTING_POLICY)
+
+
+@pytest.mark.parametrize(
+    ("limit", "reason"),
+    [({"grp_tres": {CPU: 3}}, "QOSGrpCpuLimit"), ({"max_tres_pj": {CPU: 3}}, "QOSMaxCpuPerJobLimit"),
+     ({"max_tres_mins_pj": {CPU: 39}}, "QOSMaxCpuMinutesPerJobLimit"), ({"max_tres_pu": {CPU: 4}}, None),
+     ({"max_tres_pn": {CPU: 2}}, None), ({"max_wall_pj": 10}, None)],
+)  # fmt: skip
+def test_deny_on_limit_counts_the_parts_of_a_job_together(limit, reason):
+    site = Site(LIMITS)
+    site.qos("strict", terms.DENY_LIMIT, **limit)
+    part = c.SubmitJob(spec_of(2, qos="strict"), now_s=site.now_s)
+    refusal = acceptance.check(site.cluster, part.with_(followers=(part,)))
+    assert (refusal and refusal.text) == reason

@@ -30,7 +30,13 @@ def check(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         or check_among_others(cluster, command)
         or _check_can_run(cluster, command)
         or next(filter(None, [check(cluster, each) for each in command.followers]), None)
+        or _check_parts(cluster, command)
     )
+
+
+def _check_parts(cluster: Cluster, command: SubmitJob) -> Rejected | None:
+    specs = [each.spec for each in (command, *command.followers)]
+    return entitlement.refusal_together(cluster, specs) if command.followers else None
 
 
 def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:

@@ -51,6 +51,14 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     return None
 
 
+def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
+    """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
+    parts = [(spec, spec.partitions[0]) for spec in (completed(cluster, each) for each in specs)]
+    timed = [(spec, name, time_limit_of(Job(0, spec), cluster.partitions[name])) for spec, name in parts]
+    bound = tally.beyond_reach_together(cluster, timed)
+    return None if bound is None else Rejected(Refusal.ACCOUNTING_POLICY, bound.reason)
+
+
 def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:
     terms, enforced = terms_of(cluster, spec, spec.partitions[0]), cluster.settings.enforce_part_limits
     welcome = (accounts.is_qos_welcome(spec, cluster.partitions[name]) for name in spec.partitions)

@@ -1,6 +1,6 @@
 """Whether one more job would be too much: what each group of jobs has, held against its limits."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Container
 from functools import cached_property
 
@@ -187,7 +187,7 @@ def _on_a_node(key: int, need: Need) -> int:
 
 def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Bound | None:
     """The first limit that a job breaks by what it asks for."""
-    need = Need(tres.asked_for(cluster, spec, partition), minutes)
+    need = Need(_named(cluster, spec, partition), minutes)
     for bound in terms_of(cluster, spec, partition).bounds:
         asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
         is_small = measure is Measure.LEAST_SIZE and asked < bound.most
@@ -198,9 +198,27 @@ def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) 
     return None
 
 
+def beyond_reach_together(cluster: Cluster, parts: list[tuple[JobSpec, str, int]]) -> Bound | None:
+    """The first limit under DenyOnLimit that parts of a job, each with its partition and minutes, add up to break."""
+    sums = Counter[Bound]()
+    for spec, partition, minutes in parts:
+        terms, amounts = terms_of(cluster, spec, partition), _named(cluster, spec, partition)
+        for bound in terms.bounds if terms.denies else ():
+            if bound.tres != WALL and (measure := bound.limit.measure) in (Measure.SIZE, Measure.HELD, *_TIMED):
+                sums[bound] += amounts.get(bound.tres, 0) * (minutes if measure in _TIMED else 1)
+    return next((bound for bound, asked in sums.items() if asked > bound.most), None)
+
+
+def _named(cluster: Cluster, spec: JobSpec, partition: str) -> Amounts:
+    """What it asks for, on as many nodes as --ntasks-per-node leaves its tasks."""
+    if spec.num_tasks and spec.ntasks_per_node and not spec.overcommit:
+        spec = spec.with_(min_nodes=max(spec.min_nodes, -(-spec.num_tasks // spec.ntasks_per_node)))
+    return tres.asked_for(cluster, spec, partition)
+
+
 def longest(cluster: Cluster, spec: JobSpec, partition: str) -> int:
     """The most minutes that a job of its size can ask for without breaking a limit by that."""
-    amounts, bounds = tres.asked_for(cluster, spec, partition), terms_of(cluster, spec, partition).bounds
+    amounts, bounds = _named(cluster, spec, partition), terms_of(cluster, spec, partition).bounds
     timed = (each for each in bounds if each.limit.measure in _TIMED and amounts.get(each.tres))
     return min((each.most // amounts[each.tres] for each in timed), default=UNLIMITED)
 
