@@ -22,7 +22,7 @@ from actors.net.peers import PeerError
 from flurm.accounting import reports
 from flurm.accounting.chronicle.nodes import resources
 from flurm.accounting.errors import Away
-from flurm.accounting.inherited import record_numbers
+from flurm.accounting.inherited import record_number, record_numbers
 from flurm.accounting.outbox import Outbox, Stretch
 from flurm.accounting.registry.copying import differences, rows_of
 from flurm.accounting.reports import Own, Report, Text
@@ -33,7 +33,7 @@ from flurm.net.persistent import Connection, TurnedDown, connect
 from flurm.net.rpc import Unreachable
 from flurm.otp import SystemPort
 from protocol import messages as wire
-from protocol.constants import SELECT_CONS_TRES, MessageType
+from protocol.constants import SELECT_CONS_TRES, JobStateFlag, MessageType
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import FEDERATION_STATE_BASE, RC_AS_CLUSTER_ID, FederationState
 from protocol.errno import Errno
@@ -213,24 +213,15 @@ class Courier(Embedded):
             self._copied.set()
 
     def _send(self, connection: Connection, told: Iterable[Report]) -> None:
-        """slurmdbd answers up to the first that it has anything to say about."""
-        rest = [_message(kind, record, connection.version, self._inherited) for kind, record in told]
-        while rest:
-            try:
-                packed = pack_messages(rest[:AT_ONCE], connection.version)
-            except EncodeError:
-                if len(fitting := [each for each in rest if _fits(each, connection.version)]) == len(rest):
-                    raise
-                rest = fitting
-                continue
-            body = connection.ask(Dbd.DBD_SEND_MULT_MSG, packed)
-            answers: list[Any] = [each.record for each in unpack_messages(body, connection.version)]
-            for sent, answer in zip(rest, answers or [wire.PersistReply(rc=Errno.ESLURM_DB_CONNECTION)], strict=False):
-                code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
-                if code and code not in _NEWS:
-                    raise TurnedDown(code, f"{type(sent.record).__name__} is refused: {TurnedDown(code)}")
-            del rest[: len(answers)]
-        connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+        lot: list[Message] = []
+        for kind, record in told:
+            if connection.version < Version.V24_11 and _is_resize(kind, record):
+                _hand_over(connection, lot)  # the record may be among these
+                number = record_number(connection.ask, self.own_cluster, record.job_id, record.submit_time)
+                lot = [Message(kind, replace(record, db_index=number))] if number else []
+            else:
+                lot.append(_message(kind, record, connection.version, self._inherited))
+        _hand_over(connection, lot)
 
     def _hang_up(self) -> None:
         connection, self._connection = self._connection, None
@@ -240,6 +231,30 @@ class Courier(Embedded):
     def close(self) -> None:
         super().close()
         self._hang_up()
+
+
+def _is_resize(kind: int, record: Any) -> bool:
+    return kind == Dbd.DBD_JOB_COMPLETE and bool(record.job_state & JobStateFlag.RESIZING)
+
+
+def _hand_over(connection: Connection, rest: list[Message]) -> None:
+    """slurmdbd answers up to the first that it has anything to say about."""
+    while rest:
+        try:
+            packed = pack_messages(rest[:AT_ONCE], connection.version)
+        except EncodeError:
+            if len(fitting := [each for each in rest if _fits(each, connection.version)]) == len(rest):
+                raise
+            rest = fitting
+            continue
+        body = connection.ask(Dbd.DBD_SEND_MULT_MSG, packed)
+        answers: list[Any] = [each.record for each in unpack_messages(body, connection.version)]
+        for sent, answer in zip(rest, answers or [wire.PersistReply(rc=Errno.ESLURM_DB_CONNECTION)], strict=False):
+            code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
+            if code and code not in _NEWS:
+                raise TurnedDown(code, f"{type(sent.record).__name__} is refused: {TurnedDown(code)}")
+        del rest[: len(answers)]
+    connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
 
 
 def _fits(message: Message, version: int) -> bool:

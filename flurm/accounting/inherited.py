@@ -1,7 +1,9 @@
-"""Records of running jobs that another controller has opened in an accounting daemon's history, before an import.
+"""Numbers of jobs' records that this controller has not given, and has to ask the accounting daemon for.
 
 From 24.11 on the controller numbers a job's record, and slurmdbd finds it by that number alone: told of under ours,
-such a job would stay RUNNING there for ever. One that waits needs nothing, as its start gives the record our number.
+a job that another controller has started before an import would stay RUNNING there for ever. One that waits needs
+nothing, as its start gives the record our number. An older slurmdbd numbers the records itself and finds them by the
+time of submission, all but the one that a resize ends.
 """
 
 from __future__ import annotations
@@ -11,17 +13,26 @@ from typing import Any
 
 from flurm.accounting.chronicle.jobs import index_of
 from protocol import messages as wire
+from protocol.constants import NO_VAL, JobState
 from protocol.constants import DbdMessageType as Dbd
-from protocol.constants import JobState
-from protocol.dbd_constants import JobCondFlag
+from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["record_numbers"]
+__all__ = ["record_number", "record_numbers"]
+
+_EACH = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
+
+
+def record_number(ask: Callable[[int, Any], Any], cluster: str, job_id: int, submit_s: int) -> int:
+    """That of one record; 0 where the daemon has none such."""
+    which = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)]
+    cond = wire.DbJobCond(cluster_list=[cluster], step_list=which, flags=_EACH, db_flags=DbJobFlag.NOTSET)
+    found = ask(Dbd.DBD_GET_JOBS_COND, cond).items or ()
+    return next((job.db_index for job in found if (job.jobid, job.submit) == (job_id, submit_s)), 0)
 
 
 def record_numbers(ask: Callable[[int, Any], Any], cluster: str) -> dict[int, int]:
     """Their numbers by those that we would give them; `ask` gives the daemon's answer to a request."""
     states: list[str | None] = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
-    flags = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
-    found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=flags))
+    found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=_EACH))
     numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in found.items or ())
     return {own: theirs for own, theirs in numbers if own != theirs}

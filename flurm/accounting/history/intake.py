@@ -1,4 +1,9 @@
-"""Reports become rows. What is said of one job or step within a transaction is gathered, and written once."""
+"""Reports become rows. What is said of one job or step within a transaction is gathered, and written once.
+
+A report names its job's row by a time of submission. A job that is resized goes on in a new row, whose time is that of
+the resize, and here slurmctld's reports name the wrong one: the end of the old row and the ends of its steps have the
+new time, and before 26.05 the start of the new row has the first time, with the new one as that of being eligible.
+"""
 
 from __future__ import annotations
 
@@ -24,6 +29,7 @@ __all__ = ["Intake"]
 
 _KEYS = {table: table.primary_key.columns.keys() for table in t.HISTORY}
 _RESIZING = int(JobStateFlag.RESIZING)
+_IN_ONE_QUERY = 2000
 
 
 class Intake:
@@ -34,6 +40,8 @@ class Intake:
         self._gathered: dict[sa.Table, dict[tuple[Any, ...], rows.Row]] = defaultdict(dict)
         self._queued: dict[tuple[int, int], int] = {}
         self._failed: list[dict[str, int]] = []
+        self._unplaced: list[rows.Row] = []
+        """Ends of steps that may have begun before a resize."""
         upsert(connection, t.progress, [{"cluster": cluster}])
         known = connection.execute(t.progress.select().where(having(t.progress, cluster=cluster))).one()
         self.position, self.time_s, self.rolled_until = known.position, known.time, known.rolled_until
@@ -58,15 +66,15 @@ class Intake:
         match told:
             case wire.DbdJobStart():
                 self._start(told)
+            case wire.DbdJobComplete() if told.job_state & _RESIZING and told.submit_time == told.end_time:
+                self._end_before_resize(told)
             case wire.DbdJobComplete():
                 self._put(t.jobs, rows.job_end(told), told.end_time)
                 self._derive(told.job_id, told.submit_time, told.derived_ec)
             case wire.DbdStepStart():
                 self._put(t.steps, rows.step_start(told))
             case wire.DbdStepComplete():
-                self._put(t.steps, rows.step_end(told))
-                if told.step_id.step_id < MAX_NORMAL_STEP:
-                    self._derive(told.step_id.job_id, told.job_submit_time, told.exit_code)
+                self._end_step(told)
             case wire.DbdJobSuspend():
                 self._suspend(told)
             case wire.DbdNodeState(new_state=NodeStateChange.DOWN):
@@ -96,6 +104,8 @@ class Intake:
 
     def _start(self, told: wire.DbdJobStart) -> None:
         """slurmctld may tell of one record with two times of submission, as of an array's last task: the last holds."""
+        if self._is_of_a_later_row(told):
+            told = msgspec.structs.replace(told, submit_time=told.eligible_time, start_time=told.eligible_time)
         row = rows.job_start(told)
         if told.job_state & _RESIZING:
             earlier = having(t.jobs, jobid=told.job_id, end=NEVER) & (t.jobs.c.submit < told.submit_time)
@@ -104,11 +114,50 @@ class Intake:
             self._queued[told.job_id, row["db_index"]] = told.submit_time
         self._put(t.jobs, row, row.get("start") or row["eligible"])
 
+    def _is_of_a_later_row(self, told: wire.DbdJobStart) -> bool:
+        if told.job_state & _RESIZING:
+            return told.submit_time < told.eligible_time < NO_VAL
+        if told.job_state and told.nodes and told.start_time < told.eligible_time:
+            return bool(self._rows(t.jobs, having(t.jobs, jobid=told.job_id, submit=told.eligible_time)))
+        return False
+
+    def _end_before_resize(self, told: wire.DbdJobComplete) -> None:
+        """It may come after the start of the next row, which has ended this one already."""
+        row = rows.job_end(told)
+        row.pop("tres_alloc_str", None)  # of a second resize within the second, it is not this row's
+        for each in self._rows(t.jobs, having(t.jobs, jobid=told.job_id) & (t.jobs.c.end >= told.end_time)):
+            if each.submit < told.end_time:
+                self._put(t.jobs, row | {"submit": each.submit}, told.end_time)
+
+    def _end_step(self, told: wire.DbdStepComplete) -> None:
+        row = rows.step_end(told) | {"cluster": self._cluster}
+        if told.start_time <= told.job_submit_time and _key(t.steps, row) not in self._gathered[t.steps]:
+            self._unplaced.append(row)
+        else:
+            self._put(t.steps, row)
+        if told.step_id.step_id < MAX_NORMAL_STEP:
+            self._derive(told.step_id.job_id, told.job_submit_time, told.exit_code)
+        if len(self._unplaced) >= _IN_ONE_QUERY:
+            self._write()
+
+    def _place_steps(self) -> None:
+        """Each ends in the row in which it has begun."""
+        ends, self._unplaced = self._unplaced, []
+        resized = having(t.jobs, end_state=_RESIZING) & t.jobs.c.jobid.in_({each["jobid"] for each in ends})
+        ids = {each.jobid for each in self._rows(t.jobs, resized)}
+        for row in ends:
+            if row["jobid"] in ids:
+                same = having(t.steps, jobid=row["jobid"], step=row["step"], component=row["component"])
+                begun = self._rows(t.steps, same & (t.steps.c.submit <= row["submit"]))
+                row["submit"] = max((each.submit for each in begun), default=row["submit"])
+            self._put(t.steps, row)
+        self._write()
+
     def _put(self, table: sa.Table, row: rows.Row, counts_from_s: int = 0) -> None:
         row["position"] = self.position
         if table is not t.transactions:
             row.setdefault("cluster", self._cluster)
-        self._gathered[table].setdefault(tuple([row[name] for name in _KEYS[table]]), {}).update(row)
+        self._gathered[table].setdefault(_key(table, row), {}).update(row)
         self._roll_again(counts_from_s)
 
     def _derive(self, job_id: int, submit_s: int, status: int) -> None:
@@ -134,6 +183,8 @@ class Intake:
                 lower.values(derived_ec=sa.bindparam("status"), position=self.position), self._failed
             )
             self._failed = []
+        if self._unplaced:
+            self._place_steps()
 
     def _rows(self, table: sa.Table, where: Any) -> list[sa.Row[Any]]:
         self._write()
@@ -188,3 +239,7 @@ class Intake:
             row |= {"flags": t.signed(told.flags)} if told.flags != NO_VAL64 else {}
             times = {"start": told.time_start, "end": told.time_end}
             self._put(t.reservations, row | times | {"id": told.id}, told.time_start)
+
+
+def _key(table: sa.Table, row: rows.Row) -> tuple[Any, ...]:
+    return tuple([row[name] for name in _KEYS[table]])
