@@ -29,6 +29,7 @@ from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
 from protocol.hostlist import fold
+from protocol.versions import Version
 
 __all__ = ["Reading", "command", "command_while_running", "is_same", "node_of", "read_from"]
 
@@ -130,6 +131,7 @@ def _settings(config: Config) -> Settings:
         prolog_slurmctld=config.prolog_slurmctld,
         epilog_slurmctld=config.epilog_slurmctld,
         awaits_prologs=awaits_prologs(config),
+        prolog_repeats_from=int(Version.V24_11) if config.prolog else 0,
         prolog_limit_s=config.prolog_limit_s,
         epilog_limit_s=config.epilog_limit_s,
         mail_program=config.mail_prog or DEFAULT_MAIL_PROGRAM,

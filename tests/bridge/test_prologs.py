@@ -3,6 +3,7 @@
 import pytest
 
 from actors.net.agent_tasks import Kind, tasks_of
+from flurm.bridge.configure import _settings
 from flurm.bridge.nodes import launch, orders, reports
 from flurm.bridge.nodes.programs import awaits_prologs
 from flurm.bridge.shown.jobs import reason_number
@@ -10,6 +11,7 @@ from flurm.bridge.shown.steps import ready_bits
 from flurm.config import Config
 from flurm.core import commands as c
 from flurm.core.records.cluster import Settings
+from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
 from protocol import messages as wire
 from protocol.constants import ReadyBit
@@ -69,6 +71,21 @@ def test_a_job_does_not_wait_for_a_node_that_it_has_lost():
     tells(world, job_id, "n1")
     world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="broken"))
     assert world.job(job_id).node_names == ("n1",) and seen(world.job(job_id)) == (0, True)
+
+
+@pytest.mark.parametrize(
+    ("prolog", "version", "is_flurm", "waits_s"),
+    [("/p", Version.V22_05, False, 121), ("/p", Version.V24_11, False, 0), ("/p", Version.V22_05, True, 0),
+     ("(null)", Version.V22_05, False, 0)],
+)  # fmt: skip
+def test_a_job_that_has_lost_a_node_waits_only_where_slurmd_would_skip_its_prolog(prolog, version, is_flurm, waits_s):
+    world = World(settings=_settings(Config(slurm={"Prolog": prolog})))
+    facts = NodeFacts(cpus=2, real_memory_mib=1000, protocol_version=int(version), is_flurm=is_flurm)
+    for name in ("n1", "n2"):
+        world.do(c.RegisterNode(now_s=world.now_s, name=name, facts=facts))
+    job_id = world.start(min_nodes=2)
+    world.do(c.UpdateNode(now_s=world.now_s, user_id=ROOT, names="n2", state="down", reason="broken"))
+    assert (world.job(job_id).restarts, world.job(job_id).eligible_s) == (1, world.now_s + waits_s)
 
 
 def test_a_job_that_has_ended_waits_for_no_prolog():

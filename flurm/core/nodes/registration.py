@@ -196,8 +196,16 @@ def _lose(cluster: Cluster, job: Job, node: Node, now_s: int, *, may_requeue: bo
     if (job.may_begin_anew or never_began) and may_requeue:
         cluster = cluster if job.awaits_nodes else mail.run_failed(cluster, job, JobState.NODE_FAIL, now_s)
         reason = Reason.NODE_DOWN if cluster.machine_version >= 2 else Reason.NONE  # until its other nodes are clean
-        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=False)
+        return lifecycle.requeue(cluster, job, now_s, reason=reason, delay=_may_miss_its_prolog(cluster, job))
     return lifecycle.finish(cluster, job, "lose node", now_s, reason=Reason.NODE_DOWN)
+
+
+def _may_miss_its_prolog(cluster: Cluster, job: Job) -> bool:
+    """Whether one of its nodes would take a run that follows at once for the one before."""
+    if cluster.machine_version < 2 or job.awaits_nodes:
+        return False
+    daemons = filter(None, (cluster.nodes[name].facts for name in job.node_names if name in cluster.nodes))
+    return any(not each.is_flurm and each.protocol_version < cluster.settings.prolog_repeats_from for each in daemons)
 
 
 def responded(cluster: Cluster, command: NodesResponded) -> Outcome:

@@ -96,6 +96,8 @@ class Settings(Record, frozen=True):
     buffers: BufferTerms | None = None
     awaits_prologs: bool = False
     """Whether a job is ready only when each of its nodes has said that its Prolog is over."""
+    prolog_repeats_from: int = 0
+    """A slurmd with a lower protocol version may leave the Prolog out for a job that it has had just before."""
 
 
 class Accounting(Record, frozen=True):
