@@ -43,7 +43,7 @@ def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> Iterator[Recur | 
 def _has_unheard_jobs(cluster: Cluster, known: Reservation, in_charge_s: int, now_s: int) -> bool:
     """Whether its end would be that of a job that may have ended by itself."""
     running = (job for job in jobs_in(cluster, known.name) if not job.is_pending)
-    return any(may_have_ended(job, in_charge_s, now_s) for job in running)
+    return any(may_have_ended(cluster, job, in_charge_s, now_s) for job in running)
 
 
 def _new_begin_s(cluster: Cluster, job: Job, when: Recurrence, now_s: int) -> int | None:

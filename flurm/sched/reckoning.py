@@ -41,7 +41,8 @@ def due(cluster: Cluster, now_s: int, dampening: int = 1, in_charge_s: int = 0) 
     left = _left(cluster, now_s)
     billed = usage.up_to_date(cluster, now_s, left).with_(ranking=Ranking(now_s))
     reckon = Reckon(last.reckoned_s, left, _ranking(billed, now_s, dampening).with_(basis=basis), now_s=now_s)
-    broke = tuple(i for i in _out_of_minutes(billed, now_s) if not may_have_ended(cluster.jobs[i], in_charge_s, now_s))
+    spent = map(cluster.jobs.__getitem__, _out_of_minutes(billed, now_s))
+    broke = tuple(job.id for job in spent if not may_have_ended(cluster, job, in_charge_s, now_s))
     return [reckon, ExpireJobs(broke, now_s=now_s)] if broke else [reckon]
 
 

@@ -7,11 +7,12 @@ from flurm.core import commands as c
 from flurm.core.around.mail import MailType
 from flurm.core.around.programs import MAIL
 from flurm.core.effects import SignalJob
-from flurm.core.hearing import CLIENTS_S, NODES_S
+from flurm.core.hearing import CLIENTS_S, NODES_S, SILENT_S, STEPS_S
 from flurm.core.jobs import deadlines
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeState
 from flurm.core.records.registry import CPU
+from flurm.core.records.tables import put_node
 from flurm.sched import calendars, reckoning
 from tests.core.test_reboots import look, reboot, register
 from tests.core.test_steps import Job
@@ -98,12 +99,44 @@ def test_a_mail_that_fell_due_meanwhile_is_for_a_job_that_is_still_there():
     assert [run.job.id for run in site.cluster.programs.values() if run.kind == MAIL] == [over + 1]
 
 
-def test_a_step_may_tell_its_own_end():
+def run_by_flurmd(world, **facts):
+    for node in world.cluster.nodes.values():
+        world.cluster = put_node(world.cluster, node.with_(facts=node.facts.with_(is_flurm=True, **facts)))
+
+
+@pytest.mark.parametrize(("is_flurmd", "within_s"), [(True, NODES_S), (False, STEPS_S)])
+def test_a_step_may_tell_its_own_end(is_flurmd, within_s):
     job = Job()
+    if is_flurmd:
+        run_by_flurmd(job)
     step = job.step(time_limit_min=1)
     back_s = job.now_s + 120
-    assert deadlines.due(job.cluster, back_s, 0, back_s).steps == ()
-    assert deadlines.due(job.cluster, back_s + NODES_S, 0, back_s).steps == ((job.id, step.id),)
+    assert deadlines.due(job.cluster, back_s + within_s - 1, 0, back_s).steps == ()
+    assert deadlines.due(job.cluster, back_s + within_s, 0, back_s).steps == ((job.id, step.id),)
+
+
+def test_an_allocation_waits_as_long_for_its_step():
+    job = Job(time_limit_min=1, response_host="10.0.0.9")
+    job.step()
+    back_s = job.now_s + 120
+    assert deadlines.due(job.cluster, back_s + 61, 0, back_s).timed_out == ()
+    assert deadlines.due(job.cluster, back_s + STEPS_S, 0, back_s).timed_out == (job.id,)
+
+
+def test_no_time_limit_ends_what_only_a_flurmd_could_tell_of_that_is_away():
+    def ended(after_s):
+        due = deadlines.due(job.cluster, job.now_s + 60 + after_s)
+        return len(due.timed_out), len(due.steps)
+
+    job = Job(time_limit_min=1)
+    job.step(time_limit_min=1)
+    job.do(c.NodesMissing(now_s=job.now_s, names=("n1",), down=False))
+    assert ended(0) == (1, 1)
+    run_by_flurmd(job)
+    assert (ended(0), ended(SILENT_S)) == ((0, 0), (1, 1))
+    job.do(c.NodesResponded(now_s=job.now_s, names=("n1",)))
+    run_by_flurmd(job, daemon_start_s=job.now_s + 100)
+    assert (ended(40), ended(40 + NODES_S)) == ((0, 0), (1, 1))
 
 
 def test_a_node_that_has_rebooted_meanwhile_is_not_given_up():

@@ -81,7 +81,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -
         job = cluster.jobs[job_id]
         if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
             continue
-        if hearing.may_have_ended(job, in_charge_s, now_s):
+        if hearing.may_have_ended(cluster, job, in_charge_s, now_s) or _is_cut_off(cluster, job, now_s):
             if warning.is_due(cluster, job, now_s):  # where it still runs, it needs all the time that is left
                 reminders.append(job_id)
             continue
@@ -117,6 +117,13 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -
 def _stands_still(job: Job, now_s: int) -> bool:
     """While a job waits for its nodes only its deadline comes nearer."""
     return job.awaits_nodes and not 0 < job.spec.deadline_s <= now_s
+
+
+def _is_cut_off(cluster: Cluster, job: Job, now_s: int) -> bool:
+    """Whether its time is up, and its first node could not say that it has ended before."""
+    if now_s < job.end_s or job.preempted_s or not job.is_launched:
+        return False
+    return hearing.cannot_tell(cluster.nodes[job.node_names[0]], job.start_s, job.end_s, now_s)
 
 
 def _is_end_untold(cluster: Cluster, in_charge_s: int, now_s: int) -> bool:

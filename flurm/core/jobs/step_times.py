@@ -2,7 +2,7 @@
 
 from flurm.core.commands import ExpireSteps, UpdateStep
 from flurm.core.effects import Effect, ExpireStep
-from flurm.core.hearing import is_unheard
+from flurm.core.hearing import cannot_tell, step_may_have_ended
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -16,13 +16,17 @@ def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> tuple[tuple[int, 
         for job_id, steps in cluster.steps.items()
         for step in steps.running
         if _is_due(step, now_s) and cluster.jobs[job_id].state is JobState.RUNNING
-        if not is_unheard(step.start_s, in_charge_s, now_s)
+        if not step_may_have_ended(cluster, step, in_charge_s, now_s)
+        if not all(cannot_tell(cluster.nodes[name], step.start_s, _end_s(step), now_s) for name in step.busy_on)
     )
 
 
 def _is_due(step: Step, now_s: int) -> bool:
-    limit = step.spec.time_limit_min
-    return limit is not None and not step.expired and now_s >= step.start_s + step.stood_s + 60 * limit
+    return step.spec.time_limit_min is not None and not step.expired and now_s >= _end_s(step)
+
+
+def _end_s(step: Step) -> int:
+    return step.start_s + step.stood_s + 60 * (step.spec.time_limit_min or 0)
 
 
 def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:
@@ -40,8 +44,7 @@ def expire(cluster: Cluster, command: ExpireSteps) -> Outcome:
 
 def end_in_time(job_id: int, step: Step) -> ExpireStep:
     """What the nodes of a step are told whose time is up."""
-    nodes = (share.node for place, share in enumerate(step.shares) if not step.ended >> place & 1)
-    return ExpireStep(job_id, step.id, tuple(nodes))
+    return ExpireStep(job_id, step.id, step.busy_on)
 
 
 def update(cluster: Cluster, command: UpdateStep) -> Outcome:

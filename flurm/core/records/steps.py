@@ -161,6 +161,11 @@ class Step(Record, frozen=True):
             keep_mask(self, "launched")
 
     @property
+    def busy_on(self) -> tuple[str, ...]:
+        """The nodes that have not told its end."""
+        return tuple(share.node for place, share in enumerate(self.shares) if not self.ended >> place & 1)
+
+    @property
     def unlaunched(self) -> tuple[str, ...]:
         """The nodes to which the controller is still to bring it."""
         done = self.launched | self.ended
