@@ -123,6 +123,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
         with self._failures.of("heartbeats of nodes"):
             effects += (PingNodes(tuple(name for name in cluster.node_order if _is_watched(cluster.nodes[name]))),)
         self._carry(effects, state)
+        with self._failures.of("submitters of allocations"):
+            for job_id in cluster.active:
+                self._send(agent.Task(agent.Kind.ROLL_CALL_AFTER_GAP, "", job_id), state)
 
     @property
     def _failures(self) -> Failures:
@@ -165,6 +168,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._call_more(message, state)
             case Launched(task):
                 state.busy.discard(task)
+                self._send(agent.Task(agent.Kind.ROLL_CALL, "", task.job_id), state)
             case Retry(task, attempt):
                 state.retrying.discard(task)
                 self._send(task, state, attempt)
@@ -302,6 +306,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
+            if job.is_attended:
+                self._send(agent.Task(agent.Kind.ROLL_CALL, "", job_id), state)
             if job.completing:
                 self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":

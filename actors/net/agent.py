@@ -371,7 +371,12 @@ def shut_down(cluster: Cluster, env: Surroundings) -> None:
         list(telling.map(tell, (node for node in cluster.nodes.values() if node.is_up)))
 
 
-_FOR_SRUNS = {Kind.CALL_SRUN: agent_sruns.call, Kind.LOOK_FOR_SUBMITTER: agent_sruns.look_for_submitter}
+_FOR_SRUNS = {
+    Kind.CALL_SRUN: agent_sruns.call,
+    Kind.LOOK_FOR_SUBMITTER: agent_sruns.look_for_submitter,
+    Kind.ROLL_CALL: agent_sruns.roll_call,
+    Kind.ROLL_CALL_AFTER_GAP: agent_sruns.roll_call,
+}
 _DO = {
     Kind.PROLOG: _prolog,
     Kind.LAUNCH: _launch,

@@ -6,28 +6,33 @@ import contextlib
 from collections.abc import Generator
 
 import structlog
+from msgspec.structs import replace
 
-from actors.net.agent_tasks import Question, Sent, Steps, Task
+from actors.net.agent_tasks import Kind, Question, Sent, Steps, Task
 from actors.surroundings import Surroundings
 from flurm.bridge.context import HostNames
 from flurm.bridge.jobs import allocations
 from flurm.bridge.jobs.news import messages_of
 from flurm.core import commands as c
-from flurm.core.jobs.allocators import listener
+from flurm.core.hearing import STEPS_S
+from flurm.core.jobs.allocators import has_own_end, listener
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.core.records.steps import NO_STEPS
 from flurm.net import rpc
 from protocol.auth.munge import ANY
 from protocol.constants import MessageType
 from protocol.errors import ProtocolError
 
-__all__ = ["call", "grant", "look_for_submitter"]
+__all__ = ["call", "grant", "look_for_submitter", "roll_call"]
 
 AT_ONCE_S = 2
 """An allocation that begins so soon after it was asked for may have been the answer itself."""
 FURTHER_LOOKS = 3
 """So often somebody who does not answer is looked for again within InactiveLimit."""
+STEPS_AGAIN_S = 5
+"""So often it is looked whether the steps of somebody who has left are over."""
 
 log = structlog.get_logger(__name__)
 
@@ -61,6 +66,31 @@ def look_for_submitter(task: Task, attempt: int, cluster: Cluster, env: Surround
     return Sent(task, attempt, reached=True, done=True, commands=(ended,))
 
 
+def roll_call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
+    """Note whether a salloc or srun is there. Who has left while no controller was could not give his allocation back:
+    it is cancelled, unless its result is known, or a step goes on in it. Silence proves nothing."""
+    job, now_s = cluster.jobs[task.job_id], int(env.clock.time())
+    sent = Sent(task, attempt, reached=False, done=True)
+    try:
+        with contextlib.suppress(rpc.NoAnswer, ProtocolError):
+            yield _ping(job)
+        is_there = True
+    except rpc.NobodyListens:
+        is_there = False
+    except rpc.Unreachable:
+        return sent
+    has_left = task.kind is Kind.ROLL_CALL_AFTER_GAP and not is_there and (job.is_attended or attempt > 0)
+    if has_left and not has_own_end(cluster, job):
+        if not any(cluster.steps.get(each.id, NO_STEPS).running for each in cluster.parts_of(job)):
+            log.warning("allocation cancelled, its submitter has left while no controller was there", job=job.id)
+            return replace(sent, commands=(c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)),))
+        if attempt * STEPS_AGAIN_S <= STEPS_S:
+            return replace(sent, reached=True, done=False, retry_after_s=STEPS_AGAIN_S)
+    if is_there == job.is_attended:
+        return sent
+    return replace(sent, commands=(c.SubmitterSeen(job.id, is_there, now_s=now_s),))
+
+
 def call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
     """Bring an srun news, to which it gives no answer. One that is away needs none."""
     assert task.srun is not None
@@ -72,9 +102,12 @@ def call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps
 
 
 def _is_there(job: Job) -> Generator[Question, rpc.Answer, bool]:
+    return bool(job.spec.notice_port) and (yield from _is_taken(_ping(job)))
+
+
+def _ping(job: Job) -> Question:
     who = listener(job)
-    ping = Question((who.address, who.port), MessageType.SRUN_PING, None, who.protocol_version, job.spec.user_id)
-    return bool(who.port) and (yield from _is_taken(ping))
+    return Question((who.address, who.port), MessageType.SRUN_PING, None, who.protocol_version, job.spec.user_id)
 
 
 def _is_taken(question: Question) -> Generator[Question, rpc.Answer, bool]:

@@ -54,6 +54,8 @@ class Kind(enum.Enum):
     HEALTH = "health"
     CALL_SRUN = "call srun"
     LOOK_FOR_SUBMITTER = "look for submitter"
+    ROLL_CALL = "roll call"
+    ROLL_CALL_AFTER_GAP = "roll call after a gap"
 
 
 class Task(msgspec.Struct, frozen=True):
@@ -132,6 +134,8 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
     node, job = cluster.nodes.get(task.node), cluster.jobs.get(task.job_id)
     if task.kind is Kind.LOOK_FOR_SUBMITTER:
         return job is not None and allocators.is_unused(cluster, job)
+    if task.kind in (Kind.ROLL_CALL, Kind.ROLL_CALL_AFTER_GAP):
+        return job is not None and allocators.can_be_asked(cluster, job)
     if node is None or node.is_off or (node.sleep and task.kind not in (Kind.PING, Kind.REGISTER)):
         return False
     match task.kind:

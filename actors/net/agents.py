@@ -23,7 +23,10 @@ from protocol.exchange import make_request
 
 AGENTS, ROUTINE_AGENTS = 16, 2
 """Threads. The first ones also look for files of users and read scripts from the disk, which may take its time."""
-ROUTINE = frozenset({Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER})
+ROUTINE = frozenset({
+    Kind.PING, Kind.REGISTER, Kind.RECONFIGURE, Kind.HEALTH, Kind.LOOK_FOR_SUBMITTER, Kind.ROLL_CALL,
+    Kind.ROLL_CALL_AFTER_GAP,
+})  # fmt: skip
 """What all nodes are asked at once; a job's beginning and end do not wait for it."""
 WITH_CREDENTIALS = frozenset({Kind.PROLOG, Kind.LAUNCH, Kind.LAUNCH_STEP, Kind.TERMINATE})
 """These say who the job's user is."""

@@ -22,6 +22,7 @@ from flurm.core.buffers import stages as buffer_stages
 from flurm.core.effects import ProgramsChanged, Rejected, RuleFailed
 from flurm.core.jobs import (
     accounts,
+    allocators,
     dependents,
     kills,
     lifecycle,
@@ -93,6 +94,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.EpilogDone: lifecycle.epilog_done,
     c.ExpireJobs: lifecycle.expire,
     c.SubmitterGone: lifecycle.submitter_gone,
+    c.SubmitterSeen: allocators.seen,
     c.PurgeJobs: lifecycle.purge,
     c.Wake: _wake,
     c.RegisterNode: nodes.register,

@@ -406,6 +406,13 @@ class SubmitterGone(Command, frozen=True):
     job_id: int
 
 
+class SubmitterSeen(Command, frozen=True):
+    """The salloc or srun of an allocation answers, or does so no more. Reply: Done."""
+
+    job_id: int
+    is_there: bool
+
+
 class PurgeJobs(Command, frozen=True):
     """Forget ended jobs that are older than MinJobAge. Reply: Done."""
 
@@ -725,7 +732,7 @@ NAMING_MEMBERS = (ChangeRegistry, Configure)
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | PrologDone
+    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | PrologDone
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin

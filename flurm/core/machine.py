@@ -88,6 +88,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
+- an allocation knows how the step of its srun has ended, and whether its submitter answers
+  (`flurm.core.jobs.allocators`);
 - a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
 - a node that registers for the first time loses the reason that it was declared with (the same);
 - a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);

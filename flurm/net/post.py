@@ -14,7 +14,7 @@ from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from flurm.net.hosts import addresses_of, connected, is_address
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, Unreachable
 from flurm.threads import helper, pool
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
@@ -166,7 +166,8 @@ class Post:
             return Unreachable(f"{host}:{port}: timed out")
         except OSError as error:
             why = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-            return Unreachable(f"{host}:{port}: {why}")
+            kind = NobodyListens if isinstance(error, ConnectionRefusedError) else Unreachable
+            return kind(f"{host}:{port}: {why}")
 
     async def _connect(
         self, host: str, port: int, connect_s: float

@@ -26,6 +26,10 @@ class NotConnected(Unreachable):
     """The peer has certainly not seen the request."""
 
 
+class NobodyListens(NotConnected):
+    """The peer's host has refused the connection."""
+
+
 class NoAnswer(Unreachable):
     """The peer took the request and closed the connection without a byte."""
 
@@ -75,6 +79,8 @@ def send(
         found = addresses_of(address[0])
         deadline_s = time.monotonic() + timeout_s
         connection = connected(found, address[1], patience_s)
+    except ConnectionRefusedError as error:
+        raise NobodyListens(f"{where}: {error}") from error
     except OSError as error:
         raise NotConnected(f"{where}: {error}") from error
     try:

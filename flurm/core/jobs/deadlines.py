@@ -9,7 +9,7 @@ from flurm.core import hearing
 from flurm.core.around import triggers
 from flurm.core.around.mail import REMINDERS, reminders_due
 from flurm.core.buffers import answers as buffer_answers
-from flurm.core.jobs import step_times, warning
+from flurm.core.jobs import allocators, step_times, warning
 from flurm.core.jobs.lifecycle import is_woken
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.nodes import reboots
@@ -44,8 +44,12 @@ class Due(NamedTuple):
     resumed: tuple[str, ...] = ()
     """Nodes whose ResumeAfter is over."""
 
+    given_back: tuple[c.BatchEnded, ...] = ()
+    """Ends of jobs that their sruns could not tell."""
+
     def commands(self, now_s: int) -> Iterator[c.AnyCommand]:
         """What carries it out."""
+        yield from self.given_back
         if self.reminders:
             yield c.RemindJobs(now_s=now_s, ids=self.reminders)
         if self.timed_out:
@@ -77,6 +81,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -
     timed_out: list[int] = []
     past_deadline: list[int] = []
     reminders: list[int] = []
+    given_back = {end.job_id: end for end in allocators.ends_left_untold(cluster, now_s)}
     for job_id in [job_id for job_id, until_s in cluster.active.items() if until_s <= now_s]:
         job = cluster.jobs[job_id]
         if job.state is not JobState.RUNNING or (settings.power is not None and _stands_still(job, now_s)):
@@ -84,6 +89,8 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -
         if hearing.may_have_ended(cluster, job, in_charge_s, now_s) or _is_cut_off(cluster, job, now_s):
             if warning.is_due(cluster, job, now_s):  # where it still runs, it needs all the time that is left
                 reminders.append(job_id)
+            continue
+        if job_id in given_back:
             continue
         wants_mail = job.spec.mail_type & REMINDERS and reminders_due(job, now_s)
         if wants_mail:
@@ -111,6 +118,7 @@ def due(cluster: Cluster, now_s: int, purged_s: int = 0, in_charge_s: int = 0) -
         step_times.due(cluster, now_s, in_charge_s), purged_s,
         power.due(cluster, now_s), buffer_answers.due(cluster, now_s),
         tuple(sorted(node.name for node in cluster.nodes.values() if 0 < node.resume_s <= now_s)),
+        tuple(given_back.values()),
     )  # fmt: skip
 
 

@@ -8,7 +8,7 @@ Steps are numbered from 0 in each run of a job. What they may have is decided in
 
 from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
 from flurm.core.effects import CallSruns, Effect, Rejected, SignalJob, StepCreated
-from flurm.core.jobs import step_ends, step_queue
+from flurm.core.jobs import allocators, step_ends, step_queue
 from flurm.core.jobs.step_places import kept, place
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
@@ -145,8 +145,9 @@ def _put(cluster: Cluster, job_id: int, steps: JobSteps, now_s: int) -> Cluster:
     return cluster.with_(steps=cluster.steps.set(job_id, steps), jobs_changed_s=now_s, touched=cluster.touching(job_id))
 
 
-def ended(cluster: Cluster, command: StepEnded) -> Outcome:
-    """Note that a step is over on some of its nodes; on the last of them what it had is free for others."""
+def ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False) -> Outcome:
+    """Note that a step is over on some of its nodes; on the last of them what it had is free for others. Of one that
+    `is_lost` nobody knows how."""
     job = cluster.jobs.get(command.job_id)
     if job is None:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
@@ -161,6 +162,7 @@ def ended(cluster: Cluster, command: StepEnded) -> Outcome:
     if step.ended.bit_count() < len(step.shares):
         return Outcome(_put(cluster, job.id, steps.with_step(step), command.now_s))
     steps = steps.with_(running=tuple(each for each in steps.running if each.id != step.id))
+    steps = steps if is_lost else allocators.with_own_end(job, steps, step, command.now_s)
     steps, begun = step_queue.go_on(cluster, job, steps, command.now_s)
     steps, calls = step_ends.call_waiting(job.id, steps, command.now_s, step.spec.cpus)
     cluster = _with_exit_status(cluster, job, step.exit_status)

@@ -76,7 +76,7 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     cluster, unserved = _take_in(cluster, node, command) if has_come else _bury(cluster, node, died, command.now_s)
     cluster, effects = _reconcile(cluster, cluster.nodes[node.name], command)
     for step in (each for each in lost if each.job_id not in died):
-        ended = steps.ended(cluster, step)
+        ended = steps.ended(cluster, step, is_lost=True)
         cluster, effects = ended.cluster, (*effects, *ended.effects)
     return Outcome(cluster, effects=(*unserved, *effects, ScheduleSoon()))
 

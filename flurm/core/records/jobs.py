@@ -386,6 +386,8 @@ class Job(Record, frozen=True):
     """Nodes that have not yet said that its Prolog is over, where they are to (`Settings.awaits_prologs`)."""
     is_heir: bool = False
     """Others give way so that it can have its `planned_nodes`, if it has any."""
+    is_attended: bool = False
+    """Its salloc or srun has answered when it was last looked for (`flurm.core.jobs.allocators`)."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:

@@ -197,6 +197,9 @@ class JobSteps(Record, frozen=True):
     """Steps with `orders` that have no shares yet."""
     watchers: tuple[Srun, ...] = ()
     """Who waits until they are drained."""
+    own_end_s: int = 0
+    own_status: int = 0
+    """When and how the step has ended for which srun had asked for the job (`flurm.core.jobs.allocators`)."""
 
     @property
     def are_drained(self) -> bool:
