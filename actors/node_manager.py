@@ -28,6 +28,7 @@ from actors.failures import Failures
 from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
+from actors.net.signal_lines import SignalLines
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
@@ -94,6 +95,7 @@ class State(msgspec.Struct):
     """The last node whose health was checked, where the checks go round."""
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
     """Those whose interval is configured, by their message."""
+    signals: SignalLines = msgspec.field(default_factory=SignalLines)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -117,6 +119,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Take up what the state says is still to be done, and ask all nodes what they have."""
         cluster = self._cluster()
         state.failures.clear()  # another controller has watched the nodes until now
+        state.signals = SignalLines()
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
             effects = outstanding(cluster)
@@ -171,7 +174,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._send(agent.Task(agent.Kind.ROLL_CALL, "", task.job_id), state)
             case Retry(task, attempt):
                 state.retrying.discard(task)
-                self._send(task, state, attempt)
+                (self._signal if task.kind is agent.Kind.SIGNAL else self._send)(task, state, attempt)
             case "heartbeat":
                 self._arm("heartbeat", self._heartbeat_s(), state)
                 self._forget_deleted_nodes(state)
@@ -212,7 +215,38 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self.send_after(CALM_S, Calm(effect.job_id, self._cluster().steps.get(effect.job_id, NO_STEPS)))
             with self._failures.of("what nodes are told"):
                 for task in agent.tasks_of(effect, self._cluster(), prologs=launches_prologs(self.system.env.config)):
-                    self._send(task, state)
+                    if task.kind is agent.Kind.SIGNAL:
+                        self._line_up(task, state)
+                    else:
+                        self._send(task, state)
+
+    def _line_up(self, task: agent.Task, state: State) -> None:
+        job = self._cluster().jobs.get(task.job_id)
+        if job is not None and any(each.node == task.node for each in job.owed_signals):
+            state.signals.hold_up(task)  # so that the state hears when they have arrived
+        state.signals.join(task)
+        self._signal(task, state)
+
+    def _signal(self, task: agent.Task, state: State, attempt: int = 0) -> None:
+        """Send a signal whose turn it is; where that is wanted no more, the next one."""
+        turn = task if state.signals.is_first(task) and task not in state.busy else None
+        while turn is not None:
+            self._send(turn, state, attempt)
+            turn, attempt = None if turn in state.busy else state.signals.leave(turn), 0
+        self._note_signals(task, state)
+
+    def _signalled(self, sent: agent.Sent, state: State) -> None:
+        """One that fails for another reason than its node's absence keeps none waiting."""
+        if not (sent.done or sent.reached):
+            state.signals.hold_up(sent.task)
+        elif (turn := state.signals.leave(sent.task)) is not None:
+            self._signal(turn, state)
+        self._note_signals(sent.task, state)
+
+    def _note_signals(self, task: agent.Task, state: State) -> None:
+        news = state.signals.news(task, int(self.now_s()))
+        if news is not None and self.system.env.published.in_charge and self._cluster().machine_version >= 2:
+            self.cast(CONSENSUS, m.propose(news))
 
     def _call_more(self, calm: Calm, state: State) -> None:
         steps = self._cluster().steps.get(calm.job_id, NO_STEPS)
@@ -240,6 +274,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.send_after(LAUNCHED_S, Launched(sent.task))
         else:
             state.busy.discard(sent.task)
+        if sent.task.kind is agent.Kind.SIGNAL:
+            self._signalled(sent, state)
         name = sent.task.node
         facts: dict[str, str | int] = {"node": name, "job": sent.task.job_id, "error": sent.error}
         began_s = self.now_s() - sent.duration_us / 1e6

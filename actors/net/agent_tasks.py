@@ -104,7 +104,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             return [Task(Kind.TERMINATE, name, job_id, restarts) for name in nodes]
         case SignalJob(job_id, nodes):
             signal = msgspec.structs.replace(effect, nodes=())  # or each hash of a task would take all their names
-            return [Task(Kind.SIGNAL, name, job_id, signal=signal) for name in nodes]
+            job = cluster.jobs.get(job_id)
+            return [Task(Kind.SIGNAL, name, job_id, job.restarts if job else 0, signal) for name in nodes]
         case PauseJob(job_id, nodes):
             return [Task(Kind.PAUSE, name, job_id) for name in nodes]
         case LaunchStep(job_id, step_id, nodes):
@@ -152,14 +153,17 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
         case Kind.NOTIFY:
             return job is not None and job.state is JobState.RUNNING
         case Kind.SIGNAL:
-            return job is not None and job.state in (JobState.RUNNING, JobState.SUSPENDED)
+            if job is None or job.restarts != task.restarts:
+                return False
+            return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case Kind.PAUSE:
             return job is not None and not job.is_completing and job.id in node.jobs and task.node in job.pause.untold
         case Kind.LAUNCH_STEP:
             step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
             return step is not None and task.node in step.unlaunched
         case Kind.EXPIRE_STEP:
-            return cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0) is not None
+            step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
+            return step is not None and step.expired  # not its namesake in the job's next run
         case Kind.REBOOT:
             return must_be_told(node)
     return True

@@ -18,7 +18,7 @@ from flurm.core.records.cluster import Accounting, Settings
 from flurm.core.records.crontabs import Recurrence
 from flurm.core.records.enums import JobState, PartitionState, Reason
 from flurm.core.records.gres import Devices
-from flurm.core.records.jobs import Allocation, Dependency, JobSpec, Script
+from flurm.core.records.jobs import Allocation, Dependency, JobSpec, OwedSignal, Script
 from flurm.core.records.letters import Requeue, Said, Sync, Word
 from flurm.core.records.nodes import Node, NodeFacts, Partition
 from flurm.core.records.record import Record
@@ -413,6 +413,15 @@ class SubmitterSeen(Command, frozen=True):
     is_there: bool
 
 
+class OweSignals(Command, frozen=True):
+    """These signals, and no others, have still to reach a node for this run of a job. Reply: Done."""
+
+    job_id: int
+    restarts: int
+    node: str
+    signals: tuple[OwedSignal, ...] = ()
+
+
 class PurgeJobs(Command, frozen=True):
     """Forget ended jobs that are older than MinJobAge. Reply: Done."""
 
@@ -732,7 +741,7 @@ NAMING_MEMBERS = (ChangeRegistry, Configure)
 
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
-    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | PrologDone
+    | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | OweSignals | PrologDone
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin

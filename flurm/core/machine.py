@@ -86,6 +86,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
 - a waiting job that is released loses the exit status of its last run (`flurm.core.jobs.updates`);
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
+- signals that have not reached a node are kept (`flurm.core.jobs.owed_signals`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
 - an allocation knows how the step of its srun has ended, and whether its submitter answers

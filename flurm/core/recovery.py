@@ -1,6 +1,7 @@
 """What is still to be done in the world, read off the state: the effects that a restart takes up again."""
 
 from flurm.core.effects import Effect, LaunchBatch, PauseJob, RebootNode, TerminateJob
+from flurm.core.jobs import owed_signals
 from flurm.core.jobs.step_ends import called
 from flurm.core.jobs.step_queue import drained, launches
 from flurm.core.jobs.step_times import end_in_time
@@ -10,8 +11,9 @@ from flurm.core.records.enums import JobState
 
 
 def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
-    """Launches not yet accepted, prologs, ends and pauses not yet confirmed, sruns that may not have heard that they
-    are to ask again, steps whose time is up, and nodes that do not know yet that they are to reboot."""
+    """Launches not yet accepted, prologs, ends and pauses not yet confirmed, signals that have not arrived, sruns that
+    may not have heard that they are to ask again, steps whose time is up, and nodes that do not know yet that they are
+    to reboot."""
     effects: list[Effect] = []
     for job_id in cluster.active:
         job = cluster.jobs[job_id]
@@ -23,6 +25,7 @@ def outstanding(cluster: Cluster) -> tuple[Effect, ...]:
             effects.append(PauseJob(job_id, job.pause.untold))
         if job.preparing and job.launch in (None, "sent"):
             effects.append(LaunchBatch(job_id))
+        effects += owed_signals.to_send(job)
     for job_id, steps in cluster.steps.items():
         effects += called(job_id, steps.waiting)
         effects += drained(job_id, steps)

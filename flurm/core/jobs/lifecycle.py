@@ -306,6 +306,7 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
         spec=spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
         is_drawn=False,
         pause=NO_PAUSE,
+        owed_signals=(),
         reason=reason,
         reason_text=None,
         launch=None,

@@ -304,6 +304,17 @@ class Pause(Record, frozen=True):
 NO_PAUSE = Pause()
 
 
+class OwedSignal(Record, frozen=True):
+    """A signal that has not reached a node (`flurm.core.jobs.owed_signals`); the rest is as in `SignalJob`."""
+
+    node: str
+    signal: int
+    batch_only: bool = False
+    whole_job: bool = False
+    steps_only: bool = False
+    step_id: int | None = None
+
+
 class Job(Record, frozen=True):
     """One job, or the waiting rest of a job array."""
 
@@ -388,6 +399,8 @@ class Job(Record, frozen=True):
     """Others give way so that it can have its `planned_nodes`, if it has any."""
     is_attended: bool = False
     """Its salloc or srun has answered when it was last looked for (`flurm.core.jobs.allocators`)."""
+    owed_signals: tuple[OwedSignal, ...] = ()
+    """Of this run; those of a node in the order in which they were sent."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
