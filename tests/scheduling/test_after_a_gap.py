@@ -6,12 +6,13 @@ from actors.node_daemon.reporter import LAST_RETRY_S
 from flurm.core import commands as c
 from flurm.core.around.mail import MailType
 from flurm.core.around.programs import MAIL
-from flurm.core.effects import SignalJob
+from flurm.core.effects import CallSruns, News, SignalJob
 from flurm.core.hearing import CLIENTS_S, NODES_S, SILENT_S, STEPS_S
 from flurm.core.jobs import deadlines
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeState
 from flurm.core.records.registry import CPU
+from flurm.core.records.steps import Srun
 from flurm.core.records.tables import put_node
 from flurm.sched import calendars, reckoning
 from tests.core.test_reboots import look, reboot, register
@@ -137,6 +138,15 @@ def test_no_time_limit_ends_what_only_a_flurmd_could_tell_of_that_is_away():
     job.do(c.NodesResponded(now_s=job.now_s, names=("n1",)))
     run_by_flurmd(job, daemon_start_s=job.now_s + 100)
     assert (ended(40), ended(40 + NODES_S)) == ((0, 0), (1, 1))
+
+
+@pytest.mark.parametrize(("silent", "news"), [((), [News.OVER]), (("n2",), [News.NODE_LOST, News.OVER])])
+def test_an_srun_hears_that_a_silent_node_which_is_given_back_has_failed(silent, news):
+    job = Job()
+    job.step(required_nodes="n2", srun=Srun(port=4002))
+    job.do(c.NodesMissing(now_s=job.now_s, names=silent, down=False))
+    job.update(job.id, required_nodes="n1")
+    assert [each.news for each in job.effects if isinstance(each, CallSruns)] == news
 
 
 def test_a_node_that_has_rebooted_meanwhile_is_not_given_up():

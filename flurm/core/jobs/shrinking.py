@@ -9,12 +9,12 @@ from collections.abc import Collection, Iterable, Mapping
 
 from flurm.core.commands import StepEnded
 from flurm.core.effects import Effect, TerminateJob
-from flurm.core.jobs import accounts, steps
+from flurm.core.jobs import accounts, step_ends, steps
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.policy import usage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.occupancy import vacate
 from flurm.core.records.steps import NO_STEPS, Step
@@ -55,8 +55,12 @@ def outlives(cluster: Cluster, job: Job, node: str) -> bool:
 
 
 def give_back(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
-    """Leave nodes; steps that have tasks there are killed everywhere."""
-    return _killing(cluster.steps.get(job.id, NO_STEPS).running, cluster, job, names, now_s)
+    """Leave nodes; steps that have tasks there are killed everywhere. A silent node will not tell their sruns, which
+    would take that for a success."""
+    silent = (name for name in sorted(names) if cluster.nodes[name].flags & NodeFlag.NO_RESPOND)
+    told = tuple(effect for name in silent for effect in step_ends.of_lost_node(cluster, job.id, name))
+    left = _killing(cluster.steps.get(job.id, NO_STEPS).running, cluster, job, names, now_s)
+    return left._replace(effects=(*told, *left.effects))
 
 
 def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
