@@ -99,10 +99,10 @@ def test_a_group_that_a_user_only_claimed_then_is_doubted_now(left):
 def test_three_controllers_go_on_with_theirs():
     with GoneOn(LEFT.with_name("13b9d49-three.tar.xz")) as three:
         names = three.command("squeue -h -t PD -o %j").splitlines()
-        assert {name: names.count(name) for name in names} == {
+        assert {name: names.count(name) for name in names if name != "running"} == {
             "dependent": 1, "held": 1, "array of 64": 1, "array of 65": 1, "many": 20,
         }  # fmt: skip
-        assert three.command("squeue -h -t all -n running -o %j") == "running"  # its time limit has long been reached
+        assert three.command("squeue -h -t all -n running -o %j") == "running"  # lost by its node: it may wait
         assert three.command("sinfo -h -n n2 -o %E") == "broken fan"
         assert "MaxTime=01:17:00" in three.command("scontrol show partition debug")
         three.await_that(
