@@ -30,6 +30,8 @@ from protocol.wire import Bits
 __all__ = ["TOLD", "job_starts", "register", "several", "take", "updates"]
 
 TOLD = frozenset({Dbd.DBD_JOB_HEAVY, Dbd.DBD_REGISTER_CTLD, *(each for each in reports.KINDS if isinstance(each, Dbd))})
+_ENDED_BY_SLURM = 1
+"""slurmctld's status for a job that it has ended itself: slurmdbd makes an exit code of it, not SIGHUP."""
 
 
 def take(messages: list[Message], desk: Desk) -> list[Message]:
@@ -60,6 +62,8 @@ def _reports(message: Message) -> Iterator[Report]:
         for digest, text, is_script in ((told.script_hash, told.script, True), (told.env_hash, told.env, False)):
             if digest and text:
                 yield Own.TEXT, Text(digest, text.encode(errors="surrogateescape"), is_script)
+    elif isinstance(told, wire.DbdJobComplete) and told.exit_code == _ENDED_BY_SLURM:
+        yield message.number, replace(told, exit_code=1 << 8)
     elif message.number in TOLD & reports.KINDS.keys():
         yield message.number, told
 

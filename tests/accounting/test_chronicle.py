@@ -129,6 +129,19 @@ def test_the_history_says_where_the_output_is_also_of_a_job_that_named_no_file(l
     assert ledger.sacct()[0].std_out == told
 
 
+def test_the_history_keeps_what_has_held_a_job_back_other_than_its_turn(ledger):
+    first = ledger.start(min_nodes=2, min_cpus=4, digest="script")
+    plain, late = ledger.submit(), ledger.submit(begin_s=ledger.now_s + 5)
+    ledger.now_s += 10
+    ledger.do(c.Wake(now_s=ledger.now_s))
+    ledger.schedule()
+    assert ledger.job(plain).reason.value == "Resources"
+    ledger.end(first)
+    ledger.schedule()
+    told = {each.jobid: each.state_reason_prev for each in ledger.sacct() if each.start}
+    assert told == {first: 0, plain: 0, late: JobReason.TIME}
+
+
 def test_the_rest_of_an_array_is_told_to_wait_for_its_throttle(ledger):
     ledger.submit(user=ANN, array="1-5%1")
     ledger.schedule()

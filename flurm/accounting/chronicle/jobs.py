@@ -147,7 +147,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         gid=spec.group_id,
         job_id=job.id,
         job_state=int(job.state),
-        state_reason_prev=shown.reason_number(was, NEWEST),
+        state_reason_prev=_obstacle(was),
         licenses=spec.licenses,
         mcs_label=spec.mcs_label,
         name=script.name,
@@ -179,6 +179,12 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
     _tell_array(told, cluster, job)
     _tell_allocation(told, cluster, job)
     return told
+
+
+def _obstacle(job: Job) -> int:
+    """What keeps it from running, other than its turn. The history keeps the last that it is told of."""
+    reason = shown.reason_number(job, NEWEST)
+    return 0 if reason in (JobReason.PRIORITY, JobReason.RESOURCES) else reason
 
 
 def _time_limit(job: Job, partition: Partition | None) -> int:

@@ -27,8 +27,8 @@ _OF_STEPS = """
     container cwd nodes req_cpufreq_gov req_cpufreq_max req_cpufreq_min std_err std_in std_out submit_line task_dist
     tres_alloc_str
 """.split()  # noqa: SIM905
-_SAID_ONCE = ("start", "nodes", "alloc_nodes", "alloc_cpus", "tres_alloc_str", "env_hash", "script_hash")
-"""slurmctld leaves these out when it tells of a job again."""
+_SAID_ONCE = "start nodes alloc_nodes alloc_cpus tres_alloc_str env_hash script_hash state_reason_prev".split()  # noqa: SIM905
+"""A controller may leave these out when it tells of a job again."""
 _EXCLUSIVE = dict(enumerate(("NO", "NODE", "USER", "MCS", "TOPO")))
 _OVERSUBSCRIBE = dict(enumerate(("NO", "YES", "OK")))
 _START_RECEIVED = int(DbJobFlag.START_R)
@@ -64,8 +64,9 @@ def job_start(told: wire.DbdJobStart) -> Row:
 
 
 def job_end(told: wire.DbdJobComplete) -> Row:
-    """Of a job that has ended, or goes on in another row."""
-    return {
+    """Of a job that has ended, or goes on in another row. Of a run that is soon requeued, slurmctld 22.05 tells only
+    here that it has begun."""
+    row = {
         "jobid": told.job_id,
         "submit": told.submit_time,
         "end": told.end_time or NEVER,
@@ -77,7 +78,13 @@ def job_end(told: wire.DbdJobComplete) -> Row:
         "system_comment": told.system_comment,
         "extra": told.extra,
         "failed_node": told.failed_node,
-    } | ({"tres_alloc_str": told.tres_alloc_str} if told.tres_alloc_str else {})
+    }
+    has_run = told.start_time < told.end_time or told.job_state & JobStateFlag.REQUEUE
+    if told.nodes and told.start_time and has_run:
+        row["start"] = told.start_time
+    if told.tres_alloc_str:
+        row["tres_alloc_str"] = told.tres_alloc_str
+    return row
 
 
 def _step(told: wire.DbdStepStart | wire.DbdStepComplete) -> Row:

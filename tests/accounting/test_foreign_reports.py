@@ -1,11 +1,13 @@
-"""A job that gives nodes away has a record for each size, whoever reports it to whom."""
+"""Jobs that are resized, requeued or lost have the right records, also where only one of the two daemons is FLURM's."""
 
 import pytest
 from msgspec.structs import replace
 
+from flurm.accounting.controllers import _reports
 from protocol import messages as w
 from protocol.constants import BATCH_STEP, NO_VAL, JobState, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
+from protocol.nested import Message
 from tests.accounting.office import Cast, Office, why_not
 from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
@@ -69,6 +71,19 @@ def test_two_resizes_within_a_second_leave_the_first_size_in_the_first_record(le
 def test_a_job_that_starts_after_the_clock_was_set_back_has_one_record(ledger):
     jobs = records(ledger, [start(3, FIRST), end(3, SUBMIT, END, COMPLETED)], at_once=True)
     assert [job.state for job in jobs] == [COMPLETED]
+
+
+def test_a_run_that_is_requeued_before_its_start_is_told_has_begun(ledger):
+    kind, ended = end(3, SUBMIT, FIRST, int(JobStateFlag.REQUEUE))
+    told = [(kind, replace(ended, start_time=START, nodes="n[1-3]")), start(3, SUBMIT, int(JobStateFlag.COMPLETING))]
+    assert [(job.start, job.end) for job in records(ledger, told, at_once=False)] == [(START, FIRST)]
+
+
+@pytest.mark.parametrize(("status", "kept"), [(1, 256), (9, 9)])
+def test_a_job_that_slurmctld_has_ended_itself_was_not_hung_up_on(ledger, status, kept):
+    kind, ended = end(3, SUBMIT, END, int(JobState.NODE_FAIL))
+    told = [start(3, SUBMIT), *_reports(Message(kind, replace(ended, exit_code=status)))]
+    assert [job.exitcode for job in records(ledger, told, at_once=True)] == [kept]
 
 
 @thorough_only
