@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from protocol.versions import Version
 
-__all__ = ["default_output", "refuses_empty_partition", "refuses_what_never_fits"]
+__all__ = ["counts_tasks_on_nodes", "default_output", "refuses_empty_partition", "refuses_what_never_fits"]
 
 
 def refuses_what_never_fits(version: int) -> bool:
@@ -30,3 +30,8 @@ def default_output(version: int, *, is_array_task: bool) -> str | None:
     if version <= Version.V24_11:
         return None
     return "slurm-%A_%a.out" if is_array_task else "slurm-%j.out"
+
+
+def counts_tasks_on_nodes(version: int) -> bool:
+    """Whether a script has SLURM_TASKS_PER_NODE from the controller. slurmd 26.05 does not set it, as older ones do."""
+    return version > Version.V24_11

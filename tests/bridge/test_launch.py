@@ -187,6 +187,17 @@ def test_a_script_is_told_the_name_that_its_job_has_now_not_one_that_came_with_t
     assert launch._environment(Job(7, command.spec, command.script), blobs) == ["SLURM_JOB_NAME=inner"]
 
 
+@pytest.mark.parametrize("inherited", [[], ["SLURM_TASKS_PER_NODE=9"]])
+def test_a_script_is_told_its_tasks_on_each_node_where_slurmd_does_not_count_them(inherited):
+    theirs, blobs = sent("22.05", "sbatch-many-options", "REQUEST_BATCH_JOB_LAUNCH"), Blobs()
+    job = job_of("22.05", "sbatch-many-options", theirs.cred.credential, blobs)
+    record = description(environment=["A=1", *inherited])
+    script = ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, context(blobs=blobs)).command.script
+    job = job.with_(script=script, spec=job.spec.with_(num_tasks=3, cpus_per_task=1, ntasks_per_node=None))
+    told = launched(job, blobs, Version.V26_05).environment
+    assert [each for each in told if "TASKS_PER_NODE" in each] == ["SLURM_TASKS_PER_NODE=2,1"]
+
+
 def test_a_job_that_nobody_knows_is_aborted():
     msg_type, record = orders.termination(9, None, cluster().nodes["n2"], version=0x2600, now_s=5)
     assert (msg_type, record.step_id.job_id, record.nodes) == (MessageType.REQUEST_ABORT_JOB, 9, "n2")

@@ -58,6 +58,8 @@ def batch_launch(
     assert job.allocation is not None
     assert script.digest is not None
     environment = [*_environment(job, blobs), *_of_parts(job, cluster)]
+    if releases.counts_tasks_on_nodes(version):
+        environment = _with(environment, "SLURM_TASKS_PER_NODE", _tasks_per_node(job))
     groups, repetitions = cpu_groups(job)
     memory = requested_memory(spec)
     array = job.array
@@ -167,16 +169,25 @@ def _environment(job: Job, blobs: Blobs) -> list[str]:
             f"SLURM_ARRAY_TASK_STEP={job.array.step}",
         ]
     given = {item.partition("=")[0] for item in items}
-    named = f"SLURM_JOB_NAME={as_given(job.script.name)}"  # not as it was submitted, or as the job that did so
-    if "SLURM_JOB_NAME" in given:
-        items = [named if item.startswith("SLURM_JOB_NAME=") else item for item in items]
-    else:
-        items.append(named)
+    items = _with(items, "SLURM_JOB_NAME", as_given(job.script.name))
     if job.spec.open_mode and "SLURM_OPEN_MODE" not in given:
         items.append(f"SLURM_OPEN_MODE={'a' if job.spec.open_mode == _APPEND else 't'}")
     if job.spec.num_tasks and "SLURM_NTASKS" not in given:
         items += [f"SLURM_NTASKS={task_count(job)}", f"SLURM_NPROCS={task_count(job)}"]
     return items
+
+
+def _with(items: list[str], name: str, value: str | None) -> list[str]:
+    """With this value, not the one that was submitted, which may be that of the job that did so."""
+    start = f"{name}="
+    told = f"{start}{value}"
+    known = [told if item.startswith(start) else item for item in items]
+    return known if told in known else [*known, told]
+
+
+def _tasks_per_node(job: Job) -> str:
+    cpus = expand_counts(*cpu_groups(job))
+    return compress_counts(tasks_per_node(task_count(job), job.spec.cpus_per_task or 1, cpus))
 
 
 def _as_it_is_now(item: str, job: Job) -> str:
@@ -202,7 +213,7 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
             "JOB_NUM_NODES": len(cpus),
             "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
-            "TASKS_PER_NODE": compress_counts(tasks_per_node(task_count(part), spec.cpus_per_task or 1, cpus)),
+            "TASKS_PER_NODE": _tasks_per_node(part),
         }  # fmt: skip
         yield from (f"SLURM_{key}_HET_GROUP_{job.parts.index(part.id)}={value}" for key, value in told.items() if value)
 
