@@ -63,6 +63,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
+- a job that names a reservation and no partition goes to the reservation's (the same);
 - of a job's partitions only the first one's default time counts, as it is at the submission (the same);
 - a waiting job without any time follows its limits (`flurm.core.jobs.open_times`);
 - no memory for each CPU is all memory of the nodes (`flurm.core.jobs.defaults`);

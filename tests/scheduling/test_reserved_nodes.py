@@ -3,6 +3,8 @@
 import pytest
 
 from flurm.core.records.enums import Refusal
+from protocol.message_types import MessageType
+from tests.bridge.sent import description
 from tests.scheduling.site import Site
 
 
@@ -14,3 +16,20 @@ def test_what_its_nodes_can_never_give_is_refused_unless_jobs_may_leave_it(asked
     assert site.submit(reservation="r", **asked) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     assert lenient.job(lenient.submit(reservation="r", **asked)).is_pending
     assert site.job(site.submit(reservation="r", required_nodes="n1")).is_pending
+
+
+def test_a_job_that_names_no_partition_goes_to_that_of_its_only_reservation():
+    site = Site("NodeName=g1 RealMemory=1000", "PartitionName=course Nodes=g1")
+    assert site.submit(reservation="r", partitions=()) is Refusal.RESERVATION_INVALID
+    site.reserve(nodes="g1", plain={"partition": "course"})
+    site.reserve("s", nodes="n1")
+    job = site.job(site.run(reservation="r", partitions=()))
+    assert (job.partition, job.node_names) == ("course", ("g1",))
+    assert [site.job(site.submit(reservation=each, partitions=())).partition for each in ("s", "r,s")] == ["debug"] * 2
+
+
+def test_the_default_partition_need_not_be_open_to_such_a_job():
+    site = Site("PartitionName=course Nodes=n1", "PartitionName=staff Nodes=n2 Default=YES State=DRAIN")
+    site.reserve(nodes="n1", plain={"partition": "course"})
+    reply = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(reservation="r"))
+    assert site.job(reply.job_id).partition == "course"

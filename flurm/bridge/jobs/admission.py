@@ -8,7 +8,7 @@ from __future__ import annotations
 from flurm.bridge import users
 from flurm.bridge.context import Context
 from flurm.core.effects import Rejected
-from flurm.core.jobs.defaults import default_partition, open_partition
+from flurm.core.jobs.defaults import open_partition, usual_partition
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Partition
 from flurm.sched.admission import closed_to
@@ -24,10 +24,10 @@ def host_of_client(context: Context) -> str | None:
 
 
 def keep_open_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:
-    """Of the partitions that are named, or of the default one, keep those that take jobs of this user, if there are
+    """Of the partitions that are named, or of the usual one, keep those that take jobs of this user, if there are
     any; names of none are kept, for the core to refuse."""
     names, known = fields.get("partitions"), context.cluster.partitions
-    default = None if names else default_partition(context.cluster)
+    default = None if names else usual_partition(context.cluster, str(fields.get("reservation") or ""))
     named = names if isinstance(names, tuple) and names else [default.name] if default else []
     refusals = {
         name: _why_closed(known[name], context, user_id) if name in known else None

@@ -14,10 +14,16 @@ def default_partition(cluster: Cluster) -> Partition | None:
     return next((p for p in cluster.partitions.values() if p.is_default), None)
 
 
+def usual_partition(cluster: Cluster, reservation: str | None) -> Partition | None:
+    """The partition of a job that names none: that of its reservation, if it names only one, else the default one."""
+    named = cluster.reservations.get(reservation or "") if cluster.machine_version >= 2 else None
+    return (cluster.partitions.get(named.partition or "") if named else None) or default_partition(cluster)
+
+
 def partition_names(cluster: Cluster, spec: JobSpec) -> tuple[str, ...]:
-    """The partitions that a job is for: those it names, else the default one, or their alternates."""
+    """The partitions that a job is for: those it names, else the usual one, or their alternates."""
     if not spec.partitions:
-        default = default_partition(cluster)
+        default = usual_partition(cluster, spec.reservation)
         return (open_partition(cluster, default.name),) if default else ()
     return tuple(dict.fromkeys([open_partition(cluster, name) for name in spec.partitions]))
 

@@ -13,7 +13,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.memo import Memo
 from flurm.core.reservations import access
 
-_COMPLETED = Memo[JobSpec, JobSpec]("settings partitions registry accounting machine_version")
+_COMPLETED = Memo[JobSpec, JobSpec]("settings partitions reservations registry accounting machine_version")
 
 
 def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
