@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import having
-from flurm.accounting.history.job_filter import conditions, is_named, one_of, task_named, with_window
+from flurm.accounting.history.job_filter import conditions, is_named, numbers, one_of, task_named, with_window
 from flurm.accounting.history.rows import Row
 from flurm.accounting.history.schema import NEVER, UNSIGNED
 from flurm.accounting.registry.draft import Draft, denied, lines, unchanged
@@ -85,7 +85,8 @@ class _Search:
     def jobs(self, keys: list[tuple[int, int, str]]) -> Iterator[wire.DbJob]:
         """Those with these keys that are meant."""
         jobs, pauses = self._rows(t.jobs, keys), self._rows(t.suspensions, keys)
-        steps = self._rows(t.steps, [] if self._cond.flags & JobCondFlag.NO_STEP else keys)
+        asks_who_waited = numbers(self._cond.state_list) == [JobState.PENDING]
+        steps = self._rows(t.steps, [] if asks_who_waited or self._cond.flags & JobCondFlag.NO_STEP else keys)
         for key, row in ((each, one) for each in keys for one in jobs[each]):
             wanted = self._steps_named(row) if self._named else {NO_VAL}
             if not (wanted and self._is_there(row["nodes"]) and self._may_read(row)):
