@@ -13,6 +13,7 @@ from flurm.core.apply import apply
 from flurm.core.commands import SubmitJob, decode, encode
 from flurm.core.effects import Rejected, Submitted
 from flurm.core.jobs.targets import ArrayRequest
+from flurm.core.places.asks import TEXTS, asks_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL64, MessageType
@@ -207,6 +208,13 @@ def test_heterogeneous_jobs_are_not_to_be_had():
     record = sent("22.05", "sbatch-het", "REQUEST_SUBMIT_BATCH_HET_JOB")
     answer = ask(MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, record, context())
     assert answer == Rejected(Refusal.NOT_SUPPORTED)
+
+
+@pytest.mark.parametrize("field", TEXTS)
+@pytest.mark.parametrize("kind", ["gres:fpga:", "gres/fpga=", "gres/fpga:u250:"])
+def test_none_of_what_the_site_lacks_may_be_asked_for(field, kind):
+    assert asks_of(submitted(description(**{field: f"{kind}0"})).spec) == ()
+    assert refusal(description(**{field: f"gres/nic:0,{kind}1"})) == Refusal.INVALID_GRES
 
 
 def test_an_empty_gres_of_a_newer_client_asks_for_none():

@@ -71,6 +71,11 @@ def test_the_cards_of_each_node_are_dealt_to_as_many_tasks_as_they_suffice_for()
     assert describe({"nodes": "2", "gpus_per_node": "4", "gpus_per_task": "1"}, SCRIPT, "sbatch", 0).num_tasks == 8
 
 
+@pytest.mark.parametrize(("option", "field"), [("gpus_per_socket", "tres_per_socket"), ("mem_per_gpu", "mem_per_tres")])
+def test_a_zero_that_a_template_leaves_for_gpus_needs_no_other_option(option, field):
+    assert getattr(describe({option: "0"}, SCRIPT, "sbatch", 0), field) == "gres:gpu:0"
+
+
 def test_memory_nice_and_flags():
     options = {"mem_per_cpu": "1G", "nice": None, "hold": None, "no_requeue": None, "exclusive": "user"}
     job = describe(options, SCRIPT, "sbatch", 0)

@@ -141,11 +141,12 @@ def _add_node_counts(fields: Changes, text: str) -> Rejected | None:
 
 
 def _refusal_of_gres(fields: Changes, context: Context) -> Refusal | None:
-    """Of texts that cannot be read, and of names that neither the site nor a node has."""
+    """Of texts that cannot be read, and of names that neither the site nor a node has, unless none is asked for."""
     try:
-        names = {name for key in asks.TEXTS for name, _ in asks.counts_in(str(fields.get(key)))}
+        counts = [asks.counts_in(str(fields.get(key))) for key in asks.TEXTS]
     except asks.BadGres as bad:
         return bad.refusal
+    names = {name for each in counts for (name, _), count in each.items() if count}
     nodes = context.cluster.nodes.values()
     for name in names.difference((context.config.gres_types or "").split(",")):
         if not any(device.name == name for node in nodes for device in node.devices):

@@ -57,14 +57,14 @@ def put_gpus(job: JobDescription, options: Options) -> None:
     if per_task and not counts_tasks:
         without = "--gpus-per-task used without either --gpus or -n/--ntasks is not allowed."
         raise _wrong(f"Failed to validate job spec. {without}")
-    if options.get("gpus_per_socket") and not options.get("sockets_per_node"):
+    if _number_of(options.get("gpus_per_socket")) and not options.get("sockets_per_node"):
         raise _wrong("--gpus-per-socket option requires --sockets-per-node specification")
     if options.get("ntasks_per_gpu") and not (wants_gpus or counts_tasks):
         needs = "--ntasks-per-tres needs either a GRES GPU specification or a node/ntask specification"
         raise _wrong(f"gres_job_state_validate: {needs}")
     if memory := options.get("mem_per_gpu"):
         mib = mebibytes(memory, 0)
-        if not (wants_gpus or is_step):
+        if mib and not (wants_gpus or is_step):
             raise _wrong(f"Requested mem_per_tres=gres:gpu:{mib} but did not request any GPU.")
         tell(job, SLURM_MEM_PER_GPU=str(mib))
     if any(each.count(":") > 2 for each in (options.get("gres") or "").removeprefix("gres:").split(",")):
