@@ -12,8 +12,11 @@ from flurm.cli import main as cli
 from flurm.client.accounting import table
 from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, NEWER, job_name
+from flurm.rest import versions
+from flurm.rest.scene import Scene
+from flurm.rest.tables.history import PAST_JOB
 from protocol.constants import NO_VAL
-from protocol.messages import DbJob
+from protocol.messages import DbJob, DbStep, StepId
 
 
 @pytest.mark.parametrize(
@@ -56,3 +59,13 @@ def test_sacct_has_newer_columns_by_name_and_keeps_all_and_short_names_as_they_w
     assert [str(each.value(line)) for each in columns[:5]] == ["00:01:00", "120", "1", "o.%j", "solver:1"]
     assert [each.title for each in columns[5:]] == ["Start", "Partition"]
     assert table.chosen("all", COLUMNS, NEWER) == COLUMNS
+
+
+def test_sacct_gives_a_job_the_cpu_time_of_its_steps_in_documents_too():
+    used = {"user_cpu_sec": 1, "user_cpu_usec": 600_000, "sys_cpu_usec": 7, "tot_cpu_sec": 1, "tot_cpu_usec": 600_007}
+    steps = [DbStep(step_id=StepId(0, 7, number, NO_VAL), nodes="n1", **used) for number in range(2)]
+    keeper = SimpleNamespace(cluster="c", items=lambda *_: [DbJob(jobid=7, steps=steps)])
+    (job,) = sacct._jobs({"jobs": "7"}, keeper)
+    times = PAST_JOB.write(job, Scene(versions.NEWEST, lambda *_: []))["time"]
+    found = [tuple(times[kind].values()) for kind in ("user", "system", "total")]
+    assert found == [(3, 200_000), (0, 14), (3, 200_014)]

@@ -122,7 +122,17 @@ def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
     for job in jobs if "use_local_uid" in options else ():
         if job.user and (uid := users.uid_of(job.user)) is not None:
             job.uid = uid
+    for job in jobs:
+        _add_up_cpu_times(job, asked)
     return sorted(jobs, key=place_in_list)
+
+
+def _add_up_cpu_times(job: wire.DbJob, asked: Accounts) -> None:
+    """Only steps are told with theirs, and documents show what the record has."""
+    for kind in ("user", "sys", "tot"):
+        seconds, microseconds = divmod(Line(job, None, asked).cpu_us(kind), 10**6)
+        setattr(job, f"{kind}_cpu_sec", seconds)
+        setattr(job, f"{kind}_cpu_usec", microseconds)
 
 
 def place_in_list(job: wire.DbJob) -> tuple[int, ...]:
