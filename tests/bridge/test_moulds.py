@@ -22,7 +22,17 @@ from flurm.core.records.buffers import Buffer, Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.gres import Grant
-from flurm.core.records.jobs import Allocation, ArrayTask, Dependency, Job, JobSpec, NodeShare, Pause, Script
+from flurm.core.records.jobs import (
+    Allocation,
+    ArrayTask,
+    Dependency,
+    Job,
+    JobSpec,
+    NodeShare,
+    OwedSignal,
+    Pause,
+    Script,
+)
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put_all
 from flurm.core.records.ties import Tie
@@ -69,12 +79,13 @@ OF_A_JOB = {
     "buffer": (None, Buffer(), Buffer(Stage.RUNNING), Buffer(failures=((NOW_S, "no luck"),))),
     "tie": (None, Tie(1), Tie(3, active=1), Tie(3, active=2)),
     "ending_steps": ((),),
+    "owed_signals": ((), (OwedSignal("n1", 10),)),
     **dict.fromkeys(("submit_s", "eligible_s", "start_s", "end_s", "last_evaluated_s", "kill_requested_s"), TIMES),
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "ageless_s", "preempted_s"), TIMES),
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL),
     "preparing": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
-    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir"), (False, True)),
+    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir", "is_attended"), (False, True)),
 }  # fmt: skip
 
 
