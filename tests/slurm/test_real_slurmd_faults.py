@@ -167,6 +167,10 @@ def test_a_job_is_requeued_when_its_real_slurmd_goes_away_and_the_node_comes_bac
     assert await_job(site.sandbox, job, "PENDING")
     assert field(site.sandbox, job, "Restarts") == "1"
     start_real_slurmd(site.sandbox, "n3", CONF)
+    await_node(site.sandbox, "n3")
+    waits = site.sandbox.run(f"date +%s -d {field(site.sandbox, job, 'EligibleTime')}").stdout
+    assert int(waits) > time.time() + 60  # at once, this slurmd would run it without the Prolog
+    assert site.sandbox.run(f"scontrol update jobid={job} starttime=now").exit == 0
     await_text(site.sandbox, f"/mnt/alice/gone-{job}.txt", "run 1", deadline_s=40)
     assert field(site.sandbox, job, "JobState") == "RUNNING"
     assert site.sandbox.run(f"scancel {job}", "alice").exit == 0
