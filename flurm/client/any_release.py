@@ -157,6 +157,8 @@ def _first_for(record: Record | None) -> int:
         return max(map(_first_for, record.job_req_list), default=VERSION)
     if isinstance(record, JobDescription) and record.oom_kill_step != NO_VAL16:
         return Version.V24_11
+    if isinstance(record, JobDescription) and record.job_size_str:
+        return Version.V23_11
     if isinstance(record, ReservationUpdate) and record.tres_str:
         return Version.V24_11
     return VERSION

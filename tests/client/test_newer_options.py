@@ -3,6 +3,8 @@
 import pytest
 
 from flurm.client.any_release import _as_of, _first_for
+from flurm.client.errors import CommandError
+from flurm.client.sbatch.options import settled
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
 from protocol.constants import ReservationFlag
@@ -16,6 +18,38 @@ def test_a_job_says_whether_a_step_ends_with_a_task_that_is_out_of_memory(word, 
     job = submitted(word, "--wrap=true")
     assert job.oom_kill_step == value and f"SLURM_OOM_KILL_STEP={value}" in job.environment
     assert _first_for(job) == _first_for(JobDescriptionList([job])) == Version.V24_11
+
+
+@pytest.mark.parametrize(("listed", "least", "most"), [("1,2,4", 1, 4), ("2-9:2", 2, 8), ("8,2-3", 2, 8)])
+def test_a_job_lists_the_numbers_of_nodes_that_it_can_use(listed, least, most):
+    job = submitted(f"-N{listed}", "--wrap=true")
+    assert (job.min_nodes, job.max_nodes, job.job_size_str, _first_for(job)) == (least, most, listed, Version.V23_11)
+
+
+@pytest.mark.parametrize(
+    ("word", "said"),
+    [("-N1,,2", "not a valid node count"), ("-N4-2:1", "not a valid node count"), ("-N1-4:0", "not a valid node count"),
+     ("-N0,1", "not a valid node count"), ("--tres-bind=gres/nic:closest", "gres/gpu:HOW alone"),
+     ("--tres-bind=gres/gpu:none+gres/nic:none", "gres/gpu:HOW alone")],
+)  # fmt: skip
+def test_what_these_commands_cannot_send_is_refused(word, said):
+    with pytest.raises(CommandError, match=said):
+        submitted(word, "--wrap=true")
+
+
+@pytest.mark.parametrize(("how", "sent"), [("closest", "closest"), ("verbose,map:1,0", "verbose,map_gpu:1,0")])
+def test_cards_are_bound_in_the_newer_words(how, sent):
+    job = submitted("--gres=gpu:2", f"--tres-bind=gres/gpu:{how}", "--wrap=true")
+    assert job.tres_bind == f"gpu:{sent}" and f"SLURM_GPU_BIND={sent}" in job.environment
+
+
+@pytest.mark.parametrize(
+    ("script", "typed"),
+    [({"nodes": "1,2,4"}, {"nodes": "3"}), ({"tres_per_task": "cpu=4"}, {"cpus_per_task": "2"}),
+     ({"tres_bind": "gres/gpu:closest"}, {"gpu_bind": "none"})],
+)  # fmt: skip
+def test_what_is_typed_goes_before_the_newer_words_of_a_script(script, typed):
+    assert settled(script, typed) == typed
 
 
 def test_the_parts_of_a_job_are_spelt_for_a_newer_release_too():

@@ -22,6 +22,7 @@ DIFFERENT = {
     "sbatch --nodelist=n[1": "a list without its end is refused",
     "sbatch --partition=": "the default partition, as under 26.05",
     "sbatch --share": NEWER,
+    "sbatch -N 2,4": NEWER,
     "sbatch --export=NIL": NEWER,
     "sbatch --extra=words": NEWER,
     "sbatch --tres-per-task=cpu:2": NEWER,

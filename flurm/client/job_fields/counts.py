@@ -11,6 +11,7 @@ from flurm.client.job_fields.gpus import tasks_of_gpus
 from flurm.client.job_fields.layout import is_arbitrary, shape_of
 from flurm.client.job_fields.reading import NotACount, count, sbatch_complains
 from flurm.client.job_fields.row import Options
+from flurm.client.sbatch.newer import NODE_COUNTS
 from protocol.constants import JobFlag
 from protocol.hostlist import HostlistError, expand
 from protocol.messages import JobDescription
@@ -42,6 +43,7 @@ def put_counts(job: JobDescription, options: Options) -> None:
         job.min_nodes = least
     if most:
         job.max_nodes = most
+    job.job_size_str = options.get(NODE_COUNTS)
     if tasks:
         job.num_tasks = tasks
         job.bitflags |= int(JobFlag.NTASKS_SET)

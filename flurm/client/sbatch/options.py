@@ -13,6 +13,7 @@ from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.files import SWITCH_WAIT
 from flurm.client.options import Argument, Given, Option, flag, maybe, takes
+from flurm.client.sbatch.newer import NODE_COUNTS, in_older_words
 
 __all__ = ["OPTIONS", "from_environment", "gathered", "handed_on", "memory_left_out", "settled"]
 
@@ -36,6 +37,7 @@ _OF_SBATCH = (
     maybe("propagate"),
     flag("quiet", "Q"),
     flag("test_only"),
+    takes("tres_bind", variable="SBATCH_TRES_BIND"),
     takes("tres_per_task"),
     takes("uid"),
     flag("usage"),
@@ -73,14 +75,14 @@ def settled(
     """All options in force. Of two that exclude each other, the one typed last in the stronger place stays."""
     if len({*_OF_MEMORY} & typed.keys()) > 1:
         raise CommandError(f"{program}: fatal: --mem, --mem-per-cpu, and --mem-per-gpu are mutually exclusive.")
-    options = gathered([*weaker.items(), *typed.items()])
+    options = gathered(in_older_words([*weaker.items(), *typed.items()], program))
     for one, other in (*combinations(_OF_MEMORY, 2), _OF_REQUEUE, ("exclusive", "oversubscribe")):
         if one in options and other in options:
             order = list(typed)
             loser = one if other in typed and (one not in typed or order.index(other) > order.index(one)) else other
             options.pop(loser)
-    if given := options.pop("tres_per_task", None):
-        options.update(_each_task(given, program))
+    if not options.get(NODE_COUNTS):
+        options.pop(NODE_COUNTS, None)
     return options
 
 
@@ -105,15 +107,3 @@ def _added(name: str, earlier: str, later: str) -> str:
     if name == "mem_bind" and "verbose" in (earlier.lower(), later.lower()):
         return f"verbose,{earlier if later.lower() == 'verbose' else later}"
     return later
-
-
-def _each_task(given: str, program: str) -> dict[str, str]:
-    """`cpu=4,gres/gpu=2`, which newer releases have for two options."""
-    found = {}
-    for item in given.split(","):
-        name, _, count = item.replace("=", ":").partition(":")
-        dest = {"cpu": "cpus_per_task", "gres/gpu": "gpus_per_task"}.get(name.lower())
-        if dest is None or not count:
-            raise CommandError(f"{program}: error: Invalid --tres-per-task specification", 255)
-        found[dest] = count
-    return found

@@ -22,6 +22,7 @@ _OF_BOTH = (
     maybe("immediate", "I", variable="SBATCH_IMMEDIATE"),
     flag("quiet", "Q"),
     flag("verbose", "v"),
+    takes("tres_bind"),
     takes("tres_per_task"),
     maybe("x11"),
 )
