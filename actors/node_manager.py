@@ -342,7 +342,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
-            if job.is_attended:
+            if job.heard_by:
                 self._send(agent.Task(agent.Kind.ROLL_CALL, "", job_id), state)
             if job.completing:
                 self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import socket
 from collections.abc import Generator
 
 import structlog
@@ -68,27 +69,29 @@ def look_for_submitter(task: Task, attempt: int, cluster: Cluster, env: Surround
 
 def roll_call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
     """Note whether a salloc or srun is there. Who has left while no controller was could not give his allocation back:
-    it is cancelled, unless its result is known, or a step goes on in it. Silence proves nothing."""
+    it is cancelled, unless its result is known, or a step goes on in it. Silence proves nothing, nor does a refusal
+    where it was another controller that he has answered."""
     job, now_s = cluster.jobs[task.job_id], int(env.clock.time())
+    asker = f"{env.config.member_name}@{socket.gethostname()}"  # one that moves keeps its name
     sent = Sent(task, attempt, reached=False, done=True)
     try:
         with contextlib.suppress(rpc.NoAnswer, ProtocolError):
             yield _ping(job)
-        is_there = True
+        heard_by = asker
     except rpc.NobodyListens:
-        is_there = False
+        heard_by = ""
     except rpc.Unreachable:
         return sent
-    has_left = task.kind is Kind.ROLL_CALL_AFTER_GAP and not is_there and (job.is_attended or attempt > 0)
+    has_left = task.kind is Kind.ROLL_CALL_AFTER_GAP and not heard_by and (job.heard_by == asker or attempt > 0)
     if has_left and not has_own_end(cluster, job):
         if not any(cluster.steps.get(each.id, NO_STEPS).running for each in cluster.parts_of(job)):
             log.warning("allocation cancelled, its submitter has left while no controller was there", job=job.id)
             return replace(sent, commands=(c.KillJob(now_s=now_s, user_id=0, target=Target(job.id)),))
         if attempt * STEPS_AGAIN_S <= STEPS_S:
             return replace(sent, reached=True, done=False, retry_after_s=STEPS_AGAIN_S)
-    if is_there == job.is_attended:
+    if heard_by == job.heard_by:
         return sent
-    return replace(sent, commands=(c.SubmitterSeen(job.id, is_there, now_s=now_s),))
+    return replace(sent, commands=(c.SubmitterSeen(job.id, heard_by, now_s=now_s),))
 
 
 def call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:

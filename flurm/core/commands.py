@@ -407,10 +407,10 @@ class SubmitterGone(Command, frozen=True):
 
 
 class SubmitterSeen(Command, frozen=True):
-    """The salloc or srun of an allocation answers, or does so no more. Reply: Done."""
+    """The salloc or srun of an allocation answers this controller; without one, does so no more. Reply: Done."""
 
     job_id: int
-    is_there: bool
+    heard_by: str = ""
 
 
 class OweSignals(Command, frozen=True):

@@ -5,6 +5,7 @@ import socket
 import pytest
 
 from actors.net import agent
+from flurm.config import Config
 from flurm.core import commands as c
 from flurm.core.jobs import deadlines
 from flurm.core.jobs.allocators import GIVING_BACK_S
@@ -30,10 +31,10 @@ class Allocated(World):
     def step_ends(self, status=0):
         self.do(c.StepEnded(now_s=self.now_s, job_id=self.id, step_id=0, exit_status=status))
 
-    def roll_call(self, came, kind=agent.Kind.ROLL_CALL, attempt=0):
+    def roll_call(self, came, kind=agent.Kind.ROLL_CALL, attempt=0, by="c1"):
         """Whether it is done."""
-        sent = []
-        course = agent.Course(agent.Task(kind, "", self.id), attempt, self.cluster, surroundings(), sent.append)
+        sent, env = [], surroundings(config=Config(controller_name=by))
+        course = agent.Course(agent.Task(kind, "", self.id), attempt, self.cluster, env, sent.append)
         assert course.go_on().address == ("10.0.0.9", 4002)
         assert course.go_on(came) is None
         for command in sent[0].commands:
@@ -95,6 +96,18 @@ def test_the_job_of_a_salloc_ends_only_where_that_has_left_in_the_gap(before, af
         world.roll_call(came)
     assert world.roll_call(afterwards, agent.Kind.ROLL_CALL_AFTER_GAP)
     assert world.after(600) == state
+
+
+@pytest.mark.parametrize(("name", "host"), [("c2", "here"), ("c1", "elsewhere")])
+def test_a_controller_that_he_has_never_answered_learns_nothing_from_a_refusal(name, host, monkeypatch):
+    world = Allocated(SALLOC)
+    world.step_ends()
+    monkeypatch.setattr(socket, "gethostname", lambda: "here")
+    world.roll_call(THERE)
+    monkeypatch.setattr(socket, "gethostname", lambda: host)
+    for _ in range(2):
+        assert world.roll_call(GONE, agent.Kind.ROLL_CALL_AFTER_GAP, by=name)
+    assert world.after(600) == "RUNNING"
 
 
 @pytest.mark.parametrize(("is_over", "attempt", "state"), [(True, 12, "CANCELLED"), (False, 14, "RUNNING")])

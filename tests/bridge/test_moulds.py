@@ -85,7 +85,8 @@ OF_A_JOB = {
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL),
     "preparing": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
-    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir", "is_attended"), (False, True)),
+    **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir"), (False, True)),
+    "heard_by": ("", "ctl1@ctl1"),
 }  # fmt: skip
 
 

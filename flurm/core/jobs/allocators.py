@@ -2,8 +2,8 @@
 hears on another one what becomes of it.
 
 He gives it back when he is done, and gives up where no controller answers. So an srun's job ends without him, as its
-step has. Of a salloc nothing is known but that he is gone, and even that only where he has answered before: a firewall
-may refuse for one who is there.
+step has. Of a salloc nothing is known but that he is gone, and even that only to the controller that he has answered
+before: a firewall may refuse for one who is there, and need not treat all controllers alike.
 """
 
 from collections.abc import Iterator
@@ -53,11 +53,11 @@ def can_be_asked(cluster: Cluster, job: Job) -> bool:
 
 
 def seen(cluster: Cluster, command: SubmitterSeen) -> Outcome:
-    """Note whether he answers."""
+    """Note whom he answers."""
     job = cluster.jobs.get(command.job_id)
     if job is None or not can_be_asked(cluster, job):
         return Outcome(cluster)
-    return Outcome(put(cluster, job.with_(is_attended=command.is_there)))
+    return Outcome(put(cluster, job.with_(heard_by=command.heard_by)))
 
 
 def with_own_end(job: Job, steps: JobSteps, ended: Step, now_s: int) -> JobSteps:
@@ -80,7 +80,7 @@ def ends_left_untold(cluster: Cluster, now_s: int) -> Iterator[BatchEnded]:
         if not has_own_end(cluster, job):
             continue
         parts = _steps_of_parts(cluster, job)
-        is_left = not job.is_attended and now_s >= max(each.own_end_s for each in parts) + GIVING_BACK_S
+        is_left = not job.heard_by and now_s >= max(each.own_end_s for each in parts) + GIVING_BACK_S
         if is_left or is_out_of_time(cluster, job, now_s) or is_past_deadline(cluster, job, now_s):
             yield BatchEnded(job.id, job.node_names[0], max(each.own_status for each in parts), now_s=now_s)
 

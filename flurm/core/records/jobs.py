@@ -397,8 +397,8 @@ class Job(Record, frozen=True):
     """Nodes that have not yet said that its Prolog is over, where they are to (`Settings.awaits_prologs`)."""
     is_heir: bool = False
     """Others give way so that it can have its `planned_nodes`, if it has any."""
-    is_attended: bool = False
-    """Its salloc or srun has answered when it was last looked for (`flurm.core.jobs.allocators`)."""
+    heard_by: str = ""
+    """The controller that its salloc or srun has answered when it was last looked for (`flurm.core.jobs.allocators`)."""
     owed_signals: tuple[OwedSignal, ...] = ()
     """Of this run; those of a node in the order in which they were sent."""
 
