@@ -398,7 +398,7 @@ class Job(Record, frozen=True):
     is_heir: bool = False
     """Others give way so that it can have its `planned_nodes`, if it has any."""
     heard_by: str = ""
-    """The controller that its salloc or srun has answered when it was last looked for (`flurm.core.jobs.allocators`)."""
+    """The controller that its salloc or srun has answered when last looked for (`flurm.core.jobs.allocators`)."""
     owed_signals: tuple[OwedSignal, ...] = ()
     """Of this run; those of a node in the order in which they were sent."""
 
