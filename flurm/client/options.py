@@ -57,6 +57,9 @@ def maybe(dest: str, short: str = "", *longs: str, variable: str = "") -> Option
 DOCUMENTS = (maybe("json"), maybe("yaml"))
 """Options for `flurm.client.documents`; the argument is a version."""
 
+_LACKED = {("srun", "threads")}
+"""Options of Slurm's commands that ours lack, and that would pass for the beginning of another."""
+
 Given = list[tuple[str, str | None]]
 
 
@@ -106,7 +109,7 @@ class _Parser:
 
     def _shortened(self, name: str, text: str) -> Option:
         found = [each for each in self.longs if each.startswith(name)]
-        if not found:
+        if not found or (self.program, name) in _LACKED:
             hint = meant(f"--{name}", (f"--{each}" for each in self.longs))
             raise self._error(f"unrecognized option '--{text}'{hint}")
         if len({self.longs[each].dest for each in found}) > 1:

@@ -99,6 +99,12 @@ def step_of(inherited=(), **typed):
     return step.request_for(described(options, "step", [], voice), got, options, voice)
 
 
+@pytest.mark.parametrize(("nodes", "more", "has"), [("1-2", {}, 2), ("2-9", {}, 3), ("1-3", {"exclude": "n1"}, 2)])
+def test_a_step_with_a_range_of_nodes_and_no_count_of_tasks_has_as_many_as_it_may(nodes, more, has):
+    asked = step_of(nodes=nodes, **more)
+    assert (asked.min_nodes, asked.num_tasks) == (has, has)
+
+
 def test_nodes_and_tasks_for_each_count_for_more_than_the_tasks_of_the_job():
     assert step_of({"ntasks": "8"}, nodes="2", ntasks_per_node="1").num_tasks == 2
     assert step_of({"ntasks": "8", "nodes": "2"}, ntasks_per_node="1").num_tasks == 8

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import socket
 import time
 from collections.abc import Collection, Sequence
@@ -53,8 +54,8 @@ def within(
     tasks, per_node = number(options, "ntasks", voice), number(options, "ntasks_per_node", voice)
     if "whole" in options and (other := next((name for name in ("exact", "exclusive") if name in options), None)):
         raise voice.failure(f"--whole and --{other} exclude each other")
+    allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
     if "nodes" not in typed:
-        allowed = len(difference(got.node_list, options.get("exclude"))) - (number(options, "relative", voice) or 0)
         named, inherited = len(set(expand(options.get("nodelist")))), options.get("nodes") or ""
         at_least = min(int(inherited), allowed) if inherited.isdecimal() and not is_part else 0
         nodes = max(named, at_least) if named else max(1, allowed)
@@ -62,6 +63,9 @@ def within(
             tasks and "nodelist" not in options and (options.get("distribution") or "").lower().endswith(",pack")
         )
         found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
+    elif not tasks and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
+        fewest, most = map(int, ends.groups())
+        found["nodes"] = str(max(fewest, min(most, allowed))) if fewest < most else options["nodes"]
     least = (found["nodes"] or "").partition("-")[0]
     if least.isdecimal() and int(least) > got.node_cnt:
         raise voice.failure(f"Only allocated {got.node_cnt} nodes asked for {least}")
