@@ -7,7 +7,7 @@ import time
 
 from protocol.constants import INFINITE
 
-__all__ = ["full_span", "parse_minutes", "parse_moment"]
+__all__ = ["full_span", "parse_minutes", "parse_moment", "parse_seconds"]
 
 _UNITS_S = {"second": 1, "minute": 60, "hour": 3600, "day": 86400, "week": 604800}
 _SPAN = re.compile(r"(?:(\d+)-(?=\d))?(\d+)(?::(\d+))?(?::(\d+))?")
@@ -15,22 +15,20 @@ _DAY_S = 86400
 
 
 def parse_minutes(text: str) -> int:
-    """A time limit in minutes, a part of one counting as whole.
+    """A time limit in minutes, a part of one counting as whole: a span, or `infinite`. Raises ValueError."""
+    return INFINITE if text.lower() in ("infinite", "unlimited", "-1") else -(-parse_seconds(text) // 60)
 
-    `90`, `1:30` (minutes and seconds), `1:30:00`, `1-2` (days and hours), `1-2:30:00`, `infinite`. Raises ValueError.
-    """
-    if text.lower() in ("infinite", "unlimited", "-1"):
-        return INFINITE
+
+def parse_seconds(text: str) -> int:
+    """A span: `90` (minutes), `1:30` (and seconds), `1:30:00`, `1-2` (days, hours), `1-2:30:00`. Raises ValueError."""
     if not (match := _SPAN.fullmatch(text)):
         raise ValueError(text)
     days, first, second, third = match.groups()
     if days is not None:
-        seconds = int(days) * _DAY_S + int(first) * 3600 + int(second or 0) * 60 + int(third or 0)
-    elif third is not None:
-        seconds = int(first) * 3600 + int(second) * 60 + int(third)
-    else:
-        seconds = int(first) * 60 + int(second or 0)
-    return -(-seconds // 60)
+        return int(days) * _DAY_S + int(first) * 3600 + int(second or 0) * 60 + int(third or 0)
+    if third is not None:
+        return int(first) * 3600 + int(second) * 60 + int(third)
+    return int(first) * 60 + int(second or 0)
 
 
 def full_span(seconds: int) -> str:

@@ -22,14 +22,12 @@ from flurm.bridge import states
 from flurm.client import federation, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
+from flurm.client.job_files import file_of
 from flurm.client.named_jobs import is_range, narrowed, target_of, tasks_of
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.nodes import Nodes
 from flurm.client.struck_out import Roll
-from flurm.client.texts import user_name
-from flurm.node import filenames
 from flurm.node.outputs import PIECE
-from flurm.node.spec import LaunchSpec
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
 from protocol.errno import Errno
@@ -234,16 +232,11 @@ class Output:
 
 
 def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
-    names = LaunchSpec(
-        job_id=job.job_id, uid=job.user_id, gid=job.group_id, script=b"", array_job_id=job.array_job_id,
-        array_task_id=job.array_task_id, user_name=user_name(job.user_id), job_name=job.name or "",
-        std_out=(job.std_err if stream == "stderr" else job.std_out) or "",
-    )  # fmt: skip
-    pattern = filenames.stdout_pattern(names)
-    by_node = Path(job.work_dir or "", filenames.expand(pattern, names, job.batch_host or ""))
-    if not nodes or not re.search("%[0-9]*N", pattern):
+    pattern = job.std_err if stream == "stderr" else job.std_out
+    by_node = file_of(job, pattern, job.batch_host)
+    if not nodes or not re.search("%[0-9]*N", pattern or ""):
         return by_node
-    by_host = Path(job.work_dir or "", filenames.expand(pattern, names, nodes.first_host))
+    by_host = file_of(job, pattern, nodes.first_host)
     # slurmd 26.05 takes the node's name for %N, 24.11 the host's
     return by_node if os.access(by_node, os.F_OK) else by_host
 

@@ -1,14 +1,22 @@
 """What Slurm has learnt after 22.05 is sent in a version that can say it."""
 
+import time
+
 import pytest
 
 from flurm.client.any_release import _as_of, _first_for
 from flurm.client.errors import CommandError
+from flurm.client.job_fields.row import View
+from flurm.client.layout import render
+from flurm.client.options import UsageError, parse
+from flurm.client.sacct import command as sacct
 from flurm.client.sbatch.options import settled
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
-from protocol.constants import ReservationFlag
-from protocol.messages import JobDescriptionList
+from flurm.client.squeue import command as squeue
+from flurm.client.srun import options as srun
+from protocol.constants import NO_VAL, JobState, ReservationFlag
+from protocol.messages import DbJob, JobDescriptionList, JobInfo
 from protocol.versions import Version
 from tests.client.test_habits import submitted
 
@@ -66,3 +74,45 @@ def test_cards_are_reserved_on_each_of_so_many_nodes(cards):
 
 def test_cards_are_reserved_in_all():
     assert change([Pair("TRES", "gres/gpu=4,node=2")]).tres_str == "gres/gpu=4"
+
+
+def test_sruns_threads_are_not_taken_for_those_of_a_core():
+    with pytest.raises(UsageError, match="unrecognized option '--threads=4'"):
+        parse("srun", srun.OPTIONS, ["--threads=4"])
+
+
+def listed(*words):
+    now_s = int(time.time())
+    common = {"work_dir": "/w", "name": "fit", "partition": "p", "array_task_id": NO_VAL}
+    runs = common | {"job_state": JobState.RUNNING, "batch_host": "n1"}
+    jobs = [
+        JobInfo(**runs, job_id=7, start_time=now_s - 600, std_out="%x-%3j-%r.%N", restart_cnt=1),
+        JobInfo(**runs | {"array_task_id": 1}, job_id=9, array_job_id=8, start_time=now_s - 30),
+        JobInfo(**common, job_id=8, array_job_id=8, array_task_str="0xc"),
+        JobInfo(**common, job_id=10, std_out="/o/%j.%N"),
+    ]
+    lines = render(*squeue.job_lines(squeue.understand(["-SA", *words]), jobs, View(now_s)), header=False)
+    return [" ".join(line.split()) for line in lines]
+
+
+@pytest.mark.parametrize(
+    ("words", "lines"),
+    [
+        ("--only-job-state", ["7 R", "8_[2-3] PD", "8_1 R", "10 PD"]),
+        ("-o%i --running-over=1", ["7"]),
+        ("-o%i --running-under=9:00", ["8_1"]),
+        ("-o%i --running-over=0:10 --running-under=1:00:00", ["7", "8_1"]),
+        ("-Ostdout:40", ["%x-%3j-%r.%N", "/w/slurm-%A_%a.out", "/w/slurm-%A_%a.out", "/o/%j.%N"]),
+        ("-Ostdout:40 --expand-patterns", ["/w/fit-007-1.n1", "/w/slurm-8_%a.out", "/w/slurm-8_1.out", "/o/10.%N"]),
+        ("-Ostderr:40 --expand-patterns -r -j8", ["/w/slurm-8_2.out", "/w/slurm-8_3.out", "/w/slurm-8_1.out"]),
+    ],
+)
+def test_squeue_chooses_and_shows_as_the_newer_one(words, lines):
+    assert listed(*words.split()) == lines
+
+
+@pytest.mark.parametrize(("nodes", "file"), [("n[2-3]", "/w/fit-7.n2"), ("None assigned", "/w/fit-7.%N")])
+def test_sacct_names_the_files_of_a_script(nodes, file):
+    job = DbJob(jobid=7, jobname="fit", work_dir="/w", nodes=nodes, std_out="%x-%j.%N")
+    sacct._name_files([job])
+    assert (job.std_out, job.std_err) == (file, None)

@@ -84,7 +84,8 @@ def _goes_on(word: str, now_s: float) -> int | None:
 
 
 def _output(job: JobInfo, view: View) -> str:
-    return job.std_out or f"{job.work_dir}/slurm-{job.job_id}.out"
+    is_plain = not (job.std_out or job.array_job_id)
+    return f"{job.work_dir}/slurm-{job.job_id}.out" if is_plain else _output_pattern(job)
 
 
 def _filled_in(path: str, job: JobInfo) -> str:

@@ -42,7 +42,7 @@ OPTIONS = (
     flag("long", "l"), takes("units"), flag("noconvert"), takes("group", "g", "group", "gid"), takes("nnodes", "i"),
     takes("ncpus", "I"), takes("timelimit_min", "k"), takes("timelimit_max", "K"), takes("associations", "x"),
     takes("reason", "R"), takes("flags", "F"), flag("array"), maybe("whole_hetjob"), flag("use_local_uid"),
-    flag("verbose", "v"), flag("completion", "c"), takes("file", "f"), *DOCUMENTS,
+    flag("verbose", "v"), flag("completion", "c"), takes("file", "f"), flag("expand_patterns"), *DOCUMENTS,
 )  # fmt: skip
 _USUAL, _BRIEF = "jobid,jobname,partition,account,alloccpus,state,exitcode", "jobid,state,exitcode"
 _FLAGS = {
@@ -85,6 +85,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         if clusters.wants_federation("sacct", options, controller()) and (federation := asked.federation()):
             options["clusters"] = ",".join(each.name or "" for each in federation.cluster_list or ())
         jobs = _jobs(options, asked)
+        if "expand_patterns" in options:
+            _name_files(jobs)
         if options.keys() & {"json", "yaml"}:
             from flurm.client.documents import Printer
 
@@ -95,6 +97,16 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             lines = (Line(job, step, asked, unit) for job in jobs for step in [None] * job.show_full + job.steps)
             table.show(columns, lines, options)
     return 0
+
+
+def _name_files(jobs: list[wire.DbJob]) -> None:
+    """Put the names of files for the patterns of their scripts' streams."""
+    from flurm.client.job_files import file_of_past
+
+    for job in jobs:
+        for name in ("std_in", "std_out", "std_err"):
+            if pattern := getattr(job, name):
+                setattr(job, name, str(file_of_past(job, pattern)))
 
 
 def _of_whom(given: Given) -> Given:

@@ -44,7 +44,8 @@ def _each_task(given: str, program: str) -> Given:
     for item in given.split(","):
         name, _, count = item.replace("=", ":").partition(":")
         if name.lower() not in _OF_A_TASK or not count:
-            raise CommandError(f"{program}: error: Invalid --tres-per-task specification", 255)
+            taken = "this command takes cpu=N and gres/gpu=N"
+            raise CommandError(f"{program}: error: Invalid --tres-per-task specification: {taken}", 255)
         found.append((_OF_A_TASK[name.lower()], count))
     return found
 

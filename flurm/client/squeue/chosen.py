@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import time
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from typing import Any, NamedTuple
 
@@ -63,6 +64,8 @@ class Filter(msgspec.Struct):
     reservations: set[str] | None = None
     licenses: set[str] | None = None
     nodes: set[str] | None = None
+    running_over_s: int | None = None
+    running_under_s: int | None = None
 
     def chosen(self, found: Iterable[JobInfo]) -> list[JobInfo]:
         """The jobs that are shown; of an array's waiting tasks those that are named."""
@@ -79,6 +82,7 @@ class Filter(msgspec.Struct):
             and _has(self.reservations, job.resv_name)
             and (self.licenses is None or not self.licenses.isdisjoint(_license_names(job.licenses)))
             and (self.nodes is None or jobs.on_node(job.nodes, self.nodes))
+            and self._time_fits(job)
         )
 
     def admits_step(self, step: StepInfo) -> bool:
@@ -89,6 +93,14 @@ class Filter(msgspec.Struct):
             and _has(self.partitions, step.partition)
             and (self.nodes is None or jobs.on_node(step.nodes, self.nodes))
         )
+
+    def _time_fits(self, job: JobInfo) -> bool:
+        over_s, under_s = self.running_over_s, self.running_under_s
+        if over_s is None and under_s is None:
+            return True
+        used_s = jobs.seconds_used(job, time.time())
+        fits = (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
+        return fits and not jobs.is_pending(job)
 
     def _state_fits(self, state: int) -> bool:
         """A state that is asked for stands alone: who waits and is held for good is not PENDING but REQUEUE_HOLD."""

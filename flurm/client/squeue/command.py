@@ -12,6 +12,7 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from flurm.bridge.times import parse_seconds
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -53,6 +54,7 @@ OPTIONS = (
     flag("array", "r"),
     flag("array_unique", ""),
     takes("clusters", "M", "clusters", "cluster"),
+    flag("expand_patterns"),
     flag("federation", ""),
     takes("format", "o"),
     takes("Format", "O", "Format"),
@@ -69,10 +71,13 @@ OPTIONS = (
     flag("noconvert", ""),
     takes("nodes", "w", "nodelist", "node", "nodes"),
     flag("noheader", "h"),
+    flag("only_job_state"),
     takes("partitions", "p", "partitions", "partition"),
     flag("priority", "P"),
     takes("qos", "q"),
     takes("reservations", "R", "reservation"),
+    takes("running_over"),
+    takes("running_under"),
     flag("sibling", "", "sibling"),
     takes("sort", "S"),
     flag("start", ""),
@@ -102,11 +107,12 @@ _ENVIRONMENT = {
     "SQUEUE_STATES": "states",
     "SQUEUE_USERS": "users",
 }
-_OWN_FORMAT = ("format", "Format", "long", "start", "steps")
+_OWN_FORMAT = ("format", "Format", "long", "only_job_state", "start", "steps")
 """Options beside which the variables with a format don't count."""
 _FORMAT = "%.18i %.9P %.8j %.8u %.2t %.10M %.6D %R"
 _LONG_FORMAT = "%.18i %.9P %.8j %.8u %.8T %.10M %.9l %.6D %R"
 _START_FORMAT = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %20Y %R"
+_STATE_FORMAT = "%.18i %.2t"
 _STEP_FORMAT = "%.15i %.8j %.9P %.8u %.9M %N"
 
 
@@ -187,7 +193,17 @@ def _filter(options: dict[str, str | None], given: Given) -> Filter:
             setattr(found, name, set(text.lower().split(",")))
     if (nodes := options.get("nodes")) is not None:
         found.nodes = set(expand(nodes))
+    for name in ("running_over", "running_under"):
+        if (text := options.get(name)) is not None:
+            setattr(found, f"{name}_s", _seconds(text))
     return found
+
+
+def _seconds(text: str) -> int:
+    try:
+        return parse_seconds(text)
+    except ValueError:
+        raise CommandError("squeue: fatal: Invalid time limit specification") from None
 
 
 def _selectors(text: str) -> list[JobSelector]:
@@ -249,6 +265,8 @@ def job_lines(request: Request, found: list[JobInfo], view: View) -> tuple[list[
         default, order = _START_FORMAT, "S"
     elif request.has("long"):
         default = _LONG_FORMAT
+    elif request.has("only_job_state"):
+        default = _STATE_FORMAT
     columns = _columns(request, default, JOB_WORDS, JOB_LETTERS, "squeue: error: Invalid job format specification")
     shown = request.filter.chosen(found)
     if not (request.has("array") or request.has("array_unique")):
@@ -256,7 +274,17 @@ def job_lines(request: Request, found: list[JobInfo], view: View) -> tuple[list[
     if request.has("priority"):
         shown = [each for job in shown for each in _by_partition(job)]
     shown = sort_jobs(latest_first(shown, view), _given(request, "sort", order), view)
-    return columns, expand_arrays(shown) if request.has("array") else shown, view
+    shown = expand_arrays(shown) if request.has("array") else shown
+    return columns, [*map(_with_files, shown)] if request.has("expand_patterns") else shown, view
+
+
+def _with_files(job: JobInfo) -> JobInfo:
+    """With the names of files for the patterns of its streams."""
+    from flurm.client.job_files import file_of
+
+    named = {name: getattr(job, name) for name in ("std_in", "std_err") if getattr(job, name)}
+    files = {name: str(file_of(job, each, job.batch_host)) for name, each in (named | {"std_out": job.std_out}).items()}
+    return replace(job, **files)
 
 
 def _by_partition(job: JobInfo) -> list[JobInfo]:
