@@ -50,6 +50,7 @@ DIFFERENT = {
         "squeue -j 99999999999": "a number that does not fit is none, not what is left of it",
         "squeue -j 70005+1": "that part of the group, not the first",
         "squeue -O jobid:-10": "a width is no negative number",
+        "squeue -t all -O jobid:8,stderr:60,stdin,stdout:60": "an array's files have its pattern, as in later releases",
         "squeue -w n[1": EMPTY,
         "squeue -S c,i": SORTS,
         "squeue -S f,i": SORTS,
