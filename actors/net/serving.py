@@ -42,6 +42,7 @@ from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
 from flurm.bridge.requests import By, Refused, Request, find, refusal
 from flurm.bridge.shown.nodes import Load
+from flurm.config.addresses import known_to_all
 from flurm.core.answers import remembered
 from flurm.core.commands import Ordered
 from flurm.core.effects import Done, Rejected, StepCreated, Submitted
@@ -124,6 +125,8 @@ class Service:
         record = self.published.decoder.decode(frame.msg_type, frame.body, frame.version)
         if record is not None:
             make_readable(record)
+        if forwarded is None or forwarded.began_here:
+            peer = known_to_all(peer[0], self.env.config), peer[1]
         exchange = Exchange(frame, identity, record, peer, data)
         if forwarded is not None:
             exchange.request_id, exchange.is_forwarded = forwarded.request_id, not forwarded.began_here

@@ -62,6 +62,7 @@ class Context:
     introduce_blobs: Callable[[list[bytes]], tuple[list[str], dict[str, bytes]]] = _no_store
     """Digests of these contents, and those contents by digest that are not stored yet."""
     peer: tuple[str, int] = ("", 0)
+    """Where the client is: an address, or the name of a controller's host (`flurm.config.addresses.known_to_all`)."""
     submit_host: str | None = None
     """Where a sibling says that a job was submitted; else `peer` tells."""
     contacts: Mapping[int, Contact] = field(default_factory=dict)

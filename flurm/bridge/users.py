@@ -17,10 +17,10 @@ import threading
 import time
 from collections.abc import Callable
 from dataclasses import dataclass
-from ipaddress import ip_address
 from typing import Any, TypeVar
 
 from flurm.bridge.readable import as_given, readable
+from flurm.config.addresses import is_loopback
 from flurm.threads import APPLICATION, helper, waiting
 from protocol.messages.common import UserIdentity
 
@@ -191,7 +191,7 @@ def _host_name(address: str) -> str:
     try:
         return socket.gethostbyaddr(address)[0].partition(".")[0]
     except OSError:
-        return socket.gethostname().partition(".")[0] if ip_address(address).is_loopback else address
+        return socket.gethostname().partition(".")[0] if is_loopback(address) else address
 
 
 def _or_none(look_up: Callable[[Any], T], key: Any) -> T | None:

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["every_address", "is_loopback", "uses_ipv6"]
+__all__ = ["every_address", "is_loopback", "known_to_all", "uses_ipv6"]
 
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
@@ -22,6 +22,16 @@ def uses_ipv6(config: Config) -> bool:
 def every_address(config: Config) -> str:
     """Every address of this host: those of IPv6 too where the cluster uses that, and the host has any."""
     return "::" if uses_ipv6(config) and _IPV6_INTERFACES.exists() else "0.0.0.0"  # noqa: S104 Slurm's default
+
+
+def known_to_all(host: str, config: Config) -> str:
+    """A client's host, so that it is the same one to every controller: where they are on several hosts, the loopback
+    becomes this controller's entry in `controllers`, which may be a name."""
+    every = config.controllers
+    if len(every) < 2 or not is_loopback(host.removeprefix("::ffff:")) or (own := config.own_address) is None:
+        return host
+    is_shared = own.host == "localhost" or is_loopback(own.host) or all(each.host == own.host for each in every)
+    return host if is_shared else own.host
 
 
 def is_loopback(host: str) -> bool:

@@ -44,9 +44,15 @@ def keep_open_partitions(fields: dict[str, object], context: Context, user_id: i
 def _why_closed(partition: Partition, context: Context, user_id: int) -> Refusal | None:
     if not partition.takes_jobs:
         return Refusal.PARTITION_NOT_AVAIL
-    if partition.allow_alloc_nodes is not None and not _is_among(partition.allow_alloc_nodes, host_of_client(context)):
+    if partition.allow_alloc_nodes is not None and not _comes_from(partition.allow_alloc_nodes, context):
         return Refusal.ACCESS_DENIED
     return closed_to(context.cluster, partition, user_id, users.groups_of)
+
+
+def _comes_from(hosts: str, context: Context) -> bool:
+    """Whether AllocNodes has the client's host; that of every controller is `localhost` too."""
+    is_local = any(each.host == context.peer[0] for each in context.config.controllers)
+    return _is_among(hosts, host_of_client(context)) or (is_local and _is_among(hosts, "localhost"))
 
 
 def _is_among(hosts: str, host: str | None) -> bool:
