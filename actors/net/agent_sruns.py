@@ -34,6 +34,8 @@ FURTHER_LOOKS = 3
 """So often somebody who does not answer is looked for again within InactiveLimit."""
 STEPS_AGAIN_S = 5
 """So often it is looked whether the steps of somebody who has left are over."""
+SILENT_S = (120, 600, 1800, 3600)
+"""After so long somebody who is silent is asked again: a salloc that was stopped prints an error for each question."""
 
 log = structlog.get_logger(__name__)
 
@@ -81,7 +83,9 @@ def roll_call(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> 
     except rpc.NobodyListens:
         heard_by = ""
     except rpc.Unreachable:
-        return sent
+        if task.kind is Kind.ROLL_CALL_AFTER_GAP:
+            return sent
+        return replace(sent, reached=True, done=False, retry_after_s=SILENT_S[min(attempt, len(SILENT_S) - 1)])
     has_left = task.kind is Kind.ROLL_CALL_AFTER_GAP and not heard_by and (job.heard_by == asker or attempt > 0)
     if has_left and not has_own_end(cluster, job):
         if not any(cluster.steps.get(each.id, NO_STEPS).running for each in cluster.parts_of(job)):

@@ -129,6 +129,24 @@ def test_a_controller_that_takes_charge_calls_the_roll_and_goes_on_with_those_wh
     assert [agents.kinds.count(kind) for kind in (agent.Kind.ROLL_CALL_AFTER_GAP, agent.Kind.ROLL_CALL)] == [1, 2]
 
 
+class Unanswered(Noting):
+    """Agents who get no answer from a salloc."""
+
+    def start(self, task, attempt, cluster, tell):
+        if not task.node:
+            self.kinds.append(task.kind)
+            course = agent.Course(task, attempt, cluster, surroundings(config=Config()), tell)
+            course.go_on()
+            course.go_on(SILENT)
+
+
+def test_a_salloc_that_is_stopped_is_seldom_asked():
+    world, agents = Allocated(SALLOC), Unanswered()
+    world.roll_call(THERE)
+    watching(world.cluster, agents).sleep(900)
+    assert agents.kinds.count(agent.Kind.ROLL_CALL) == 3
+
+
 def test_a_port_that_refuses_is_told_from_silence():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
