@@ -82,7 +82,7 @@ class State(msgspec.Struct):
     agents: Agents
     busy: set[agent.Task] = msgspec.field(default_factory=set)
     retrying: set[agent.Task] = msgspec.field(default_factory=set)
-    """Tasks with a timer. Each heartbeat sends them as well, but for roll calls, and must not leave one more behind."""
+    """Tasks with a timer. Each heartbeat sends those for nodes as well, and must not leave one more behind."""
     failures: dict[str, int] = msgspec.field(default_factory=dict)
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
@@ -342,8 +342,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
         for job_id in cluster.active:
             job = cluster.jobs[job_id]
-            if job.heard_by and (roll_call := agent.Task(agent.Kind.ROLL_CALL, "", job_id)) not in state.retrying:
-                self._send(roll_call, state)
+            if job.heard_by:
+                self._ask_submitter(agent.Kind.ROLL_CALL, job_id, state)
             if job.completing:
                 self._carry((TerminateJob(job_id, tuple(cluster.names_in(job.completing))),), state)
             elif job.state is JobState.RUNNING and job.launch == "wanted":
@@ -351,7 +351,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
             elif job.pause.untold:
                 self._carry((PauseJob(job_id, job.pause.untold),), state)
             elif job.is_awaited and self.system.env.config.inactive_limit:
-                self._send(agent.Task(agent.Kind.LOOK_FOR_SUBMITTER, "", job_id), state)
+                self._ask_submitter(agent.Kind.LOOK_FOR_SUBMITTER, job_id, state)
+
+    def _ask_submitter(self, kind: agent.Kind, job_id: int, state: State) -> None:
+        """Not one who is silent: his timer counts the attempts, and is lost where it finds a question under way."""
+        if (task := agent.Task(kind, "", job_id)) not in state.retrying:
+            self._send(task, state)
 
     def _check_health(self, state: State) -> float:
         """Have the nodes checked whose turn it is, and say when the next turn is: that may be configured otherwise."""

@@ -147,6 +147,29 @@ def test_a_salloc_that_is_stopped_is_seldom_asked():
     assert agents.kinds.count(agent.Kind.ROLL_CALL) == 3
 
 
+class TimingOut:
+    """Agents who wait for a salloc longer than from one heartbeat to the next."""
+
+    def __init__(self):
+        self.waiting, self.sent = [], []
+
+    def start(self, task, attempt, cluster, tell):
+        if task.kind is agent.Kind.LOOK_FOR_SUBMITTER:
+            env = surroundings(config=Config(inactive_limit=30))
+            self.waiting.append(agent.Course(task, attempt, cluster, env, lambda it: (self.sent.append(it), tell(it))))
+            self.waiting[-1].go_on()
+
+
+def test_inactive_limit_ends_the_job_of_a_salloc_whose_silence_takes_its_time():
+    world, agents = Allocated(SALLOC), TimingOut()
+    world.step_ends()
+    system = watching(world.cluster, agents, inactive_limit=30)
+    for _ in range(6):
+        system.sleep(20)
+        agents.waiting.pop().go_on(SILENT)
+    assert [type(command) for each in agents.sent for command in each.commands] == [c.SubmitterGone]
+
+
 def test_a_port_that_refuses_is_told_from_silence():
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))

@@ -162,8 +162,8 @@ class Unkillable(Noting):
         tell(agent.Sent(task, attempt, reached=True, done=task.kind is not agent.Kind.TERMINATE, retry_after_s=30.0))
 
 
-def watching(cluster, agents):
-    config = Config(heartbeat_interval=7001)
+def watching(cluster, agents, **settings):
+    config = Config(heartbeat_interval=7001, **settings)
     system = Simulation(surroundings({"cluster": cluster}, config=config, agents=lambda env: agents, node_uids={}))
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(Silent, name=name)
