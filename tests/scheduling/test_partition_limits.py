@@ -30,6 +30,16 @@ def test_cpus_that_pay_for_memory_make_a_task_wider_and_start_no_more_of_them(as
 
 
 @pytest.mark.parametrize("partitions", [("p",), ("p", "closed")])
+@pytest.mark.parametrize(
+    ("asked", "cpus"), [({"memory_per_cpu_mib": 450}, 6), ({"memory_per_node_mib": 900}, 5), ({"cpus_per_task": 3}, 3)]
+)
+def test_a_task_that_a_limit_or_a_hook_has_made_wider_is_so_in_its_tres_too(partitions, asked, cpus):
+    site = site_with("MaxMemPerCPU=200", "PartitionName=closed Nodes=ALL State=DOWN")
+    spec = site.job(site.run(partitions=partitions, **{"cpus_per_task": 2, "tres_per_task": "cpu=2"} | asked)).spec
+    assert (spec.cpus_per_task, spec.tres_per_task) == (cpus, f"cpu={cpus}")
+
+
+@pytest.mark.parametrize("partitions", [("p",), ("p", "closed")])
 def test_all_memory_of_a_node_is_paid_for_like_an_amount(partitions):
     site = site_with("MaxMemPerCPU=200", "PartitionName=closed Nodes=ALL State=DOWN")
     job = site.job(site.run(partitions=partitions, **ALL_MEMORY))

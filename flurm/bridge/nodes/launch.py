@@ -20,7 +20,7 @@ from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
-from flurm.core.jobs.following import with_cpus_of_a_task
+from flurm.core.jobs.defaults import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.node.environment import compress_counts, expand_counts, tasks_per_node

@@ -1,5 +1,7 @@
 """What a job is given where its user left something open: a partition, memory, a time limit."""
 
+import re
+
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.memory import default_memory, usual_memory, within_limits
 from flurm.core.records.cluster import Cluster
@@ -7,6 +9,8 @@ from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
+
+_CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 
 
 def default_partition(cluster: Cluster) -> Partition | None:
@@ -79,6 +83,19 @@ def with_usual_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> 
     return spec if all(getattr(spec, name) == value for name, value in usual.items()) else spec.with_(**usual)
 
 
+def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
+    """A text such as `cpu=2,gres/gpu=1`, in which newer clients say --cpus-per-task once more."""
+    return _CPUS.sub(rf"cpu\g<1>{cpus}", tres_per_task)
+
+
+def with_one_task_size(spec: JobSpec) -> JobSpec:
+    """With the CPUs of a task in that text too, whoever has changed them: srun ends where it is told two numbers."""
+    if not (spec.tres_per_task and spec.cpus_per_task):
+        return spec
+    text = with_cpus_of_a_task(spec.tres_per_task, spec.cpus_per_task)
+    return spec if text == spec.tres_per_task else spec.with_(tres_per_task=text)
+
+
 def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
     if spec.memory_per_cpu_mib == 0 and cluster.machine_version >= 2:
         return spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)  # as --mem=0: all that its nodes have
@@ -95,7 +112,7 @@ def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSp
 def _within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
     """Memory that has been paid for in CPUs stays as it is then."""
     limited = within_limits(cluster, spec, partition)
-    return spec.with_(**limited, memory_is_default=False) if limited else spec
+    return with_one_task_size(spec.with_(**limited, memory_is_default=False) if limited else spec)
 
 
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:

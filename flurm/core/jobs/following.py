@@ -4,19 +4,17 @@ sbatch sends more than its user typed: `-n 6` comes with six CPUs, `-c 4` with f
 that is made smaller would wait for as much as before. What the update names itself is taken as it is.
 """
 
-import re
 from collections.abc import Collection
 
 from flurm.core.jobs.accounts import filled_in
-from flurm.core.jobs.defaults import with_time_of_first, with_usual_memory
+from flurm.core.jobs.defaults import with_one_task_size, with_time_of_first, with_usual_memory
 from flurm.core.jobs.open_times import timed
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 
-__all__ = ["followed", "with_cpus_of_a_task"]
+__all__ = ["followed"]
 
-_CPUS = re.compile(r"\bcpu([=:])[0-9]+")
 _MOST = UNLIMITED - 2
 """Tasks or CPUs that clients can be told of; so large a job never runs."""
 
@@ -39,11 +37,6 @@ def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[st
     return _with_time(cluster, _with_memory(cluster, spec, named), named)
 
 
-def with_cpus_of_a_task(tres_per_task: str, cpus: int) -> str:
-    """A text such as `cpu=2,gres/gpu=1`, in which newer clients say --cpus-per-task once more."""
-    return _CPUS.sub(rf"cpu\g<1>{cpus}", tres_per_task)
-
-
 def _tasks_of_nodes(spec: JobSpec) -> int:
     return min(spec.min_nodes * (spec.ntasks_per_node or 0), _MOST)
 
@@ -56,9 +49,7 @@ def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
         spec = spec.with_(min_cpus=in_all(spec))
     if "min_cpus_per_node" not in named and was.min_cpus_per_node == was.cpus_per_task:
         spec = spec.with_(min_cpus_per_node=spec.cpus_per_task)
-    if spec.tres_per_task and spec.cpus_per_task:
-        spec = spec.with_(tres_per_task=with_cpus_of_a_task(spec.tres_per_task, spec.cpus_per_task))
-    return spec
+    return with_one_task_size(spec)
 
 
 def _with_time(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:
