@@ -16,6 +16,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.jobs.fields import Changes, given
 from flurm.core.effects import Rejected
 from flurm.core.jobs import dependencies
+from flurm.core.jobs.step_tasks import ARBITRARY, way_of
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places import asks
 from flurm.core.places.features import is_expression
@@ -23,7 +24,7 @@ from flurm.core.places.licenses import are_valid, configured
 from flurm.core.records.bits import bits_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
-from protocol.hostlist import HostlistError, expand, fold_sorted
+from protocol.hostlist import HostlistError, expand, fold, fold_sorted
 from protocol.messages import JobDescription
 
 __all__ = ["LONGEST", "asked", "dependencies_of", "is_too_long"]
@@ -64,7 +65,7 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
     if is_too_long(record):
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     fields = given(record)
-    refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields)
+    refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields, record.task_dist)
     if refusal is None and record.job_size_str:
         refusal = _add_node_counts(fields, record.job_size_str)
     if refusal is not None:
@@ -111,8 +112,8 @@ def dependencies_of(record: JobDescription) -> tuple[Dependency, ...] | Rejected
     return Rejected(Refusal.DEPENDENCY) if found is None else found
 
 
-def _fold_nodes(fields: Changes) -> Rejected | None:
-    """Write node lists the usual way; the same node can not be wanted and excluded."""
+def _fold_nodes(fields: Changes, distribution: int) -> Rejected | None:
+    """Write node lists the usual way, but for one of each task's node; the same node can not be wanted and excluded."""
     seen: set[str] = set()
     for field in ("required_nodes", "excluded_nodes"):
         if not fields.get(field):
@@ -124,7 +125,8 @@ def _fold_nodes(fields: Changes) -> Rejected | None:
         if seen.intersection(names):
             return Rejected(Refusal.INVALID_NODE_NAME)
         seen.update(names)
-        fields[field] = fold_sorted(set(names))
+        is_of_tasks = field == "required_nodes" and way_of(distribution) == ARBITRARY
+        fields[field] = fold(names) if is_of_tasks else fold_sorted(set(names))
     return None
 
 

@@ -10,19 +10,21 @@ from flurm.bridge import step_ids, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
-from flurm.core.places.wanted import tasks_follow_nodes
+from flurm.bridge.shown.resources import cpu_groups
+from flurm.core.places.wanted import tasks_follow_nodes, tasks_listed
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import Step
+from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, EXTERN_STEP, NO_VAL, NO_VAL16
 from protocol.credential import NodeCores, credential_body
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = ["credential_of", "sluid_of", "step_credential", "task_count"]
+__all__ = ["credential_of", "sluid_of", "step_credential", "task_count", "tasks_on_nodes"]
 
 _A_YEAR_S = 365 * 24 * 3600
 
@@ -115,6 +117,15 @@ def task_count(job: Job) -> int:
     """How many tasks a job has on the nodes that it has got; 0 where it has not said."""
     spec = job.spec
     return len(job.node_names) * (spec.ntasks_per_node or 0) if tasks_follow_nodes(spec) else spec.num_tasks or 0
+
+
+def tasks_on_nodes(job: Job, cluster: Cluster) -> str:
+    """SLURM_TASKS_PER_NODE, which mpirun goes by."""
+    listed, tasks = tasks_listed(job.spec), task_count(job)
+    counts = [listed[name] for name in cluster.names_by_share(job)] if listed else []
+    if not (counts and all(counts) and sum(counts) == tasks):
+        counts = tasks_per_node(tasks, job.spec.cpus_per_task or 1, expand_counts(*cpu_groups(job)))
+    return compress_counts(counts)
 
 
 def sluid_of(job: Job | None, version: int) -> int:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from typing import Protocol
 
 from flurm.bridge import releases, users
-from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count
+from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count, tasks_on_nodes
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
@@ -23,7 +23,7 @@ from flurm.config.records import Config
 from flurm.core.jobs.defaults import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
-from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
+from flurm.node.environment import compress_counts, expand_counts
 from protocol import messages as wire
 from protocol.constants import (
     BATCH_STEP,
@@ -59,7 +59,7 @@ def batch_launch(
     assert script.digest is not None
     environment = [*_environment(job, blobs), *_of_parts(job, cluster)]
     if releases.counts_tasks_on_nodes(version):
-        environment = _with(environment, "SLURM_TASKS_PER_NODE", _tasks_per_node(job))
+        environment = _with(environment, "SLURM_TASKS_PER_NODE", tasks_on_nodes(job, cluster))
     groups, repetitions = cpu_groups(job)
     memory = requested_memory(spec)
     array = job.array
@@ -185,11 +185,6 @@ def _with(items: list[str], name: str, value: str | None) -> list[str]:
     return known if told in known else [*known, told]
 
 
-def _tasks_per_node(job: Job) -> str:
-    cpus = expand_counts(*cpu_groups(job))
-    return compress_counts(tasks_per_node(task_count(job), job.spec.cpus_per_task or 1, cpus))
-
-
 def _as_it_is_now(item: str, job: Job) -> str:
     """sbatch has written down what was asked then, or by the job in which it ran; srun goes by it."""
     name, _, value = item.partition("=")
@@ -213,7 +208,7 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
             "JOB_NUM_NODES": len(cpus),
             "JOB_PARTITION": part.partition, "JOB_QOS": spec.qos, "JOB_RESERVATION": spec.reservation,
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
-            "TASKS_PER_NODE": _tasks_per_node(part),
+            "TASKS_PER_NODE": tasks_on_nodes(part, cluster),
         }  # fmt: skip
         yield from (f"SLURM_{key}_HET_GROUP_{job.parts.index(part.id)}={value}" for key, value in told.items() if value)
 

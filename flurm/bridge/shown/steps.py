@@ -10,7 +10,7 @@ from functools import reduce
 from typing import Protocol
 
 from flurm.bridge import step_ids
-from flurm.bridge.nodes.credentials import sluid_of, task_count
+from flurm.bridge.nodes.credentials import sluid_of, tasks_on_nodes
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups, memory_text, node_bits
@@ -24,7 +24,6 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.resources import NOTHING
 from flurm.core.records.steps import NO_STEPS, Step, WaitingStep, means, number_of
-from flurm.node.environment import compress_counts, expand_counts, tasks_per_node
 from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
@@ -249,7 +248,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         account=spec.account,
         alias_list=aliases(cluster, job),
         batch_host=job.batch_host,
-        environment=[*(job.buffer.variables if job.buffer else ()), *(() if version else _of_tasks(job))],
+        environment=[*(job.buffer.variables if job.buffer else ()), *(() if version else _of_tasks(job, cluster))],
         gid=spec.group_id,
         group_name=names.group(spec.group_id),
         uid=spec.user_id,
@@ -276,11 +275,10 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
     )
 
 
-def _of_tasks(job: Job) -> Iterator[str]:
+def _of_tasks(job: Job, cluster: Cluster) -> Iterator[str]:
     """The variable that mpirun goes by, which salloc up to 24.11 reckons by itself."""
     if job.spec.protocol_version > Version.V24_11 and job.allocation is not None:
-        tasks = tasks_per_node(task_count(job), job.spec.cpus_per_task or 1, expand_counts(*cpu_groups(job)))
-        yield f"SLURM_TASKS_PER_NODE={compress_counts(tasks)}"
+        yield f"SLURM_TASKS_PER_NODE={tasks_on_nodes(job, cluster)}"
 
 
 def _spoken_to_its_nodes(cluster: Cluster, job: Job, asker: int) -> int:

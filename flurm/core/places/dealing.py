@@ -16,6 +16,7 @@ class Capacities(dict[int, int]):
     def __init__(self, demand: Demand, free: Free) -> None:
         self._demand, self._free = demand, free
         self._dealt = [ask for ask in demand.gres if ask.is_dealt]
+        self._own_floors = dict(demand.own_floors)
         self._alike: dict[tuple[object, ...], int] = {}
         self._shares: dict[tuple[object, ...], NodeShare | None] = {}
         self.largest = free.layout.most_cores * free.layout.most_threads
@@ -25,7 +26,10 @@ class Capacities(dict[int, int]):
         key = free.layout.kind_of[index], free.cores[index], free.memory[index], free.granted.get(index)
         if key not in self._alike:
             self._alike[key] = offers.capacity(self._demand, self._room(index))
-        cpus = self[index] = self._alike[key]
+        cpus = self._alike[key]
+        if self._own_floors and cpus < self._own_floors.get(index, 0):
+            cpus = 0
+        self[index] = cpus
         return cpus
 
     def _room(self, index: int) -> offers.Room:
@@ -89,6 +93,8 @@ class Capacities(dict[int, int]):
         """Each node gives its floor, earlier ones as much as they can, but no half core that later ones can spare."""
         demand, shares, layout = self._demand, [], self._free.layout
         counts, floors = self._deal_devices(chosen)
+        if self._own_floors:
+            floors = [max(floor, self._own_floors.get(index, 0)) for index, floor in zip(chosen, floors, strict=True)]
         cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
         for (index, most), own, floor in zip(chosen.items(), counts, floors, strict=True):
             later_floors, later_most = later_floors - floor, later_most - most

@@ -12,7 +12,14 @@ from flurm.core.places.asks import Ask, asks_of
 from flurm.core.places.caps import Caps
 from flurm.core.places.memory import Memory, memory_of, usual_memory
 from flurm.core.places.quotas import Quota, quota_of
-from flurm.core.places.wanted import DISABLE_BINDING, ENFORCE_BINDING, Wanted, takes_whole_nodes, tasks_follow_nodes
+from flurm.core.places.wanted import (
+    DISABLE_BINDING,
+    ENFORCE_BINDING,
+    Wanted,
+    takes_whole_nodes,
+    tasks_follow_nodes,
+    tasks_listed,
+)
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import GPU
 from flurm.core.records.nodes import Node, Partition
@@ -34,6 +41,8 @@ class Demand(msgspec.Struct, frozen=True):
     """CPUs in all, as tasks count them."""
     floor: int = 1
     """CPUs that every node of the allocation must give at least."""
+    own_floors: tuple[tuple[int, int], ...] = ()
+    """Required nodes that must give more than that, by index, with their CPUs."""
     unit: int = 1
     """CPUs of a task: a node gives multiples of it."""
     ceiling: int = UNLIMITED
@@ -210,6 +219,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     return Demand(
         cpus=cpus,
         floor=floor,
+        own_floors=_own_floors(cluster, wanted, unit, floor) if required else (),
         unit=unit,
         ceiling=min(ceiling, partition.max_cpus_per_node),
         min_nodes=min_nodes,
@@ -236,6 +246,11 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         least_loaded=partition.least_loaded or cluster.settings.least_loaded,
         too_much_memory=too_much_memory or bool(required & too_large),
     )
+
+
+def _own_floors(cluster: Cluster, wanted: Wanted, unit: int, floor: int) -> tuple[tuple[int, int], ...]:
+    listed = () if wanted.overcommit else tasks_listed(wanted).items()
+    return tuple((cluster.nodes[name].index, tasks * unit) for name, tasks in listed if tasks * unit > floor)
 
 
 def _beyond_limit(

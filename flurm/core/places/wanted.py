@@ -1,13 +1,15 @@
 """What placement is shown of a job. Jobs that want the same are placed alike, so this is also what the planner knows
 them by: a field that is not here can decide nothing about where a job goes."""
 
+from collections import Counter
 from operator import attrgetter
 from typing import NamedTuple
 
+from flurm.core.places.names import expand
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.nodes import Partition
 
-__all__ = ["Wanted", "takes_whole_nodes", "tasks_follow_nodes", "wanted_of"]
+__all__ = ["Wanted", "takes_whole_nodes", "tasks_follow_nodes", "tasks_listed", "wanted_of"]
 
 ENFORCE_BINDING, SPREAD_JOB, USE_MIN_NODES, NTASKS_SET, DISABLE_BINDING = 0x10, 0x100, 0x200, 0x4000, 0x80000
 """Of `JobSpec.bit_flags`."""
@@ -70,6 +72,13 @@ def wanted_of(spec: JobSpec) -> Wanted:
 def takes_whole_nodes(wanted: Wanted | JobSpec, partition: Partition) -> bool:
     """Whether it has its nodes for itself, by --exclusive or by the partition's rule."""
     return wanted.exclusive == 0 or partition.over_subscribe.upper() == "EXCLUSIVE"
+
+
+def tasks_listed(wanted: Wanted | JobSpec) -> Counter[str]:
+    """Tasks by node where the required nodes are one for each task (--distribution=arbitrary): only such a list names
+    a node twice. Empty for any other. Raises BadNodeList."""
+    listed = Counter(expand(wanted.required_nodes or "")[: wanted.num_tasks or None])
+    return listed if listed.total() > len(listed) else Counter()
 
 
 def tasks_follow_nodes(wanted: Wanted | JobSpec) -> bool:
