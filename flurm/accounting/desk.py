@@ -99,7 +99,14 @@ class Desk:
             private=config.private_data,
             uid_of=users.uid_of,
             jobs_of=self._jobs_of,
+            jobs_in=self._jobs_in,
         )
+
+    def _jobs_in(self, qos_ids: Sequence[int]) -> list[int]:
+        from flurm.accounting.history.jobs import active_in
+
+        with self.keeper.books.current().reading() as connection:
+            return active_in(connection, qos_ids)
 
     def _jobs_of(self, associations: Sequence[Association]) -> list[tuple[int, Association]]:
         from flurm.accounting.history.jobs import active

@@ -157,6 +157,16 @@ def test_a_removal_takes_no_more_than_was_shown(ledger):
     assert ledger.registry().association("cluster", "physics", "ann")
 
 
+def test_a_qos_stays_for_as_long_as_a_job_has_it(ledger):
+    ask, high = ledger.client(), w.DbQosCond(name_list=["high"])
+    ask(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="high")]))
+    ask()
+    job = ledger.start(digest="script", qos="high")
+    assert code(ledger.client(), Dbd.DBD_REMOVE_QOS, high) == Errno.ESLURM_JOBS_RUNNING_ON_ASSOC
+    ledger.end(job)
+    assert ledger.client()(Dbd.DBD_REMOVE_QOS, high) == ["high"]
+
+
 def test_no_account_moves_below_itself(ledger):
     ledger.add("physics")
     ledger.add("optics", parent="physics")

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Sequence
 from datetime import datetime
 from functools import cache
 from typing import Any
@@ -170,6 +170,12 @@ def active(connection: sa.Connection, associations: Sequence[Association]) -> li
     by_id, job = {(each.cluster, each.id): each for each in associations}, t.jobs.c
     rows = connection.execute(sa.select(job.jobid, job.cluster, job.associd).where(job.end == NEVER))
     return [(row.jobid, by_id[row[1:]]) for row in sorted(rows) if row[1:] in by_id]
+
+
+def active_in(connection: sa.Connection, qos_ids: Collection[int]) -> list[int]:
+    """The ids of the jobs of these QOS that wait or run."""
+    job = t.jobs.c
+    return sorted(connection.scalars(sa.select(job.jobid).where(job.end == NEVER, job.qosid.in_(qos_ids))))
 
 
 def _amend(action: int, job: wire.DbJob, values: Row, draft: Draft) -> None:

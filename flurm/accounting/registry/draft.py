@@ -23,7 +23,8 @@ LONGEST_NAME = 128
 
 @dataclass
 class Draft:
-    """`private` are the words of PrivateData; `jobs_of` gives the ids of the jobs that wait or run, by association."""
+    """`private` are the words of PrivateData; `jobs_of` gives the ids of the jobs that wait or run, by association,
+    `jobs_in` by the ids of their QOS."""
 
     registry: Registry
     uid: int = 0
@@ -34,6 +35,7 @@ class Draft:
     private: frozenset[str] = frozenset()
     uid_of: Callable[[str], int | None] = lambda name: None
     jobs_of: Callable[[Sequence[Association]], list[tuple[int, Association]]] = lambda associations: []
+    jobs_in: Callable[[Sequence[int]], list[int]] = lambda qos_ids: []
     reports: list[Report] = field(default_factory=list)
 
     @property

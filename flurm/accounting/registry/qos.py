@@ -17,6 +17,8 @@ from protocol.errno import Errno
 
 __all__ = ["add", "changed_flags", "get", "modify", "remove"]
 
+_JOBS_NAMED = 20
+
 
 def _chosen(cond: wire.DbQosCond, draft: Draft) -> list[Qos]:
     rows = listed(draft.registry.qos, cond.with_deleted or cond.flags & QosCondFlag.WITH_DELETED)
@@ -80,8 +82,11 @@ def modify(request: wire.DbdModifyQos, draft: Draft) -> wire.DbdLines:
 
 
 def remove(cond: wire.DbQosCond, draft: Draft) -> wire.DbdLines:
-    """DBD_REMOVE_QOS: also from all that name it, unless it is somebody's default."""
+    """DBD_REMOVE_QOS: also from all that name it, unless it is somebody's default, or has jobs."""
     rows = {row.id: row for row in _chosen(cond, draft)}
+    if jobs := draft.jobs_in([*rows]):
+        first = ", ".join(map(str, jobs[:_JOBS_NAMED])) + (" ..." if jobs[_JOBS_NAMED:] else "")
+        raise TurnedDown(Errno.ESLURM_JOBS_RUNNING_ON_ASSOC, f"Jobs wait or run in the QOS; end them first: {first}")
     for place in listed(draft.registry.associations):
         if place.limits.get("def_qos_id") in rows:
             raise TurnedDown(Errno.ESLURM_INVALID_QOS, f"It is the default QOS of {associations.line(place)}")
