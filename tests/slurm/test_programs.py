@@ -48,7 +48,7 @@ OF_JOB = {
     "SLURM_JOB_GROUP": "alice", "SLURM_JOB_NAME": "hello", "SLURM_JOB_NODELIST": "n1", "SLURM_JOB_NUM_NODES": "1",
     "SLURM_JOB_OVERSUBSCRIBE": "OK", "SLURM_JOB_PARTITION": "debug", "SLURM_JOB_RESTART_COUNT": "0",
     "SLURM_JOB_STDIN": "/dev/null", "SLURM_JOB_UID": "1001", "SLURM_JOB_USER": "alice",
-    "SLURM_JOB_WORK_DIR": "/mnt/alice",
+    "SLURM_JOB_WORK_DIR": "/mnt/alice", "SLURM_JOB_EXCLUSIVE": "NO",
 }  # fmt: skip
 OF_END = {"SLURM_JOB_DERIVED_EC": "0", "SLURM_JOB_EXIT_CODE": "768", "SLURM_JOB_EXIT_CODE2": "3:0"}
 HELLO = "-J hello --comment='a comment' -C fast -A acc -n2"

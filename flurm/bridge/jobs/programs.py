@@ -1,8 +1,9 @@
 """What a program around jobs is given: its words, its environment, and who runs it.
 
 The environment of PrologSlurmctld, EpilogSlurmctld and MailProg is the job's, in Slurm's variables, and nothing else
-(slurm.conf(5), Prolog and Epilog Scripts); it is what slurmctld 22.05 was seen to set, and three that 24.11 has beside
-that (start, end, sharing). A trigger's program has its user's; those of power saving have the controller's PATH.
+(slurm.conf(5), Prolog and Epilog Scripts); it is what slurmctld 22.05 was seen to set, three that 24.11 has beside
+that (start, end, sharing), and SLURM_JOB_EXCLUSIVE of 26.05. A trigger's program has its user's; those of power saving
+have the controller's PATH.
 """
 
 from __future__ import annotations
@@ -15,12 +16,14 @@ from typing import Any
 from flurm.bridge.configure import DEFAULT_MAIL_PROGRAM
 from flurm.bridge.nodes.power_saving import resume_file, sharing_word
 from flurm.bridge.readable import as_given
+from flurm.bridge.shown.requested import SHARED_APART, sharing_of
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
 from flurm.core.around.programs import MAIL, POWER, RESERVATION, RESUME, TRIGGER
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Job, ProgramRun
+from protocol.constants import JobExclusive
 from protocol.hostlist import expand, fold, fold_sorted
 from protocol.spank import control_variables
 
@@ -77,6 +80,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_COMMENT": script.comment,
         "SLURM_JOB_CONSTRAINTS": spec.features,
         "SLURM_JOB_END_TIME": job.end_s or None,
+        "SLURM_JOB_EXCLUSIVE": _exclusive_word(job, cluster),
         "SLURM_JOB_EXTRA": script.extra,
         "SLURM_JOB_GID": spec.group_id,
         "SLURM_JOB_ID": job.id,
@@ -84,7 +88,7 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
         "SLURM_JOB_LICENSES": spec.licenses,
         "SLURM_JOB_NAME": script.name,
         "SLURM_JOB_NODELIST": fold(_in_order(job, cluster)) if job.node_names else "(null)",
-        "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job),
+        "SLURM_JOB_OVERSUBSCRIBE": sharing_word(job, cluster),
         "SLURM_JOB_PARTITION": job.partition,
         "SLURM_JOB_QOS": spec.qos,
         "SLURM_JOB_RESERVATION": spec.reservation,
@@ -105,6 +109,11 @@ def _of_job(job: Job, cluster: Cluster) -> tuple[dict[str, str], dict[str, tuple
     if spec.user_name is None:
         names["SLURM_JOB_USER"] = ("user", spec.user_id)
     return {name: str(value) for name, value in found.items() if value is not None}, names
+
+
+def _exclusive_word(job: Job, cluster: Cluster) -> str:
+    exclusive, _ = SHARED_APART.get(sharing_of(job, cluster), (0, 0))
+    return JobExclusive(exclusive).name if exclusive else "NO"
 
 
 def _in_order(job: Job, cluster: Cluster) -> list[str]:

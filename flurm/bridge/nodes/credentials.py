@@ -10,6 +10,7 @@ from flurm.bridge import step_ids, users
 from flurm.bridge.nodes import gres
 from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
+from flurm.bridge.shown.requested import SHARED_APART, sharing_of
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.core.places.wanted import tasks_follow_nodes, tasks_listed
 from flurm.core.records.cluster import Cluster
@@ -106,10 +107,9 @@ def _body(
     body.job_x11 = spec.x11.nodes if spec.x11 else 0
     body.job_qos = spec.qos
     body.job_core_spec = spec.core_spec or NO_VAL16
+    body.job_oversubscribe = sharing_of(job, cluster)
     if version >= Version.V26_05:
-        body.job_oversubscribe = 0
-    elif spec.exclusive is not None:
-        body.job_oversubscribe = spec.exclusive
+        body.job_exclusive, body.job_oversubscribe = SHARED_APART.get(body.job_oversubscribe, (0, 0))
     return body
 
 

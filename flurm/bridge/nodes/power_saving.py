@@ -11,6 +11,7 @@ import json
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.orders import Show
+from flurm.bridge.shown.requested import sharing_of
 from flurm.config.records import Config
 from flurm.config.texts import with_text
 from flurm.config.values import strings
@@ -81,16 +82,16 @@ def resume_file(cluster: Cluster, node_list: str) -> str:
     """What SLURM_RESUME_FILE holds: for which jobs the nodes are wanted, under the keys of 22.05 and of 24.11."""
     names = set(expand(node_list))
     ids = {job_id for name in names if name in cluster.nodes for job_id in cluster.nodes[name].jobs}
-    jobs = [_told_of(cluster.jobs[job_id], names) for job_id in sorted(ids)]
+    jobs = [_told_of(cluster.jobs[job_id], cluster, names) for job_id in sorted(ids)]
     return json.dumps({"jobs": jobs, "all_nodes": node_list, "all_nodes_resume": node_list})
 
 
-def sharing_word(job: Job) -> str:
+def sharing_word(job: Job, cluster: Cluster) -> str:
     """Whether a job shares its nodes, as programs are told."""
-    return {0: "NO", 1: "YES", 2: "USER"}.get(-1 if job.spec.exclusive is None else job.spec.exclusive, "OK")
+    return {0: "NO", 1: "YES", 2: "USER"}.get(sharing_of(job, cluster), "OK")
 
 
-def _told_of(job: Job, resumed: set[str]) -> dict[str, object]:
+def _told_of(job: Job, cluster: Cluster, resumed: set[str]) -> dict[str, object]:
     nodes = fold([name for name in job.node_names if name in resumed])
     return {
         "extra": job.script.extra,
@@ -99,7 +100,7 @@ def _told_of(job: Job, resumed: set[str]) -> dict[str, object]:
         "nodes": nodes,
         "nodes_alloc": fold(job.node_names),
         "nodes_resume": nodes,
-        "oversubscribe": sharing_word(job),
+        "oversubscribe": sharing_word(job, cluster),
         "partition": job.partition,
         "reservation": job.spec.reservation,
     }

@@ -15,7 +15,15 @@ from protocol.constants import (
 )
 from protocol.messages import JobInfo
 
-__all__ = ["SHARED_APART", "requested_cpus", "requested_memory", "requested_memory_mib", "shared", "show_request"]
+__all__ = [
+    "SHARED_APART",
+    "requested_cpus",
+    "requested_memory",
+    "requested_memory_mib",
+    "shared",
+    "sharing_of",
+    "show_request",
+]
 
 SHARED_APART: dict[int, tuple[int, int]] = {
     JobShared.NONE: (1, 0), JobShared.OK: (0, 1), JobShared.USER: (2, 0), JobShared.MCS: (3, 0), JobShared.TOPO: (4, 0),
@@ -63,6 +71,11 @@ def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
     if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
         return sizes_of(cluster, partition.node_mask if partition else 0, sizes)[1] * spec.min_nodes
     return (spec.memory_per_node_mib or 0) * spec.min_nodes
+
+
+def sharing_of(job: Job, cluster: Cluster) -> int:
+    """How a job shares its nodes, as a `JobShared`; NO_VAL16 where nobody says it."""
+    return shared(cluster.partitions.get(job.partition), NO_VAL16 if job.spec.exclusive is None else job.spec.exclusive)
 
 
 def shared(partition: Partition | None, asked: int) -> int:
