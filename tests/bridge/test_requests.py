@@ -460,14 +460,16 @@ def test_a_node_that_could_not_run_a_job_is_drained_where_the_next_would_fare_no
         (JobStateFlag.LAUNCH_FAILED | JobStateFlag.REQUEUE_HOLD, None, True),  # slurmd 22.05
         (JobStateFlag.LAUNCH_FAILED, None, True),  # slurmd 24.11
         (JobStateFlag.LAUNCH_FAILED, "bf_interval=1,nohold_on_prolog_fail", False),
+        (JobStateFlag.LAUNCH_FAILED | 0x200, "nohold_on_prolog_fail", True),  # slurmd 26.05, for want of a login
         (0, None, False),
     ],
 )
-def test_a_job_that_a_daemon_could_not_launch_is_held_unless_the_site_says_otherwise(flags, parameters, held):
+@pytest.mark.parametrize("named", [{"job_id": 4}, {"step_id": wire.StepId(job_id=4)}], ids=["25.05", "25.11"])
+def test_a_job_that_a_daemon_could_not_launch_is_held_unless_the_site_says_otherwise(flags, parameters, held, named):
     config = msgspec.structs.replace(CONFIG, scheduler_parameters=parameters)
-    record = wire.RequeueJob(job_id=4, flags=int(flags))
+    record = wire.RequeueJob(**named, flags=int(flags))
     again = command("REQUEST_JOB_REQUEUE", record, ROOT, config=config)
-    assert (again.hold, again.launch_failed) == (held, bool(flags))
+    assert (again.target.job_id, again.hold, again.launch_failed) == (4, held, bool(flags))
 
 
 def test_a_daemon_may_kill_a_job_that_is_no_arrays_in_the_words_for_an_array():

@@ -331,16 +331,20 @@ INCOMPLETE = 1
 """Of a requeue's flags: only those jobs that have not ended."""
 
 
+_NO_LOGIN_ENVIRONMENT = 0x200
+"""With LAUNCH_FAILED, from a newer slurmd: it could not get the environment of the user's login."""
+
+
 def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
     """REQUEST_JOB_REQUEUE: scontrol requeue and requeuehold, and node daemons that could not start a job."""
-    target = _target(record.job_id_str, record.job_id, context)
+    target = _target(record.job_id_str, record.job_id or record.step_id.job_id, context)
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)
     # A slurmd of 22.05 says so itself, a newer one leaves it to us.
-    hold |= failed and not context.config.nohold_on_prolog_fail
+    hold |= failed and (bool(record.flags & _NO_LOGIN_ENVIRONMENT) or not context.config.nohold_on_prolog_fail)
     return for_jobs(
         RequeueJob(
             now_s=context.now_s, user_id=context.uid, target=target, hold=hold, special_exit=special,
