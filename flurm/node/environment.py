@@ -13,11 +13,13 @@ SLURM_OOM_KILL_STEP, SLURM_JOB_LICENSES. All else is set here.
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Sequence
 
 import msgspec
 
 from flurm.node.spec import MEM_PER_CPU, NO_VAL, LaunchSpec
+from protocol.hostlist import HostlistError, expand
 
 _CARRIERS = ("SLURM_RLIMIT_",)
 _LIMIT = re.compile(r"(U?)([0-9]{1,20})")
@@ -104,7 +106,7 @@ def batch_variables(
     the node daemon has; what is empty is left out.
     """
     cpus = expand_counts(spec.cpus_per_node, spec.cpu_count_reps)
-    tasks = tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
+    tasks = _tasks_as_listed(spec) or tasks_per_node(spec.ntasks, spec.cpus_per_task, cpus)
     on_node = cpus[spec.node_id] if spec.node_id < len(cpus) else 1
     variables = {
         "ENVIRONMENT": "BATCH",
@@ -191,6 +193,19 @@ def compress_counts(counts: Sequence[int]) -> str:
         else:
             groups.append([count, 1])
     return ",".join(f"{value}(x{times})" if times > 1 else str(value) for value, times in groups)
+
+
+def _tasks_as_listed(spec: LaunchSpec) -> list[int]:
+    """Those of each node with --distribution=arbitrary; none where the list is not this job's: it may be inherited."""
+    start = "SLURM_ARBITRARY_NODELIST="
+    text = next((item.removeprefix(start) for item in spec.environment if item.startswith(start)), "")
+    if not text:
+        return []
+    try:
+        listed, nodes = Counter(expand(text)), expand(spec.node_list)
+    except HostlistError:
+        return []
+    return [listed[name] for name in nodes] if listed.keys() == set(nodes) and listed.total() == spec.ntasks else []
 
 
 def _in_turns(ntasks: int, room: Sequence[int]) -> list[int]:

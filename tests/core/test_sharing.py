@@ -72,7 +72,7 @@ def test_long_lists_of_nodes_do_not_either():
     world.submit(required_nodes=nodes)
     remembered = len(known._newest[0].found)
     assert remembered
-    assert world.submit(required_nodes=",".join([nodes] * bulk.SMALL))
+    assert world.submit(required_nodes=",".join([nodes] * bulk.SMALL), num_tasks=1)
     assert len(known._newest[0].found) == remembered
 
 

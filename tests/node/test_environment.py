@@ -65,3 +65,13 @@ def test_aliases_of_nodes_are_told_where_there_are_any_and_their_absence_only_as
 
     assert aliases(alias_list="n1:[10.0.0.1]:n1") == "n1:[10.0.0.1]:n1"
     assert (aliases(), aliases(cred_version=Version.V24_11)) == ("(null)", None)
+
+
+@pytest.mark.parametrize(
+    ("listed", "told"), [("n[2,1,2]", "1,2"), ("n[2,3,2]", "2,1"), ("n[2,1]", "2,1"), ("n[", "2,1")]
+)
+def test_a_script_is_told_its_tasks_on_each_node_as_its_own_list_of_them_has_it(listed, told):
+    size = {"node_list": "n[1-2]", "ntasks": 3, "cpus_per_task": 1, "cpus_per_node": (2,), "cpu_count_reps": (2,)}
+    given = (f"SLURM_ARBITRARY_NODELIST={listed}",)
+    spec = msgspec.structs.replace(launch_spec(launch_of(RECORDED[0])), environment=given, **size)
+    assert environment.batch_variables(spec, "n1")["SLURM_TASKS_PER_NODE"] == told
