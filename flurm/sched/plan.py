@@ -7,17 +7,15 @@ behind it is the reservation `depth`, the number of blocked jobs per partition t
 - 1, EASY backfill: who does not delay the first blocked job may start;
 - more, up to conservative backfill: who does not delay any of so many.
 
-Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`), may
-others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are `shapes`, and what passes
-leave to one another (`memory`, `stretches`). Nothing is proposed for a job whose record already says what was
-found.
+Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`) within
+its limits (`prospects`), may others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are
+`shapes`, and what passes leave to one another (`memory`, `stretches`). Nothing is proposed for a job whose record
+already says what was found.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from functools import reduce
-from operator import or_
 
 from msgspec.structs import replace
 
@@ -31,18 +29,17 @@ from flurm.core.records.enums import Reason
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import NODE
 from flurm.core.reservations.access import names_in
-from flurm.sched import limits, together
+from flurm.sched import together
 from flurm.sched.limits import Standing
 from flurm.sched.memory import Memory
 from flurm.sched.preemption import Preemptor
+from flurm.sched.prospects import Prospects
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
-from flurm.sched.screening import TOO_MANY_POWERED, Screen
+from flurm.sched.screening import Screen
 from flurm.sched.shapes import Shape
 from flurm.sched.stretches import Stretch, Verdicts
-from flurm.sched.thinning import thinned
 from flurm.sched.timeline import YEAR_S, Timeline
 from flurm.sched.verdict import Plan, Verdict
 from flurm.sched.waiting import BEHIND, Waiting
@@ -84,7 +81,8 @@ class Pass:
         self._rules = cluster.scheduling.backfilling
         self._waiting = Waiting(self.timeline, depth, self._rules)
         self._screen = Screen(cluster, self.timeline, self._waiting, memory.roster)
-        self._calendar, self._tally = self._screen.calendar, self._screen.tally
+        self._calendar = self._screen.calendar
+        self._prospects = Prospects(cluster, now_s, self._screen, self._waiting)
         self._preemptor = Preemptor(cluster, self.timeline)
         self._may_preempt = cluster.scheduling.preempting.by != "none" or bool(self._calendar.lending)
         self._partitions = dict(cluster.partitions)
@@ -223,32 +221,20 @@ class Pass:
             return Verdict(Reason.LICENSES)
         if (places := self._place_parts(every)) is None:
             is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
-            return BEHIND if is_drawn else self._waiting.verdict_together(parts[0], every)
-        return self._start_parts_within_limits(prepared, places)
-
-    def _place_parts(self, shapes: list[Shape]) -> list[Allocation] | None:
-        free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
-        return together.places(shapes, [*map(self._candidates, shapes)], free, self.now_s)
-
-    def _start_parts_within_limits(
-        self, parts: list[tuple[Job, Shape, Standing]], places: list[Allocation]
-    ) -> Verdict | None:
-        """Those for which a limit holds that these places break are tried with less, as single jobs are."""
-        if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
-            return TOO_MANY_POWERED
-        placed = [(*each, place) for each, place in zip(parts, places, strict=True)]
-        needs = [(its.terms, limits.need_of(self.cluster, job.spec, shape, at)) for job, shape, its, at in placed]
-        if self.cluster.accounting.has_limits and (excess := self._tally.excess_of_all(needs)):
-            thinner = [
-                (job, thinned(self.cluster, shape, excess, at) if excess.bound in its.terms.bounds else shape, its)
-                for job, shape, its, at in placed
-            ]
-            others = None if thinner == parts else self._place_parts([shape for _, shape, _ in thinner])
-            return limits.verdict_of(excess) if others is None else self._start_parts_within_limits(thinner, others)
+            if is_drawn:
+                return BEHIND
+            return self._prospects.bar_of_all(prepared) or self._waiting.verdict_together(parts[0], every)
+        placed = self._prospects.all_within_limits(prepared, places, self._place_parts)
+        if isinstance(placed, Verdict):
+            return placed
         for job, shape, standing, place in placed:
             self._screen.take(job, shape, standing, place)
             self._note_start(job, None, shape, place)
         return None
+
+    def _place_parts(self, shapes: list[Shape]) -> list[Allocation] | None:
+        free = self.timeline.free_for(max(shape.duration_s for shape in shapes))
+        return together.places(shapes, [*map(self._candidates, shapes)], free, self.now_s)
 
     def _allowed_tasks(self, array: ArrayTask) -> int:
         """How many more tasks of the array may start in this pass."""
@@ -304,6 +290,8 @@ class Pass:
             return BEHIND  # it was only drawn there
         room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None
         if room is None:
+            if (verdict := self._prospects.bar(job, shape, standing)) is not None:
+                return verdict
             return self._waiting.verdict(job, shape, standing.least_priority, self._screen.closed_to(shape))
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
@@ -354,22 +342,13 @@ class Pass:
     def _start_within_limits(
         self, job: Job, task_id: int | None, shape: Shape, standing: Standing, allocation: Allocation
     ) -> Verdict | None:
-        """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
-        may have no further node on those that its group has."""
-        if job.spec.time_min_min:
-            shape = self._screen.shortened(job.spec, shape, standing, allocation)
-        while (verdict := self._screen.over_a_limit(job, shape, standing, allocation)) and verdict.excess:
-            thinner = thinned(self.cluster, shape, verdict.excess, allocation)
-            if thinner is shape or (place := self._place_now(thinner)) is None:
-                break
-            shape, allocation = thinner, place
-        if verdict is not None and verdict.excess is not None and verdict.excess.bound.tres == NODE:
-            allocation = self._place_now(shape, self._tally.sums(verdict.excess.bound.group, NODE)[1]) or allocation
-            verdict = self._screen.over_a_limit(job, shape, standing, allocation)
-        if verdict is None:
-            self._screen.take(job, shape, standing, allocation)
-            self._note_start(job, task_id, shape, allocation)
-        return verdict
+        found = self._prospects.within_limits(job, shape, standing, allocation, self._place_now)
+        if isinstance(found, Verdict):
+            return found
+        shape, allocation = found
+        self._screen.take(job, shape, standing, allocation)
+        self._note_start(job, task_id, shape, allocation)
+        return None
 
     def _note_start(self, job: Job, task_id: int | None, shape: Shape, allocation: Allocation) -> None:
         name, reservation = shape.partition.name, shape.reservation

@@ -37,7 +37,8 @@ class Waiting:
         self._counts = bool(rules.most_tried or rules.most_of_a_partition or rules.most_of_a_user)
 
     @cached_property
-    def _idle(self) -> Free:
+    def idle(self) -> Free:
+        """The nodes in service, without any job."""
         return Free.empty(self._timeline.free.layout, self._timeline.free.usable)
 
     def may_overtake(self, job: Job, shape: Shape) -> bool:
@@ -57,7 +58,7 @@ class Waiting:
     def verdict(self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None) -> Verdict:
         """Why it waits, and until when."""
         if not shape.is_looked_into:
-            shape.is_looked_into, shape.unavailable = True, shapes.unavailable(shape, self._idle, self._timeline.now_s)
+            shape.is_looked_into, shape.unavailable = True, shapes.unavailable(shape, self.idle, self._timeline.now_s)
         name, found = shape.partition.name, shape.unavailable
         lane = name, shape.reservation
         if found is not None and found.reservation is None:
@@ -82,7 +83,7 @@ class Waiting:
         """Why the parts of a heterogeneous job wait, which block all their lanes; they are promised one moment."""
         timeline, eligible = self._timeline, [shape.eligible for shape in every]
         unfenced = [dataclasses.replace(shape, fence=Fence(shape.fence.own)) for shape in every]
-        if together.places(unfenced, eligible, self._idle, timeline.now_s) is None:
+        if together.places(unfenced, eligible, self.idle, timeline.now_s) is None:
             return Verdict(Reason.RESOURCES, "The nodes in service have no room for all parts at once")
         lanes = {(shape.partition.name, shape.reservation) for shape in every}
         found = BEHIND if lanes <= self.blocked else Verdict(Reason.RESOURCES, blocks=True)
@@ -122,5 +123,5 @@ class Waiting:
         """What to say where the nodes of blocked jobs in other partitions are what the job would need."""
         if not self.blocked_nodes & shape.eligible:
             return None
-        others = shape.eligible & self._idle.usable & ~self.blocked_nodes
-        return None if fits_when_idle(shape.demand, self._idle.layout, others) else NODES_UNAVAILABLE
+        others = shape.eligible & self.idle.usable & ~self.blocked_nodes
+        return None if fits_when_idle(shape.demand, self.idle.layout, others) else NODES_UNAVAILABLE
