@@ -20,6 +20,8 @@ from flurm.portable import processes as table
 __all__ = ["Meter", "Reading", "reading_of"]
 
 FIRST_LOOK_S, MOST_APART_S = 1.0, 30.0
+SETTING_UP_BYTES = 2 << 20
+"""By so much a task may grow before it becomes its program; the kernel's counts of pages are not exact either."""
 
 
 class Reading(NamedTuple):
@@ -85,18 +87,16 @@ class Meter:
     def reap(self) -> tuple[int, int, Reading] | None:
         """A child that has ended, its wait status and what it has used. Raises ChildProcessError where there is none.
 
-        A task begins as a copy of this process, so a peak that is not higher says nothing of its program.
+        A task begins as a copy of this process, so a peak that is hardly higher says nothing of its program.
         """
         if (ended := table.reap()) is None:
             return None
         pid, status, used, moved = ended
         self.user_s += used.ru_utime
         self.system_s += used.ru_stime
-        self.peak_bytes = max(self.peak_bytes, used.ru_maxrss * table.MAX_RSS_BYTES)
-        is_its_own = used.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
+        peak_bytes = used.ru_maxrss * table.MAX_RSS_BYTES
+        self.peak_bytes = max(self.peak_bytes, peak_bytes)
+        inherited_bytes = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * table.MAX_RSS_BYTES
+        is_its_own = peak_bytes > inherited_bytes + SETTING_UP_BYTES
         cpu_ms = int((used.ru_utime + used.ru_stime) * 1000)
-        return (
-            pid,
-            status,
-            Reading(cpu_ms, is_its_own * used.ru_maxrss * table.MAX_RSS_BYTES, 0, used.ru_majflt, *moved),
-        )
+        return pid, status, Reading(cpu_ms, is_its_own * peak_bytes, 0, used.ru_majflt, *moved)
