@@ -232,6 +232,8 @@ class Administration:
     An actor may ask too, its own supervisor included, but not from `init`, for which that supervisor is waiting.
     """
 
+    lock: Any
+
     def call(self, target: Any, request: Any, timeout_s: float = 5.0) -> Any:
         """See System."""
         raise NotImplementedError
@@ -273,6 +275,8 @@ class Administration:
         return self._ask(supervisor, "get_childspec", id)
 
     def _ask(self, supervisor: Any, method: str, *args: Any) -> Any:
+        with self.lock:  # a death that the asker has seen is with the supervisor once this is free
+            pass
         answer = self.call(supervisor, Admin(method, args), timeout_s=_FOREVER_S)
         if isinstance(answer, Refusal):
             raise Refused(supervisor, answer.reason)

@@ -347,6 +347,21 @@ def test_who_finds_a_child_dead_and_starts_it_under_its_name_comes_after_the_sup
         assert system.whereis("pool") == supervisor
 
 
+@pytest.mark.parametrize("slow", ["forget", "leave_all"])
+def test_who_finds_a_name_free_and_starts_a_child_under_it_comes_after_the_supervisor(slow, monkeypatch):
+    with running(Child("pool", Supervisor(SIMPLE_ONE_FOR_ONE, children=(Child("member", COUNTER),)))) as system:
+        system.start_child("pool", {}, "member")
+        done, is_free = getattr(system, slow), threading.Event()
+        monkeypatch.setattr(system, slow, lambda process: (done(process), is_free.set(), time.sleep(0.05)))
+        killer = threading.Thread(target=system.kill, args=("member",))
+        killer.start()
+        assert is_free.wait(5)
+        with pytest.raises(OtpError):
+            system.start_child("pool", {}, "member")
+        killer.join()
+        assert system.count_children("pool")["active"] == 1
+
+
 def test_tree_shows_what_runs():
     with running(Child("a", Counter), Child("sub", SPEC), pool()) as system:
         system.start_child("pool", {})

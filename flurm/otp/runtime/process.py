@@ -160,8 +160,8 @@ class Process(SysRequests):
     def finish(self, reason: Any, tell_parent: bool = True) -> bool:
         """End of this process, from within or from a killer: only the first time counts.
 
-        Returns whether this was the first time. DOWN goes out last, when the name is free again and the supervisor has
-        been told: who starts this process again because it is down comes after the supervisor, which has done so.
+        Returns whether this was the first time. The parent is told under the lock, which whoever asks a supervisor
+        waits for: who finds this process dead and starts it again comes after the supervisor, which has done so.
         """
         with self.system.lock:
             if self.exited:
@@ -175,12 +175,14 @@ class Process(SysRequests):
                 other.links.pop(self, None)
             for ref in self.watching:
                 self.system.drop_monitor(ref)
+            if self.parent in links and tell_parent:
+                self.parent.put_exit(self.pid, reason)
         waiting = self.waiting
         if waiting is not None:
             waiting.settle(EXITING, reason)
         self.system.leave_all(self)
         for other in links:
-            if other is not self.parent or tell_parent:
+            if other is not self.parent:
                 other.put_exit(self.pid, reason, from_parent=other.parent is self)
         while self.pending:
             try:
