@@ -103,7 +103,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.updates`);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
-- DenyOnLimit counts the nodes that follow from `--ntasks-per-node` (`flurm.core.policy.tally`);
+- DenyOnLimit counts the nodes that follow from `--ntasks-per-node`, and `--mem=0` (`flurm.core.policy.tally`);
 - room for a submission, and dependencies that lead nowhere, are looked at when they are applied
   (`flurm.core.jobs.submission`, `flurm.core.jobs.updates`);
 - a plan heeds partitions, accounts, throttles and jobs that were changed since it was made (`flurm.core.jobs.plans`);

@@ -272,6 +272,16 @@ def test_deny_on_limit_counts_the_nodes_that_follow_from_the_tasks_of_each(limit
 
 
 @pytest.mark.parametrize(
+    ("limit", "less_mib", "is_taken"), [("max_tres_pj", 1, False), ("max_tres_pj", 0, True), ("min_tres_pj", 0, True)]
+)
+def test_deny_on_limit_counts_all_memory_of_a_node_for_a_job_that_asks_for_that(limit, less_mib, is_taken):
+    site = Site(LIMITS)
+    site.qos("strict", terms.DENY_LIMIT, **{limit: {MEMORY: site.cluster.nodes["n1"].job_memory_mib - less_mib}})
+    job = site.submit(1, memory_per_cpu_mib=None, memory_per_node_mib=0, qos="strict")
+    assert job == (1 if is_taken else Refusal.ACCOUNTING_POLICY)
+
+
+@pytest.mark.parametrize(
     ("limit", "reason"),
     [({"grp_tres": {CPU: 3}}, "QOSGrpCpuLimit"), ({"max_tres_pj": {CPU: 3}}, "QOSMaxCpuPerJobLimit"),
      ({"max_tres_mins_pj": {CPU: 39}}, "QOSMaxCpuMinutesPerJobLimit"), ({"max_tres_pu": {CPU: 4}}, None),

@@ -210,7 +210,10 @@ def beyond_reach_together(cluster: Cluster, parts: list[tuple[JobSpec, str, int]
 
 
 def _named(cluster: Cluster, spec: JobSpec, partition: str) -> Amounts:
-    """What it asks for, on as many nodes as --ntasks-per-node leaves its tasks."""
+    """What it asks for, on as many nodes as --ntasks-per-node leaves its tasks; --mem=0 is the smallest node's."""
+    if spec.memory_per_node_mib == 0:
+        nodes = cluster.nodes_in(cluster.partitions[partition].node_mask)
+        spec = spec.with_(memory_per_node_mib=min((each.job_memory_mib for each in nodes), default=0))
     if spec.num_tasks and spec.ntasks_per_node and not spec.overcommit:
         spec = spec.with_(min_nodes=max(spec.min_nodes, -(-spec.num_tasks // spec.ntasks_per_node)))
     return tres.asked_for(cluster, spec, partition)
