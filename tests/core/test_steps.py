@@ -529,18 +529,19 @@ def test_steps_that_run_side_by_side_share_no_core():
     assert code(job.ask(required_nodes="n1")) is Refusal.NODES_BUSY
 
 
-def test_a_step_waits_for_the_prolog_of_its_job():
+def test_steps_wait_for_the_prolog_of_their_job_and_are_all_called_then():
     world = World(settings=Settings(prolog_slurmctld=("/prolog",)))
     job_id = world.submit()
     world.schedule()
 
-    def ask(**spec: Any) -> Reply:
-        return world.do(c.CreateStep(now_s=1000, user_id=ALICE, job_id=job_id, spec=StepSpec(srun=caller(1), **spec)))
+    def ask(pid: int = 1, **spec: Any) -> Reply:
+        return world.do(c.CreateStep(now_s=1000, user_id=ALICE, job_id=job_id, spec=StepSpec(srun=caller(pid), **spec)))
 
-    assert code(ask(immediate=True)) is code(ask()) is Refusal.PROLOG_RUNNING
+    pids = range(1, 21)
+    assert {code(ask(immediate=True)), *(code(ask(pid)) for pid in pids)} == {Refusal.PROLOG_RUNNING}
     (run,) = world.cluster.programs
     world.do(c.ProgramDone(now_s=1001, id=run))
-    assert CallSruns(job_id, ((caller(1), None),)) in world.effects
+    assert CallSruns(job_id, tuple((caller(pid), None) for pid in pids)) in world.effects
     assert ask() == StepCreated(job_id, 0)
 
 

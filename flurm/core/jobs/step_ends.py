@@ -22,14 +22,12 @@ CALLED_AT_ONCE = 8
 CALLED_AFTER_S = 60
 
 
-def call_waiting(
-    job_id: int, steps: JobSteps, now_s: int, freed_cpus: int | None = None
-) -> tuple[JobSteps, tuple[Effect, ...]]:
+def call_waiting(job_id: int, steps: JobSteps, now_s: int, freed_cpus: int) -> tuple[JobSteps, tuple[Effect, ...]]:
     """Have those sruns ask again for which there may be room now."""
     waiting = [each for each in steps.waiting if not each.called]
     first = waiting[:CALLED_AT_ONCE]
     before = accumulate((each.cpus for each in first[:-1]), initial=0)
-    at_once = len(first) if freed_cpus is None else sum(cpus < max(freed_cpus, 1) for cpus in before)
+    at_once = sum(cpus < max(freed_cpus, 1) for cpus in before)
     marked = tuple(
         each.with_(called=True) if place < at_once or now_s - each.since_s >= CALLED_AFTER_S else each
         for place, each in enumerate(waiting)
@@ -49,12 +47,13 @@ def call_more(cluster: Cluster, command: CallWaitingSteps) -> Outcome:
     return Outcome(cluster.with_(steps=cluster.steps.set(command.job_id, steps.with_(waiting=marked))), effects=calls)
 
 
-def call_after_prolog(cluster: Cluster, job_id: int, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Have those ask again who have come while the job's prolog ran."""
+def call_after_prolog(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Have all ask again who have come while the job's prolog ran."""
     if job_id not in cluster.steps:
         return cluster, ()
-    steps, calls = call_waiting(job_id, cluster.steps[job_id], now_s)
-    return cluster.with_(steps=cluster.steps.set(job_id, steps)), calls
+    steps = cluster.steps[job_id]
+    steps = steps.with_(waiting=tuple(each.with_(called=True) for each in steps.waiting))
+    return cluster.with_(steps=cluster.steps.set(job_id, steps)), called(job_id, steps.waiting)
 
 
 def called(job_id: int, waiting: tuple[WaitingStep, ...]) -> tuple[Effect, ...]:
