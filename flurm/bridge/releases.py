@@ -7,6 +7,7 @@ and 24.11; where between them a difference began is not known, and 23.02 is take
 
 from __future__ import annotations
 
+from flurm.node.filenames import usual_output
 from protocol.versions import Version
 
 __all__ = ["counts_tasks_on_nodes", "default_output", "refuses_empty_partition", "refuses_what_never_fits"]
@@ -29,7 +30,7 @@ def default_output(version: int, *, is_array_task: bool) -> str | None:
     """The output of a job that names none. Older nodes and clients fill it in; slurmstepd 26.05 dies without it."""
     if version <= Version.V24_11:
         return None
-    return "slurm-%A_%a.out" if is_array_task else "slurm-%j.out"
+    return usual_output(is_of_array=is_array_task)
 
 
 def counts_tasks_on_nodes(version: int) -> bool:

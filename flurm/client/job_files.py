@@ -21,7 +21,7 @@ def file_of(job: JobInfo, pattern: str | None, host: str | None) -> Path:
         restart_count=job.restart_cnt, std_out=pattern or "",
     )  # fmt: skip
     if job.array_task_str:
-        written, kept = pattern or filenames.OF_A_TASK, "abjJN"
+        written, kept = pattern or filenames.usual_output(is_of_array=True), "abjJN"
     else:
         written, kept = filenames.stdout_pattern(names), "" if host else "N"
     return Path(job.work_dir or "", filenames.expand(written, names, host or "", kept=kept))

@@ -18,7 +18,6 @@ from flurm.node.spec import BATCH_STEP, NO_VAL, LaunchSpec
 
 _PATTERN = re.compile(r"%0*([0-9]*)(.)", re.DOTALL)
 _MAX_WIDTH = 10
-OF_A_TASK = "slurm-%A_%a.out"
 LONGEST_NAME = 4096
 """As long as Linux takes it for a file."""
 
@@ -56,7 +55,12 @@ def names_in(job_id: int, step_id: int, user_name: str, variables: dict[str, str
 
 def stdout_pattern(spec: LaunchSpec) -> str:
     """The output pattern of a job: its own, else Slurm's default."""
-    return spec.std_out or (OF_A_TASK if spec.is_array_task else "slurm-%j.out")
+    return spec.std_out or usual_output(is_of_array=spec.is_array_task)
+
+
+def usual_output(*, is_of_array: bool) -> str:
+    """The output pattern of a batch job that names none."""
+    return "slurm-%A_%a.out" if is_of_array else "slurm-%j.out"
 
 
 def _values(spec: LaunchSpec, host: str, task_id: int) -> tuple[dict[str, int], dict[str, str]]:

@@ -34,6 +34,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
+from flurm.node.filenames import usual_output
 from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
@@ -194,7 +195,7 @@ def _time_limit(job: Job, partition: Partition | None) -> int:
 
 
 def _usual_output(job: Job) -> str | None:
-    name = "slurm-%A_%a.out" if job.array else "slurm-%j.out"
+    name = usual_output(is_of_array=job.array is not None)
     return f"{job.script.work_dir}/{name}" if job.is_batch and job.script.work_dir else None
 
 

@@ -7,6 +7,7 @@ from typing import Any
 
 from flurm.bridge import users
 from flurm.core.records.bits import bits_of
+from flurm.node.filenames import usual_output
 from flurm.rest.kinds import BOOL, GROUP, LIMIT16, LIMIT32, MOMENT, NO_LIST, RATIO, TEXT, TEXTS, U16, U32, USER
 from flurm.rest.scene import Scene
 from flurm.rest.shapes import Many, Row, Shape, whole_record
@@ -61,7 +62,7 @@ def _stream(name: str) -> Callable[[JobInfo, Scene], str | None]:
         pattern: str | None = getattr(job, name)
         if scene.version >= 43 or not job.batch_flag:
             return pattern
-        usual = "slurm-%A_%a.out" if job.array_job_id else "slurm-%j.out"
+        usual = usual_output(is_of_array=bool(job.array_job_id))
         return _expanded(job, pattern or ("/dev/null" if name == "std_in" else job.std_out or usual))
 
     return path
