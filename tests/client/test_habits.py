@@ -105,6 +105,11 @@ def test_a_step_with_a_range_of_nodes_and_no_count_of_tasks_has_as_many_as_it_ma
     assert (asked.min_nodes, asked.num_tasks) == (has, has)
 
 
+def test_a_part_of_a_step_leaves_the_rest_of_its_range_to_the_other_parts():
+    got, typed = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3), {"nodes": "1-3"}
+    assert step.within(got, typed, typed, Voice("srun"), is_part=True)["nodes"] == "1-3"
+
+
 def test_nodes_and_tasks_for_each_count_for_more_than_the_tasks_of_the_job():
     assert step_of({"ntasks": "8"}, nodes="2", ntasks_per_node="1").num_tasks == 2
     assert step_of({"ntasks": "8", "nodes": "2"}, ntasks_per_node="1").num_tasks == 8

@@ -63,7 +63,7 @@ def within(
             tasks and "nodelist" not in options and (options.get("distribution") or "").lower().endswith(",pack")
         )
         found["nodes"] = f"{'1-' if is_packed and not per_node else ''}{min(nodes, tasks or nodes)}"
-    elif not tasks and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
+    elif not (tasks or is_part) and (ends := re.fullmatch(r"([0-9]{1,9})-([0-9]{1,9})", options["nodes"] or "")):
         fewest, most = map(int, ends.groups())
         found["nodes"] = str(max(fewest, min(most, allowed))) if fewest < most else options["nodes"]
     least = (found["nodes"] or "").partition("-")[0]
