@@ -16,7 +16,7 @@ from flurm.client.scontrol.reservations import change
 from flurm.client.squeue import command as squeue
 from flurm.client.srun import options as srun
 from protocol.constants import NO_VAL, JobState, ReservationFlag
-from protocol.messages import DbJob, JobDescriptionList, JobInfo
+from protocol.messages import DbJob, JobDescriptionList, JobInfo, StepInfo
 from protocol.versions import Version
 from tests.client.test_habits import submitted
 
@@ -109,6 +109,12 @@ def listed(*words):
 )
 def test_squeue_chooses_and_shows_as_the_newer_one(words, lines):
     assert listed(*words.split()) == lines
+
+
+def test_squeue_chooses_steps_by_their_time_too():
+    steps = [StepInfo(run_time=each) for each in (30, 90, 600)]
+    request = squeue.understand(["-s", "--running-over=1", "--running-under=5"])
+    assert [each.run_time for each in squeue.step_lines(request, steps, View(0))[1]] == [90]
 
 
 @pytest.mark.parametrize(("nodes", "file"), [("n[2-3]", "/w/fit-7.n2"), ("None assigned", "/w/fit-7.%N")])

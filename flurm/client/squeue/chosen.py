@@ -92,15 +92,17 @@ class Filter(msgspec.Struct):
             and _has(self.users, step.user_id)
             and _has(self.partitions, step.partition)
             and (self.nodes is None or jobs.on_node(step.nodes, self.nodes))
+            and self._is_between(step.run_time)
         )
 
     def _time_fits(self, job: JobInfo) -> bool:
-        over_s, under_s = self.running_over_s, self.running_under_s
-        if over_s is None and under_s is None:
+        if self.running_over_s is None and self.running_under_s is None:
             return True
-        used_s = jobs.seconds_used(job, time.time())
-        fits = (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
-        return fits and not jobs.is_pending(job)
+        return not jobs.is_pending(job) and self._is_between(jobs.seconds_used(job, time.time()))
+
+    def _is_between(self, used_s: int) -> bool:
+        over_s, under_s = self.running_over_s, self.running_under_s
+        return (over_s is None or used_s > over_s) and (under_s is None or used_s < under_s)
 
     def _state_fits(self, state: int) -> bool:
         """A state that is asked for stands alone: who waits and is held for good is not PENDING but REQUEUE_HOLD."""
