@@ -82,7 +82,7 @@ def test_who_would_not_wait_leaves_no_job_behind():
     state = context(state=world.cluster)
     assert allocations.withdrawal(patient, state) is None
     world.do(allocations.withdrawal(hasty, state))
-    assert world.state(hasty) is JobState.CANCELLED
+    assert (world.state(hasty), world.job(hasty).reason) == (JobState.CANCELLED, world.job(patient).reason)
 
 
 @pytest.mark.parametrize(
