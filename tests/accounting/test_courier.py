@@ -20,6 +20,7 @@ from tests.application.controllers import until
 from tests.application.three import KEY, Three
 from tests.ports import free_ports
 from tests.slurm.flurm_cluster import PROGRAMS
+from tests.thorough import thorough_only
 
 
 def daemon(place, port):
@@ -58,6 +59,7 @@ def test_a_report_that_the_wire_cannot_hold_keeps_no_other_waiting():
     assert [each["job"] for each in said if each["event"] == "a report is left out"] == [2]
 
 
+@thorough_only
 def test_a_leader_that_has_missed_a_part_of_the_log_while_the_daemon_was_away_still_reports_it(tmp_path):
     (port,) = free_ports(1)
     where = {"Type": "accounting_storage/slurmdbd", "Host": "127.0.0.1", "Port": str(port)}

@@ -17,7 +17,7 @@ from tests.client.own_commands import OwnCommands, python_for_everybody
 from tests.slurm import golden
 from tests.slurm.record import difference
 from tests.slurm.story import Step, Story, run, stories
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 OURS_DIFFERS = {
     "sbatch-an_empty_partition_is_refused": "ours takes the default one, as 26.05 does",
@@ -103,5 +103,6 @@ class TestSteps:
     """Apart from the others, for another worker to take them."""
 
     @pytest.mark.parametrize("story", [story for story in CASES if len(story.nodes) > 1], ids=lambda story: story.name)
+    @thorough_only
     def test_our_commands_say_what_slurms_say(self, story, cluster_with):
         play(story, cluster_with(story.conf))

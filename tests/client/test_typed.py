@@ -8,6 +8,7 @@ import time
 import pytest
 
 from tests.client.typed import Submitted, Submitter, lines_of, read
+from tests.thorough import THOROUGH
 
 LINES = lines_of("sbatch")
 CUT = "a number that does not fit is refused; Debian's sends what is left of it"
@@ -58,7 +59,8 @@ def tried(submitter: Submitter, line: str) -> str:
 @pytest.mark.skipif(shutil.which("sbatch") is None, reason="sbatch is not installed")
 def test_the_same_request_is_sent_or_the_same_refusal_comes(tmp_path):
     assert len(LINES) > 400
+    lines = LINES if THOROUGH else [*LINES[::5], *DIFFERENT]
     with Submitter(tmp_path) as submitter:
-        found = {line: told for line in LINES if (told := tried(submitter, line))}
+        found = {line: told for line in lines if (told := tried(submitter, line))}
     assert {line: told for line, told in found.items() if line not in DIFFERENT} == {}
     assert found.keys() == DIFFERENT.keys(), "what is the same by now needs no reason"

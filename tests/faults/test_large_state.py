@@ -55,6 +55,7 @@ def waiting(cluster, arrays):
     return {array: int(jobs[array].array_task_str, 16).bit_count() for array in arrays}
 
 
+@thorough_only
 def test_status_says_that_snapshots_fail():
     with Daemons(raft_snapshot_interval=5) as cluster:
         snapshots = cluster.state_dir / "snapshots"

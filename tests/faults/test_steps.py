@@ -9,6 +9,7 @@ import pytest
 from tests.faults.controllers import Controllers, why_not
 from tests.slurm.real_slurmd import start_real_slurmd
 from tests.slurm.sandbox import CLUSTER_DIR
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -39,6 +40,7 @@ class OnSlurmd(Controllers):
         self.daemons[name] = start_real_slurmd(self.sandbox, name, conf)
 
 
+@thorough_only
 def test_a_step_ends_under_another_leader_and_those_who_wait_for_a_step_or_a_job_are_called():
     if reason := why_not() or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)

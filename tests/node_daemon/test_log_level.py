@@ -7,6 +7,7 @@ from protocol.constants import MessageType
 from protocol.messages import SetDebugFlags, SetDebugLevel
 from tests.node_daemon.conftest import Cluster
 from tests.node_daemon.controller import PATIENCE_S
+from tests.thorough import thorough_only
 
 
 class GoingByItsFile(Cluster):
@@ -17,6 +18,7 @@ class GoingByItsFile(Cluster):
         return self.node.ask(MessageType.REQUEST_DAEMON_STATUS).body.slurmd_debug
 
 
+@thorough_only
 def test_the_level_is_set_by_scontrol_and_by_the_file_at_the_next_reconfiguration():
     cluster = GoingByItsFile()
     cluster.start()

@@ -13,7 +13,7 @@ from tests.application.controllers import until
 from tests.node_daemon.controller import PATIENCE_S
 from tests.node_daemon.test_tree import InProcess
 from tests.raising import Kind, When, handlers
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 SAMPLE = 3
 HANDLER = "Handler"
@@ -78,6 +78,7 @@ def pids(cluster):
 
 
 @pytest.mark.timeout(600)
+@thorough_only
 def test_who_raises_restarts_alone_and_the_job_is_reported():
     kinds, _ = run()
     cases = [(kind, when) for kind in sorted(kinds) for when in When]

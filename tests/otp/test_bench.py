@@ -4,7 +4,10 @@ import json
 import subprocess
 import sys
 
+from tests.thorough import thorough_only
 
+
+@thorough_only
 def test_the_benchmark_of_the_runtime_gives_all_its_figures():
     done = subprocess.run(
         [sys.executable, "-m", "bench.otp", "--quick", "--json"],

@@ -27,7 +27,7 @@ from tests.otp.grown import PACKAGE, Grown, stage, start_of
 from tests.otp.model import SIMPLE, Code, Flags, Model, Spec
 from tests.thorough import THOROUGH
 
-RUNS = int(os.environ.get("FLURM_MODEL_RUNS", "1000" if THOROUGH else "15"))
+RUNS = int(os.environ.get("FLURM_MODEL_RUNS", "1000" if THOROUGH else "5"))
 STRATEGIES = ("one_for_one", "one_for_all", "rest_for_one")
 RESTARTS = ("permanent", "transient", "temporary")
 MODULES = 3

@@ -6,11 +6,12 @@ import msgspec
 import pytest
 
 from flurm.simulation.tree import plan, world
-from tests.thorough import THOROUGH
+from tests.thorough import thorough_only
 
 
-@pytest.mark.parametrize("seed", range(6 if THOROUGH else 1))
+@pytest.mark.parametrize("seed", range(6))
+@thorough_only
 def test_nothing_waits_for_ever_for_a_node_that_does_not_come(seed):
-    report = world.run(msgspec.structs.replace(plan.make(seed, seconds=60 if THOROUGH else 30), on_demand=True))
+    report = world.run(msgspec.structs.replace(plan.make(seed, seconds=60), on_demand=True))
     assert not report.failed, report.violations
     assert report.jobs > 5 and any("/suspend" in line for line in report.trail)

@@ -14,7 +14,7 @@ from flurm.sched.replay import Arrival
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, Site, spec_of
 from tests.thorough import THOROUGH
 
-seeded = settings(max_examples=200 if THOROUGH else 40, derandomize=True, deadline=None, database=None)
+seeded = settings(max_examples=200 if THOROUGH else 15, derandomize=True, deadline=None, database=None)
 SIZE = {"nodes": 3, "cpus": 4}
 
 

@@ -65,7 +65,7 @@ class Failing(World):
             self.told |= {"the policy"} if each.published.cycles and each.published.cycles.trouble else set()
 
 
-@pytest.mark.parametrize("work", CAUSES if THOROUGH else ["times of jobs", "what nodes are told", "scheduling cycles"])
+@pytest.mark.parametrize("work", CAUSES if THOROUGH else ["times of jobs"])
 def test_what_fails_everywhere_costs_itself_and_neither_a_leader_nor_the_next(work, tmp_path):
     with pytest.MonkeyPatch.context() as patch:
         world = Failing(tmp_path, patch, CAUSES[work])

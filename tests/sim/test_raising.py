@@ -14,9 +14,9 @@ from flurm.otp.specs import resolve
 from flurm.simulation.tree.controller import TREE
 from tests.raising import When, taken
 from tests.sim.raised import Plant, RaisingWorld, run
-from tests.thorough import THOROUGH, thorough_only
+from tests.thorough import thorough_only
 
-SAMPLE = 8 if THOROUGH else 3
+SAMPLE = 8
 
 
 def actors(supervisor: Supervisor) -> Iterator[type[Any]]:
@@ -47,6 +47,7 @@ def test_every_kind_of_message_that_an_actor_knows_is_handled_in_the_run():
     assert known and unseen == set(), "have the story in raised.py bring these about, or take another seed"
 
 
+@thorough_only
 def test_who_raises_once_restarts_alone_or_with_whom_the_strategy_names():
     for plant in random.Random(2).sample(plants(run()), SAMPLE):
         assert wrong(run(plant)) == [], plant

@@ -9,7 +9,7 @@ from flurm.simulation.tree import plan, world
 from tests.thorough import THOROUGH
 
 
-@pytest.mark.parametrize("seed", range(20 if THOROUGH else 2))
+@pytest.mark.parametrize("seed", range(20 if THOROUGH else 1))
 def test_steps_share_their_job_whatever_goes_wrong(seed):
     report = world.run(msgspec.structs.replace(plan.make(seed, seconds=60), steps=True))
     assert not report.failed, report.violations

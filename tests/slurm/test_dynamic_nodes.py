@@ -13,6 +13,7 @@ from tests.slurm.real_slurmd import await_job, await_node, await_text, submit
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = pytest.mark.slurm
 
@@ -101,6 +102,7 @@ def test_scontrol_creates_nodes_and_says_why_it_does_not(sandbox: Sandbox) -> No
     assert said("delete nodename=c1,f1") == ""
 
 
+@thorough_only
 def test_flurms_own_scontrol_says_what_slurms_does(sandbox: Sandbox) -> None:
     for words in (
         "delete nodename=nope",

@@ -16,6 +16,7 @@ from tests.slurm.real_slurmd import await_text
 from tests.slurm.sandbox import CLUSTER_DIR, Sandbox
 from tests.slurm.slurm_conf import slurm_conf
 from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
 
 pytestmark = [pytest.mark.slurm, pytest.mark.trixie]
 
@@ -52,10 +53,12 @@ def await_up(sandbox: Sandbox, node: str) -> None:
         time.sleep(0.1)
 
 
+@thorough_only
 def test_clients_find_the_cluster_by_what_sackd_has_fetched(sandbox: Sandbox) -> None:
     assert sandbox.run("scontrol ping", foreign=True).stdout == "Slurmctld(primary) at ctl is UP\n"
 
 
+@thorough_only
 def test_node_daemons_fetch_their_files_be_they_named_there_or_not(sandbox: Sandbox) -> None:
     sandbox.spawn(["slurmd", "-D", "-N", "n3", *SERVER], f"{CLUSTER_DIR}/n3.out.log", foreign=True)
     joins = ["slurmd", "-D", "-Z", "-N", "dyn1", "--conf", "CPUs=1 Port=17099", *SERVER]
@@ -64,6 +67,7 @@ def test_node_daemons_fetch_their_files_be_they_named_there_or_not(sandbox: Sand
         await_up(sandbox, node)
 
 
+@thorough_only
 def test_all_of_them_are_given_the_new_files_when_these_change(sandbox: Sandbox) -> None:
     sandbox.write(f"{SITE}/more.conf", "KillWait=4\nMaxJobCount=777\n")
     done = sandbox.run("scontrol reconfigure", foreign=True)
