@@ -208,6 +208,8 @@ class StepManager:
                 if signum in (signal.SIGTERM, signal.SIGKILL):
                     self._announce_the_end()
                 processes.signal_all(self._targets(target), signum)
+            case {"do": "signal", "signum": int(signum)}:
+                self._log(f"signal {signum} was not sent: there is none of that number")
             case {"do": "terminate", "grace_s": grace_s, "reason": str(reason)}:
                 if not self.ending.has_begun:
                     self._announce_the_end(reason)

@@ -348,5 +348,6 @@ def test_a_signal_that_there_is_not_does_not_cost_the_job(node, signum):
     node.launcher.signal(1, signum)
     node.launcher.notify(1, "still here")
     wait_until(lambda: "still here" in node.output(1))
+    assert f"signal {signum} was not sent" in node.output(1)
     pipe.write_text("go\n")
     assert os.waitstatus_to_exitcode(node.wait_for(StepEnded, 1).wait_status) == 3
