@@ -91,6 +91,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - signals that have not reached a node are kept (`flurm.core.jobs.owed_signals`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);
 - jobs have steps (`flurm.core.jobs.steps`), and may go on with fewer nodes (`flurm.core.jobs.shrinking`);
+- a step that is cancelled in the first part of a heterogeneous job ends in all parts (`flurm.core.jobs.steps`);
 - an allocation knows how the step of its srun has ended, and whether its submitter answers
   (`flurm.core.jobs.allocators`);
 - a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);

@@ -1,18 +1,23 @@
 """Heterogeneous jobs where something goes wrong, or others want the same nodes."""
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
-from flurm.core.effects import SignalJob
+from flurm.core.apply import apply
+from flurm.core.effects import Rejected, SignalJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
 from flurm.core.records.registry import CPU
+from flurm.core.records.steps import StepSpec
 from flurm.sched.plan import plan
-from protocol.constants import MessageType
-from protocol.messages import JobDescription, JobDescriptionList
+from protocol.constants import NO_VAL, MessageType
+from protocol.messages import JobDescription, JobDescriptionList, KillStep, StepId
+from tests.bridge.sent import ask
+from tests.bridge.test_steps import context
 from tests.scheduling.site import ALICE, BOB, Site, spec_of
 from tests.scheduling.test_properties import arrivals, check_nodes, seeded
 
@@ -162,3 +167,25 @@ def test_no_part_ever_waits_while_another_runs(jobs, chance):
             assert states.count(JobState.PENDING) in (0, 3)
             assert not states[0].is_finished or all(each.is_finished for each in states)
     assert not (site.cluster.pending or site.cluster.active)
+
+
+@pytest.mark.parametrize(
+    ("running", "named", "signal", "reached"),
+    [
+        ((0, 1), 0, 9, [0, 1]), ((1,), 0, 9, [1]), ((0, 1), 1, 9, [1]), ((0,), 1, 9, []),
+        ((0, 1), 0, 10, [0]), ((1,), 0, 10, []),
+    ],
+)  # fmt: skip
+def test_a_step_that_is_cancelled_by_the_number_of_the_whole_job_ends_in_every_part(running, named, signal, reached):
+    site = Site()
+    parts = run(site, spec_of(), spec_of())
+    for place, part in enumerate(running):
+        number = 0 if place else None
+        site.do(c.CreateStep(now_s=site.now_s, user_id=ALICE, job_id=parts[part], spec=StepSpec(), step_id=number))
+    cancel = KillStep(step_id=StepId(0, parts[named], 0, NO_VAL), signal=signal)
+    answer = ask(MessageType.REQUEST_CANCEL_JOB_STEP, cancel, context(site.cluster, uid=ALICE))
+    if reached:
+        effects = apply(site.cluster, answer.command).effects
+        assert [(each.job_id, each.signal) for each in effects] == [(parts[each], signal) for each in reached]
+    else:
+        assert answer == Rejected(Refusal.INVALID_JOB_ID)

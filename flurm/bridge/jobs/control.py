@@ -20,6 +20,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
+from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.outcome import is_operator, may_touch
 from flurm.core.places import features
@@ -27,7 +28,6 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.steps import NO_STEPS, means
 from protocol import messages as wire
 from protocol.constants import (
     ALLOC_SID_ADMIN_HOLD,
@@ -181,8 +181,8 @@ def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
     if job.state.is_finished:
         return Rejected(Refusal.ALREADY_DONE)
     if step != BATCH_STEP:
-        steps, step = context.cluster.steps.get(job.id, NO_STEPS), step_ids.from_wire(record.step_id)
-        if not any(means(step, each.id) for each in (*steps.running, *steps.queued)):
+        step = step_ids.from_wire(record.step_id)
+        if not jobs_reached(context.cluster, job, step, record.signal):
             return Rejected(Refusal.INVALID_JOB_ID)
         command = KillStep(
             now_s=context.now_s, user_id=context.uid, job_id=job.id, step_id=step, signal=record.signal

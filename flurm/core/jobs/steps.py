@@ -242,20 +242,36 @@ def kill(cluster: Cluster, command: KillStep) -> Outcome:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.spec.user_id != command.user_id and not is_operator(cluster, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    steps = cluster.steps.get(job.id, NO_STEPS)
-    others = tuple(each for each in steps.queued if not means(command.step_id, each.id))
-    if len(others) < len(steps.queued) and command.signal == SIGKILL:
-        steps, effects = step_queue.go_on(cluster, job, steps.with_(queued=others), command.now_s)
-        return Outcome(_put(cluster, job.id, steps, command.now_s), effects=effects)
+    reached = jobs_reached(cluster, job, command.step_id, command.signal)
+    if not reached:
+        return rejected(cluster, Refusal.INVALID_JOB_ID)
+    effects: tuple[Effect, ...] = ()
+    for each in reached:
+        steps, more = _kill_in(cluster, each, command)
+        cluster = _put(cluster, each.id, steps, command.now_s) if command.signal == SIGKILL else cluster
+        effects += more
+    return Outcome(cluster, effects=effects)
+
+
+def jobs_reached(cluster: Cluster, job: Job, step_id: int, signal: int) -> list[Job]:
+    """Those that have the step for which a signal is meant. The first part of a heterogeneous job stands for all where
+    a step is cancelled: Slurm's scancel names that one, whichever was typed."""
+    if signal != SIGKILL:
+        return [job] if cluster.steps.get(job.id, NO_STEPS).named(step_id) else []
+    named = cluster.parts_of(job) if job.parts[:1] == (job.id,) else [job]
+    return [each for each in named if cluster.steps.get(each.id, NO_STEPS).has(step_id)]
+
+
+def _kill_in(cluster: Cluster, job: Job, command: KillStep) -> tuple[JobSteps, tuple[Effect, ...]]:
+    steps = cluster.steps[job.id]
     parts = steps.named(command.step_id)
     if not parts:
-        return rejected(cluster, Refusal.INVALID_JOB_ID)
-    if command.signal == SIGKILL:
-        for part in parts:
-            is_killed = part.is_killed or bool(part.unlaunched)
-            steps = steps.with_step(part.with_(is_killed=is_killed, cancelled_by=command.user_id))
-        cluster = _put(cluster, job.id, steps, command.now_s)
-    return Outcome(cluster, effects=tuple(each for part in parts for each in signalled(job.id, part, command.signal)))
+        others = tuple(each for each in steps.queued if not means(command.step_id, each.id))
+        return step_queue.go_on(cluster, job, steps.with_(queued=others), command.now_s)
+    for part in parts if command.signal == SIGKILL else ():
+        is_killed = part.is_killed or bool(part.unlaunched)
+        steps = steps.with_step(part.with_(is_killed=is_killed, cancelled_by=command.user_id))
+    return steps, tuple(each for part in parts for each in signalled(job.id, part, command.signal))
 
 
 def signalled(job_id: int, step: Step, signal: int) -> tuple[Effect, ...]:

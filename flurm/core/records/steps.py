@@ -218,5 +218,9 @@ class JobSteps(Record, frozen=True):
         """Those that run and are meant by it."""
         return tuple(step for step in self.running if means(step_id, step.id))
 
+    def has(self, step_id: int) -> bool:
+        """Whether one that is meant by it runs or is queued."""
+        return any(means(step_id, step.id) for step in (*self.running, *self.queued))
+
 
 NO_STEPS = JobSteps()
