@@ -14,7 +14,7 @@ from flurm.client.scontrol import command as scontrol
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun import command as srun
-from flurm.client.srun import parts, step
+from flurm.client.srun import launch, parts, step
 from flurm.client.srun.watch import Manners, Tasks, Watch
 from flurm.client.steps.asking import described
 from flurm.client.steps.voice import Voice
@@ -185,6 +185,17 @@ def test_srun_binds_cards_in_a_job_that_a_newer_sbatch_has_made(each, bound, mea
     assert srun.in_force([], variables) == meant
     assert srun.in_force([("gpus_per_task", "3")], variables)["gpus_per_task"] == "3"
     assert not for_another_job(variables | {"SLURM_JOB_ID": "7"}).keys() & variables.keys()
+
+
+@pytest.mark.parametrize("none", ["0", "a100:0"])
+def test_no_cards_for_each_task_leave_a_step_those_of_its_job(none):
+    assert srun.in_force([("gpus_per_task", none)], {}) == srun.in_force([], {"SLURM_GPUS_PER_TASK": none}) == {}
+    assert srun.in_force([("gpus_per_task", none)], {"SLURM_GPUS_PER_TASK": "1"}) == {"gpus_per_task": "1"}
+
+
+@pytest.mark.parametrize(("each", "bound"), [("0", None), ("a100", "gpu:per_task:1"), ("a:2,b:1", "gpu:per_task:3")])
+def test_a_task_is_shown_as_many_cards_as_are_asked_for_each(each, bound):
+    assert launch._implied_binding({"gpus_per_task": each}) == bound
 
 
 def test_who_wants_details_is_told_the_options_in_force(capfd, monkeypatch):

@@ -11,7 +11,7 @@ from flurm.client.job_fields.told import tell
 from protocol.constants import NO_VAL, JobFlag
 from protocol.messages import JobDescription
 
-__all__ = ["put_gpus", "read_bind", "read_flags", "read_frequency", "tasks_of_gpus"]
+__all__ = ["gpus_in", "put_gpus", "read_bind", "read_flags", "read_frequency", "tasks_of_gpus"]
 
 _BIND = re.compile(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
 _LEVEL = r"(low|medium|high|highm1|\d+)"
@@ -22,8 +22,8 @@ _NOT_WITH_TASKS_PER_GPU = ("gpus_per_task", "gpus_per_socket", "ntasks_per_node"
 _TOLD = ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task", "cpus_per_gpu", "ntasks_per_gpu")
 
 
-def _number_of(given: str | None) -> int:
-    """`4`, `a100:2,v100:1`; a kind alone is one."""
+def gpus_in(given: str | None) -> int:
+    """How many there are in `4` or `a100:2,v100:1`; a kind alone is one."""
     counts = [each.rpartition(":")[2] for each in (given or "").split(",") if each]
     return sum(int(each) if each.isdecimal() else 1 for each in counts)
 
@@ -32,10 +32,10 @@ def tasks_of_gpus(options: Options, nodes: int, *, is_fixed: bool) -> int | None
     """The tasks that a number of GPUs stands for, where there are so many to each task or the reverse. `nodes` are the
     fewest; without a number of GPUs they count only where theirs `is_fixed`."""
     in_gres = ",".join(each for each in (options.get("gres") or "").split(",") if _GPU.match(each))
-    in_all, on_a_node = _number_of(options.get("gpus")), _number_of(options.get("gpus_per_node") or in_gres)
+    in_all, on_a_node = gpus_in(options.get("gpus")), gpus_in(options.get("gpus_per_node") or in_gres)
     if per_gpu := options.get("ntasks_per_gpu"):
         return (in_all or nodes * (on_a_node or is_fixed)) * count(per_gpu, 0) or None
-    if per_task := _number_of(options.get("gpus_per_task")):
+    if per_task := gpus_in(options.get("gpus_per_task")):
         if in_all:
             return max(1, in_all // per_task)
         return nodes * max(1, on_a_node // per_task) if is_fixed else None
@@ -51,13 +51,13 @@ def put_gpus(job: JobDescription, options: Options) -> None:
             raise CommandError(f"sbatch: fatal: {both}")
     wants_gpus = any(options.get(name) for name in _TOLD[:4]) or "gpu" in (options.get("gres") or "")
     counts_tasks, is_step = job.num_tasks != NO_VAL, "jobid" in options
-    per_task, in_all = _number_of(options.get("gpus_per_task")), _number_of(options.get("gpus"))
+    per_task, in_all = gpus_in(options.get("gpus_per_task")), gpus_in(options.get("gpus"))
     if per_task and in_all and not is_step and in_all != per_task * job.num_tasks:
         raise _wrong(f"{job.num_tasks} tasks with --gpus-per-task={per_task} do not come to --gpus={in_all}")
     if per_task and not counts_tasks:
         without = "--gpus-per-task used without either --gpus or -n/--ntasks is not allowed."
         raise _wrong(f"Failed to validate job spec. {without}")
-    if _number_of(options.get("gpus_per_socket")) and not options.get("sockets_per_node"):
+    if gpus_in(options.get("gpus_per_socket")) and not options.get("sockets_per_node"):
         raise _wrong("--gpus-per-socket option requires --sockets-per-node specification")
     if options.get("ntasks_per_gpu") and not (wants_gpus or counts_tasks):
         needs = "--ntasks-per-tres needs either a GRES GPU specification or a node/ntask specification"

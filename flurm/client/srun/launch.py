@@ -7,6 +7,7 @@ import re
 import shutil
 from pathlib import Path
 
+from flurm.client.job_fields.gpus import gpus_in
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import number
 from flurm.client.steps.voice import Voice
@@ -93,8 +94,8 @@ def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -
 
 
 def _implied_binding(options: Options) -> str | None:
-    if each := options.get("gpus_per_task"):
-        return f"gpu:per_task:{each.rpartition(':')[2]}"
+    if each := gpus_in(options.get("gpus_per_task")):
+        return f"gpu:per_task:{each}"
     return f"gpu:single:{options['ntasks_per_gpu']}" if options.get("ntasks_per_gpu") else None
 
 

@@ -7,6 +7,7 @@ import re
 from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
+from flurm.client.job_fields.gpus import gpus_in
 from flurm.client.options import Given, flag, maybe, takes
 from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
@@ -76,7 +77,8 @@ _NEWER = (
 def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Sequence[Given] = ()) -> Options:
     """What was typed, what variables say of the rest, and what is left of that which was typed for the parts `before`.
     Raises CommandError."""
-    told = _told_by_newer(variables) | dict(from_environment(variables, OPTIONS))
+    given = _meant(given)
+    told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
     if told.get("distribution") == "plane":
         told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
     kept: dict[str, str | None] = {}
@@ -86,6 +88,11 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     options = settled(handed | told, gathered(given), "srun")
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
     return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
+
+
+def _meant(given: Given) -> Given:
+    """`--gpus-per-task=0` says nothing, as with Slurm 26.05: launchers write it for fewer cards than tasks."""
+    return [(name, value) for name, value in given if not (name == "gpus_per_task" and value and not gpus_in(value))]
 
 
 def _told_by_newer(variables: Mapping[str, str]) -> dict[str, str | None]:
