@@ -42,7 +42,7 @@ def sender_of(frame: Frame, signer: FrameSigner, peer: str) -> int:
     from flurm.client.munge_socket import SocketSigner
 
     if isinstance(signer, SocketSigner):
-        return signer.sender_of(frame)
+        return signer.sender_of(frame, peer)
     assert isinstance(signer, Signer | TokenSigner | NoneSigner)
     return Authority(signer).identify(frame, time.time(), peer).uid
 

@@ -14,6 +14,8 @@ from flurm.config.records import Config
 
 SYSTEM_KEY = "/etc/munge/munge.key"
 SYSTEM_SOCKET = "/run/munge/munge.socket.2"
+OWN_KEY = "munge.key"
+"""In the state directory."""
 _has_read: set[str] = set()
 """Paths of keys that this process has read. It may have become SlurmUser since, who may not."""
 OWNERS_ALONE, NOT_FOR_OTHERS, ANYBODYS = 0o066, 0o006, 0
@@ -37,7 +39,7 @@ def munge_key_path(config: Config) -> str:
     if config.munge_key is not None:
         return config.munge_key
     is_ours = SYSTEM_KEY in _has_read or os.access(SYSTEM_KEY, os.R_OK)
-    return SYSTEM_KEY if is_ours else f"{config.state_dir}/munge.key"
+    return SYSTEM_KEY if is_ours else f"{config.state_dir}/{OWN_KEY}"
 
 
 def munge_socket_path(config: Config) -> str:
