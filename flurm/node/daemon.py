@@ -97,8 +97,7 @@ def check(config: Config) -> None:
 
 def is_serving(config: Config) -> bool:
     """Whether a daemon serves this host's spool."""
-    lock = SpoolLock(_spool_of(config))
-    return bool((holder := lock.holder()) and processes.has_open(holder, lock.path))
+    return SpoolLock(_spool_of(config)).is_held()
 
 
 def _spool_of(config: Config) -> Path:
@@ -137,6 +136,10 @@ class SpoolLock:
             return int(self.path.read_text())
         except (OSError, ValueError):
             return None
+
+    def is_held(self) -> bool:
+        """Whether a daemon of this host serves the spool."""
+        return bool((holder := self.holder()) and processes.has_open(holder, self.path))
 
     def release(self) -> None:
         """Let go; the file stays, empty."""

@@ -10,6 +10,7 @@ import msgspec
 import structlog
 
 from flurm.node import processes, spool
+from flurm.node.daemon import SpoolLock
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.extern_step import kill_logins
 from flurm.node.meter import Reading
@@ -26,7 +27,9 @@ def story(directory: Path, key: StepKey, status: dict[str, Any] | None) -> StepE
     """How a step ended, by its `status`. Where there is none its manager died, and what that left behind is killed."""
     if status is None:
         plan = spool.read_record(directory, spool.PLAN) or {}
-        _kill_orphans(plan, spool.read_record(directory, spool.STARTED) or {}, key.job_id)
+        started = spool.read_record(directory, spool.STARTED) or {}
+        if not _is_a_copy(directory, started):
+            _kill_orphans(plan, started, key.job_id)
         if "socket" in plan:
             remove_if_dead(directory.with_name(plan["socket"]))
         log.error("step lost its manager", step=key.name)
@@ -75,6 +78,12 @@ def write_down(directory: Path, status: dict[str, Any]) -> None:
         spool.make_durable(directory, spool.STATUS)
     except OSError as error:
         log.error("cannot write down that a step failed", directory=str(directory), error=str(error))
+
+
+def _is_a_copy(directory: Path, started: dict[str, Any]) -> bool:
+    """Whether the step was copied from a spool that is still served: its processes are that daemon's."""
+    original = started.get("spool")
+    return bool(original and SpoolLock(original).is_held() and not directory.parent.samefile(original))
 
 
 def _kill_orphans(plan: dict[str, Any], started: dict[str, Any], job_id: int) -> None:

@@ -113,6 +113,7 @@ class StepManager:
         pid, first = os.getpid(), self.tasks[0].pid if self.tasks else 0
         record = {
             "boot": _BOOT,
+            "spool": os.path.dirname(os.getcwd()),  # noqa: PTH109, PTH120 making a Path costs more
             "manager_pid": pid,
             "manager_start": processes.start_time(pid),
             "session": os.getsid(0),

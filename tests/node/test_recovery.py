@@ -1,5 +1,6 @@
 """Steps outlive whoever started them: daemon, zygote or both killed, and the real exit code still arrives."""
 
+import contextlib
 import json
 import os
 import select
@@ -12,7 +13,8 @@ from pathlib import Path
 import pytest
 
 import flurm
-from flurm.node import processes, spool
+from flurm.node import ends, processes, spool
+from flurm.node.daemon import SpoolLock
 from flurm.node.plan import make_plan
 from flurm.node.spec import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepKey, StepStarted, WaitingStep
 from flurm.portable.machine import boot_id
@@ -195,6 +197,24 @@ def test_a_step_whose_manager_is_killed_is_reported_lost_and_leaves_no_processes
     ended = node.wait_for(StepEnded, 1)
     assert (ended.lost, exit_code(ended)) == (True, -signal.SIGKILL)
     assert all(ended_in_time(handle) for handle in handles)
+
+
+@pytest.mark.parametrize("is_served", [True, False])
+def test_a_copy_of_a_spool_kills_no_job_of_the_daemon_that_serves_the_original(node, tmp_path, is_served):
+    node.launcher.launch(spec := batch(1, "exec sleep 1000", node.work))
+    script = node.wait_for(StepStarted, 1).pid
+    handle, copy, lock = os.pidfd_open(script), tmp_path / "copy" / spec.key.name, SpoolLock(node.spool)
+    shutil.copytree(node.spool / spec.key.name, copy, ignore=shutil.ignore_patterns(spool.CONTROL))
+    if is_served:
+        lock.take()
+    try:
+        assert ends.story(copy, spec.key, None).lost
+        assert bool(select.select([handle], [], [], 0.1 if is_served else PATIENCE_S)[0]) != is_served
+    finally:
+        lock.release()
+        with contextlib.suppress(ProcessLookupError):
+            signal.pidfd_send_signal(handle, signal.SIGKILL)
+        os.close(handle)
 
 
 def test_a_step_of_an_earlier_boot_is_lost_and_nobody_is_killed_for_it(node):
