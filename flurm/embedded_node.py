@@ -1,6 +1,9 @@
 """The node daemon that a controller brings along: a program of its own, which is started again when it fails.
 
 Its jobs outlive it, and it may outlive the controller: the next one finds it at work.
+
+Its name is the host's, and a laptop or a container may have another at each start. To the cluster that would be a node
+removed, whose jobs fail. So a cluster of one machine goes by the former name while the spool has steps of that.
 """
 
 from __future__ import annotations
@@ -13,15 +16,17 @@ import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+import msgspec
 import structlog
 
-from flurm.config import Config
-from flurm.node import daemon
+from flurm.config import Config, ConfigError, load
+from flurm.config.machine import Machine, this_machine
+from flurm.node import daemon, spool
 from flurm.portable.kernel import limit_files_of
 from flurm.storage import trusted_paths
 from flurm.threads import helper
 
-__all__ = ["EmbeddedNode"]
+__all__ = ["EmbeddedNode", "machine_as_before"]
 
 GRACE_S = 5.0
 AGAIN_S = 1.0
@@ -72,6 +77,21 @@ class EmbeddedNode:
             self._process.send_signal(signal.SIGTERM)
             with contextlib.suppress(subprocess.TimeoutExpired):
                 self._process.wait(GRACE_S)
+
+
+def machine_as_before(config: Config) -> Machine | None:
+    """This machine under the name that it had when its unfinished steps began; None where today's name is to hold."""
+    if not config.embedded_node or config.slurm_conf is not None:
+        return None
+    with contextlib.suppress(OSError, ConfigError):
+        plans = (spool.read_record(each.parent, spool.PLAN) for each in Path(config.slurmd.spool_dir).glob("job*/plan"))
+        name = next((plan["node"] for plan in plans if plan), config.slurmd.node_name)
+        if name != config.slurmd.node_name:
+            machine = msgspec.structs.replace(this_machine(), hostname=name)
+            before = load(config.source, machine=machine)
+            is_alone = [each.name for each in before.nodes] == [name] and before.embedded_node
+            return machine if is_alone and all(each.all_nodes for each in before.partitions) else None
+    return None
 
 
 @contextlib.contextmanager

@@ -16,7 +16,7 @@ from flurm.cli.daemons import logs, serving
 from flurm.cli.daemons.daemon import keep_files_from_others, on_signals, stay, told_to_systemd
 from flurm.cli.main import config_option
 from flurm.collector import hide_tables
-from flurm.config import ConfigError, find_file
+from flurm.config import ConfigError, find_file, load
 from flurm.log_levels import NAMES
 from flurm.storage.errors import StorageError
 
@@ -36,6 +36,7 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     """
     from flurm import client_conf
     from flurm.application import Application, StartFailed
+    from flurm.embedded_node import machine_as_before
     from flurm.otp import StartError
 
     keep_files_from_others()
@@ -46,7 +47,11 @@ def command(config_path: Path | None, log_level: str | None) -> None:
     logs.begin(log_level or config.log_level, log_file)
     on_signals({signal.SIGUSR2: lambda: logs.reopen(log_file)})
     hide_tables()
-    application = Application(config, config_path or find_file())
+    named = config_path or find_file()
+    if machine := machine_as_before(config):
+        log.info("the node keeps its name until a start without jobs on it", node=machine.hostname)
+        config = load(named, machine=machine)
+    application = Application(config, named, read_config=lambda: load(named, machine=machine))
     try:
         serving.start_controller(application, log_file)
     except (StorageError, StartFailed, ConfigError, StartError) as error:

@@ -7,6 +7,7 @@ a Machine of their own instead.
 import os
 import platform
 import pwd
+import re
 from pathlib import Path
 
 import msgspec
@@ -15,6 +16,8 @@ import psutil
 from flurm.portable.machine import disk_mib, usable_cpus
 
 _TOPOLOGY = "/sys/devices/system/cpu/cpu{}/topology/{}"
+_NO_PART_OF_A_NAME = re.compile(r"""[\s"'()\[\],=#\\\udc80-\udcff]+""")
+"""What a host may have in its name, as in `(none)` or `Ada's Mac`, and neither a host list nor a slurm.conf."""
 
 
 class Machine(msgspec.Struct, frozen=True, kw_only=True):
@@ -37,7 +40,7 @@ def this_machine() -> Machine:
     cpus, sockets, cores, threads = _processors()
     uid = os.geteuid()
     return Machine(
-        hostname=platform.node().split(".")[0] or "localhost",
+        hostname=_NO_PART_OF_A_NAME.sub("-", platform.node().split(".")[0]).strip("-") or "localhost",
         cpus=cpus,
         sockets=sockets,
         cores_per_socket=cores,

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.application.controllers import write_config
+from tests.application.controllers import until, write_config
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 60
@@ -173,3 +173,33 @@ def test_client_config_is_a_slurm_conf(tmp_path):
     text = flurm("client-config", config=config).stdout
     assert "ClusterName=test" in text
     assert "SlurmctldPort=" in text
+
+
+@thorough_only
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives a host another name")
+def test_a_job_outlives_a_change_of_the_hosts_name(tmp_path):
+    def on(host: str, *words: str) -> str:
+        named = ["unshare", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', host, sys.executable, "-m"]
+        done = subprocess.run(
+            [*named, "flurm.cli.main", *words], env=os.environ | {"FLURM_CONF": str(config)}, cwd=tmp_path,
+            capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
+        )  # fmt: skip
+        return done.stdout + done.stderr
+
+    config = write_config(tmp_path, embedded_node=True)
+    try:
+        on("home", "start")
+        on("home", "submit", "--time=2", "touch began; until [ -e go ]; do sleep 0.1; done")
+        until((tmp_path / "began").exists)
+        on("home", "stop")
+        on("cafe", "start")
+        on("cafe", "scontrol", "reconfigure")
+        (tmp_path / "go").touch()
+        assert on("cafe", "wait", "1") == "1 COMPLETED 0\n"
+        until(lambda: not list(tmp_path.glob("spool/slurmd/job*")))
+        on("cafe", "stop")
+        on("cafe", "start")
+        assert on("cafe", "sinfo", "-ho", "%N") == "cafe\n"
+    finally:
+        (tmp_path / "go").touch()
+        flurm("stop", config=config)
