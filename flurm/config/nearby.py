@@ -22,6 +22,7 @@ from pathlib import Path
 from flurm.config.drop_in import STANDARD_FILE, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
+from flurm.config.munge_key import OWN_KEY
 from flurm.config.records import Config
 from flurm.threads import helper
 
@@ -45,8 +46,6 @@ SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
 HOME_PATIENCE_S = 3.0
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
-_OWN = ("raft", "munge.key")
-"""One of these is in the state directory of whoever has run a controller, or joined a cluster."""
 
 
 def load_nearest() -> Config:
@@ -101,11 +100,20 @@ def _slurm_conf(state_dir: str) -> Path | None:
         found = [named]
     elif is_started(MACHINE_STATE):
         found = [machines]
-    elif not is_lost and any(os.access(f"{state_dir}/{name}", os.F_OK) for name in _OWN):
+    elif not is_lost and _is_in_use(state_dir):
         found = [own]
     else:
         found = others
     return next((Path(each).absolute() for each in found if os.access(each, os.R_OK)), None)
+
+
+def _is_in_use(state_dir: str) -> bool:
+    """Whether a controller has run there, or a cluster was joined. A failed start leaves a key and an empty log."""
+
+    def has(name: str) -> bool:
+        return os.access(f"{state_dir}/{name}", os.F_OK)
+
+    return has("raft/hard_state") or has(CLIENT_CONF) or (has(OWN_KEY) and not has("raft"))
 
 
 def _hangs(state_dir: str, others: list[str]) -> bool:

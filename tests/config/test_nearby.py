@@ -66,6 +66,22 @@ def hanging_home(tmp_path_factory, monkeypatch):
     answers.set()
 
 
+@pytest.mark.parametrize(
+    ("left", "meant"),
+    [("munge.key raft", "site"), ("munge.key raft raft/hard_state", "cluster"), ("munge.key", "cluster")],
+    ids=["a start has failed", "a controller has run", "a cluster was joined"],
+)
+def test_a_start_that_failed_keeps_nobody_from_the_sites_cluster(hanging_home, left, meant):
+    own, answers = hanging_home
+    answers.set()
+    (own / "slurm.conf").unlink()
+    for name in left.split():
+        (own / name).mkdir()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(nearby, "HOME_PATIENCE_S", 60)
+        assert load_nearest().cluster_name == meant
+
+
 def test_a_home_that_hangs_keeps_nobody_from_the_sites_cluster(hanging_home, capsys):
     own, answers = hanging_home
     assert load_nearest().cluster_name == "site"
