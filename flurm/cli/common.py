@@ -172,6 +172,11 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
     if not isinstance(error, FileNotFoundError | NotADirectoryError | ConnectionRefusedError):
         why = told(error) if isinstance(error, OSError) else error
         return NoAnswer(f"the controller on {config.state_dir} gave no answer: {why}")
+    if host := started_elsewhere(config):
+        return NotRunning(
+            f"the controller on {config.state_dir} was started on {host}, and not stopped: run this there."
+            " If it has ended, start one with `flurm start`"
+        )
     if _is_roots(config):
         return NotRunning(
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
@@ -181,6 +186,14 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
         f"no controller is running on {config.state_dir}; start one with `flurm start`"
         " (or give the --config that the running one was started with)"
     )
+
+
+def started_elsewhere(config: Config) -> str | None:
+    """The other host on which a controller was started and not stopped, as a home that login nodes share shows it."""
+    from flurm.storage.lock import last_host
+
+    host = last_host(Path(config.state_dir)) if is_started(config.state_dir) else None
+    return host if host != socket.gethostname() else None
 
 
 def _is_roots(config: Config) -> bool:

@@ -18,13 +18,15 @@ from flurm.storage import owner_lock
 from flurm.storage.errors import StateDirHeld, from_os_error
 from flurm.storage.files import make_directory
 
+_LOCK = "lock"
+
 
 class StateDirLock:
     """Owns ``directory`` from ``acquire`` to ``release``; also a context manager."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
-        self._path = directory / "lock"
+        self._path = directory / _LOCK
         self._fd = -1
 
     def acquire(self) -> None:
@@ -54,6 +56,11 @@ class StateDirLock:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         self.release()
+
+
+def last_host(directory: Path) -> str | None:
+    """Where the process runs, or ran, that has taken the directory last; None where that cannot be read."""
+    return _holder(directory / _LOCK).get("host")
 
 
 def _sign(fd: int) -> None:

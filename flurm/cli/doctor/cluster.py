@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 
+from flurm.cli.common import started_elsewhere
 from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
 from flurm.cli.doctor.place import Answer, Place
 from flurm.cli.waiting import what_for
@@ -26,6 +27,9 @@ def check(place: Place) -> Iterator[Finding]:
     """Findings about the cluster."""
     is_silent = all(each.refusal and each.refusal.unreachable for each in place.answers)
     if is_silent and place.status is None and len(place.addresses) == 1 and not place.is_node_alone:
+        if host := started_elsewhere(place.config):
+            yield warning(f"the controller was started on {host}, and not stopped", "ask there, or `flurm start`")
+            return
         if is_started(place.config.state_dir):
             yield warning(
                 "the controller has ended without being stopped", f"see {place.config.log_dir}; `flurm start`"
