@@ -41,6 +41,8 @@ class StartFailed(Exception):
 def make_directories(config: Config) -> None:
     """The directories that the controller writes to. Raises StartFailed."""
     for directory in (config.state_dir, config.log_dir, config.spool_dir):
+        if any("\udc80" <= each <= "\udcff" for each in directory):
+            raise StartFailed(f"{directory}: expected a name in UTF-8; name another directory in flurm.toml")
         try:
             Path(directory).mkdir(parents=True, exist_ok=True, mode=0o755)
         except FileExistsError as error:

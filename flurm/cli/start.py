@@ -72,12 +72,16 @@ def command(config_path: Path | None) -> None:
 class _Child:
     """The controller's process, and what it has logged since it began."""
 
-    def __init__(self, arguments: list[str], log_path: Path) -> None:
+    def __init__(self, arguments: list[str], environment: dict[str, str], log_path: Path) -> None:
         with os.fdopen(trusted_paths.open_log(log_path), "ab") as log_file:
             self._log_path, self._began = log_path, log_file.tell()
-            self.process = subprocess.Popen(
-                arguments, stdin=subprocess.DEVNULL, stdout=log_file, stderr=log_file, start_new_session=True, cwd="/"
-            )
+            try:
+                self.process = subprocess.Popen(
+                    arguments, stdin=subprocess.DEVNULL, stdout=log_file, stderr=log_file, start_new_session=True,
+                    cwd="/", env=environment,
+                )  # fmt: skip
+            except BlockingIOError as error:
+                raise click.ClickException("this user may have no more processes; raise `ulimit -u`") from error
 
     def last_words(self) -> str:
         """Why it has ended, in its own words; where it found none, the end of what it has logged."""
@@ -100,6 +104,14 @@ class _Child:
         return "no space left there" if place.f_bavail == 0 else "`flurm foreground` shows why"
 
 
+def _environment(config: Config) -> dict[str, str]:
+    """For a controller that begins elsewhere: without a file, a relative XDG_STATE_HOME is below this one."""
+    found = dict(os.environ)
+    if config.source is None and (home := found.get("XDG_STATE_HOME")):
+        found["XDG_STATE_HOME"] = str(Path(home).expanduser().absolute())
+    return found
+
+
 def _begun(config: Config, config_path: Path | None, log_path: Path) -> _Child:
     """Start the controller. Raises ClickException where it could not log."""
     arguments = [sys.executable, "-P", "-m", "flurm.cli.main", "foreground"]
@@ -107,7 +119,7 @@ def _begun(config: Config, config_path: Path | None, log_path: Path) -> _Child:
         arguments += ["--config", str(config_path.resolve())]
     try:
         os.close(trusted_paths.make_directory(log_path.parent))
-        return _Child(arguments, log_path)
+        return _Child(arguments, _environment(config), log_path)
     except OSError as error:
         key = "state_dir" if log_path.is_relative_to(config.state_dir) else "log_dir"
         raise click.ClickException(f"cannot log to {log_path}: {error.strerror}; name another {key}") from error

@@ -13,7 +13,7 @@ from flurm.portable import IS_LINUX
 __all__ = [
     "TELLS_MEMORY",
     "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "is_clock_kept", "leave_keyring",
-    "limit_files_of",
+    "limit_files_of", "spare_address_space",
 ]  # fmt: skip
 
 TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
@@ -23,6 +23,7 @@ _KEYCTL = {"x86_64": 250, "ppc64le": 271, "s390x": 280}
 _KEYCTL_ELSEWHERE = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
+_M_ARENA_MAX = -8
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -52,6 +53,12 @@ def bind_cpus(cpu_ids: list[int], pid: int = 0) -> None:
     """Has a process, or this one, run on these CPUs alone, as far as it may; on all that it may where it is none."""
     if IS_LINUX and (usable := set(cpu_ids) & os.sched_getaffinity(pid)):
         os.sched_setaffinity(pid, usable)
+
+
+def spare_address_space() -> None:
+    """Under `ulimit -v`, has threads share their heap: glibc sets 64 MiB aside for each, gigabytes in a controller."""
+    if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
+        _libc.mallopt(_M_ARENA_MAX, 1)
 
 
 def limit_files_of(pid: int, limits: tuple[int, int]) -> None:

@@ -12,7 +12,14 @@ import urllib.request
 from pathlib import Path
 
 import pytest
+from click.testing import CliRunner
 
+from flurm.cli.common import NotRunning, ask
+from flurm.cli.start import _environment
+from flurm.cli.start import command as start_command
+from flurm.config import Config, load
+from flurm.config.nearby import CONTROL_SOCKET
+from flurm.preparing import StartFailed, make_directories
 from tests.application.controllers import until, write_config
 from tests.thorough import thorough_only
 
@@ -203,3 +210,48 @@ def test_a_job_outlives_a_change_of_the_hosts_name(tmp_path):
     finally:
         (tmp_path / "go").touch()
         flurm("stop", config=config)
+
+
+def test_a_controller_on_another_host_that_shares_the_home_is_not_said_to_be_missing(tmp_path):
+    config = load(write_config(tmp_path))
+    (state := Path(config.state_dir)).mkdir()
+    (state / "lock").write_text(json.dumps({"pid": 7, "host": "login2"}))
+    with socket.socket(socket.AF_UNIX) as left:
+        left.bind(str(state / CONTROL_SOCKET))
+    with pytest.raises(NotRunning, match="was started on login2"):
+        ask(config, "/api/status")
+
+
+@thorough_only
+@pytest.mark.parametrize("before", ["ulimit -v 1000000", "umask 177"])
+def test_a_cluster_runs_a_job_after(tmp_path, before):
+    config = write_config(tmp_path, embedded_node=True)
+    words = f'{before}; "$@" start >&2 && "$@" run echo ran; "$@" stop >&2'
+    # No umask is in root's way.
+    user = ["unshare", "--user", "--map-user=4321", "--map-group=4321"] if os.geteuid() == 0 else []
+    done = subprocess.run(
+        [*user, "sh", "-c", words, "sh", sys.executable, "-m", "flurm.cli.main"], cwd=tmp_path,
+        env=os.environ | {"FLURM_CONF": str(config)},
+        capture_output=True, text=True, timeout=3 * TIMEOUT_S, check=False,
+    )  # fmt: skip
+    assert done.stdout == "ran\n", done.stderr
+
+
+def test_a_start_without_room_for_a_process_does_not_blame_the_log(tmp_path, monkeypatch):
+    def refuse(*_, **__):
+        raise BlockingIOError
+
+    monkeypatch.setattr(subprocess, "Popen", refuse)
+    monkeypatch.setattr(os, "umask", lambda mask: mask)
+    assert "ulimit -u" in CliRunner().invoke(start_command, ["--config", str(write_config(tmp_path))]).output
+
+
+def test_a_state_directory_whose_name_is_no_utf8_is_refused_by_name(tmp_path):
+    with pytest.raises(StartFailed, match="expected a name in UTF-8"):
+        make_directories(Config(state_dir=f"{tmp_path}/caf\udce9"))
+
+
+def test_a_relative_state_home_means_the_same_to_the_controller(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("XDG_STATE_HOME", "here")
+    assert _environment(Config())["XDG_STATE_HOME"] == str(tmp_path / "here")

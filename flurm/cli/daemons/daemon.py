@@ -308,7 +308,7 @@ def keep_files_from_others() -> None:
     """
     callers = os.umask(0o022)
     if os.geteuid():
-        os.umask(callers | 0o022)
+        os.umask(callers & 0o077 | 0o022)
 
 
 def on_signals(actions: dict[signal.Signals, Callable[[], Any]]) -> None:

@@ -12,6 +12,7 @@ import structlog
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import on_signals
 from flurm.config.records import bracketed
+from flurm.portable.kernel import spare_address_space
 
 if TYPE_CHECKING:  # neither daemon loads the other's code
     from actors.node_daemon.application import NodeDaemon
@@ -25,6 +26,7 @@ log = structlog.get_logger(__name__)
 def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callable[[], None]) -> int:
     """Start a node daemon, call `served`, wait for its end and stop it. Returns its exit status, which has it started
     anew where nobody wanted that end. Raises what its start raises."""
+    spare_address_space()
     started = threading.Event()
 
     def reconfigure() -> None:
@@ -50,6 +52,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
 
 def start_controller(application: Application, log_file: logs.LogFile | None) -> None:
     """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises."""
+    spare_address_space()
     started = threading.Event()
 
     def reconfigure() -> None:
