@@ -84,6 +84,11 @@ class State(msgspec.Struct):
     retrying: set[agent.Task] = msgspec.field(default_factory=set)
     """Tasks with a timer. Each heartbeat sends those for nodes as well, and must not leave one more behind."""
     failures: dict[str, int] = msgspec.field(default_factory=dict)
+    """How often in a row each has not answered, whatever it was asked for."""
+    missed: dict[str, int] = msgspec.field(default_factory=dict)
+    """How many of those were heartbeats: only they tell how long it has been silent."""
+    beaten: set[str] = msgspec.field(default_factory=set)
+    """Nodes whose answer to the last heartbeat is still to come."""
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
     calling: set[int] = msgspec.field(default_factory=set)
@@ -302,19 +307,22 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
         node = self._cluster().nodes.get(name)
+        state.beaten.discard(name)
         if state.failures.pop(name, 0) or (node is not None and node.flags & NodeFlag.NO_RESPOND):
             self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
 
     def _silent(self, name: str, state: State) -> None:
-        """Count a heartbeat that was not answered: first the node is marked, then it is down."""
+        """A ping was not answered: the first marks the node, and so many heartbeats set it down."""
         node = self._cluster().nodes.get(name)
         if node is not None and (node.sleep or node.is_off):  # one that is powering up has ResumeTimeout
             state.failures[name] = 0
             return
         failures = state.failures[name] = state.failures.get(name, 0) + 1
+        missed = state.missed[name] = (state.missed.get(name, 0) if failures > 1 else 0) + (name in state.beaten)
+        state.beaten.discard(name)
         if node is None or node.state is NodeState.DOWN:
             return
-        down = failures >= self.system.env.config.beats_until_down
+        down = missed >= self.system.env.config.beats_until_down
         if not keeps_up(self.system, CONSENSUS):
             state.failures[name] = failures - 1  # the next heartbeat counts it again
         elif failures == 1 or down:
@@ -323,7 +331,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _forget_deleted_nodes(self, state: State) -> None:
         """In a cloud no name comes twice."""
         env, nodes = self.system.env, self._cluster().nodes
-        for table in (state.failures, env.published.loads, env.node_uids):
+        for table in (state.failures, state.missed, env.published.loads, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
                 del table[name]
 
@@ -333,6 +341,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         cluster = self._cluster()
         asks_all = state.beats % REGISTER_BEATS == 0
         state.beats += 1
+        state.beaten = set(cluster.nodes)
         for name, node in cluster.nodes.items():
             with self._failures.of("heartbeats of nodes"):
                 if _is_watched(node):

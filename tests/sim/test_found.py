@@ -14,7 +14,7 @@ from actors.published import Published
 from actors.state_manager import StateManager
 from flurm.config import Config
 from flurm.core.commands import NodesMissing, NodesResponded, Wake, encode
-from flurm.core.effects import LaunchBatch
+from flurm.core.effects import LaunchBatch, PingNodes
 from flurm.core.snapshot import dump
 from flurm.otp import GenServer, NoReply, Ok, Reply
 from flurm.otp.runtime.sim import Simulation
@@ -90,6 +90,30 @@ def test_a_node_that_was_silent_under_the_last_controller_in_charge_is_usable_as
     system.settle()
     commands = [message.token.command for message in system.call("flurm_consensus", "told")]
     assert [(type(command), command.names) for command in commands] == [(NodesResponded, ("n1",))]
+
+
+class Unanswered(Answering):
+    """Agents whose nodes are away."""
+
+    def start(self, task, attempt, cluster, tell):
+        tell(agent.Sent(task, attempt, reached=False, done=False))
+
+
+def test_the_pings_of_a_start_and_of_reconfigurations_are_no_missed_heartbeats():
+    config = Config(heartbeat_interval=10_000, heartbeat_timeout=30_000)
+    env = surroundings({"cluster": World(nodes=1).cluster}, config=config, agents=lambda env: Unanswered())
+    system = Simulation(env)
+    for name in ("flurm_consensus", "flurm_tracer"):
+        system.spawn(Silent, name=name)
+    system.spawn(NodeManager, name="flurm_node_manager")
+    for _ in range(5):
+        system.settle()
+        system.cast("flurm_node_manager", Carry((PingNodes(("n1",)),)))
+    downs = []
+    for seconds in (29, 2):
+        system.sleep(seconds)
+        downs.append([message.token.command.down for message in system.call("flurm_consensus", "told")])
+    assert downs == [[False], [False, True]]
 
 
 def test_a_launch_that_waits_to_be_tried_again_does_not_take_the_next_run_of_its_job_to_the_host_of_the_last():
