@@ -31,7 +31,10 @@ class SetupError(Exception):
 def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, int, int], speaker: str) -> None:
     """Goes to the job's directory and makes the task's own files its input and output, and `streams` where they are
     open; raises SetupError."""
-    complaint = enter_directory(plan["work_dir"])
+    work_dir = plan["work_dir"]
+    if (complaint := enter_directory(work_dir)) and "tasks" not in plan and _lies_in(work_dir, own["stdout"]):
+        make_folder_of(f"{work_dir}/")  # it is a folder of the script's output like any other
+        complaint = enter_directory(work_dir)
     stdin, stdout, stderr = streams
     if stdin < 0:
         stdin = _open("stdin", own["stdin"], os.O_RDONLY)
@@ -84,6 +87,10 @@ def complain(stderr: int, text: str, speaker: str) -> None:
     """Says something in the job's error output, under the name that people look for."""
     with contextlib.suppress(OSError):
         os.write(stderr, f"{speaker}: error: {text}\n".encode(errors="surrogateescape"))
+
+
+def _lies_in(folder: str, path: str) -> bool:
+    return not path.startswith("/") or path.startswith(f"{folder}/")
 
 
 def _made(tmpdir: str) -> str:

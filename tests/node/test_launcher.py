@@ -92,6 +92,11 @@ def test_an_existing_output_file_is_cut_off_unless_appending_is_asked_for(node):
     assert (node.work / "log").read_text() == "2\n3\n"
 
 
+def test_a_working_directory_that_is_made_for_the_output_is_worked_in(node):
+    node.run(1, "pwd", work_dir=str(node.work / "new"))
+    assert (node.work / "new" / "slurm-1.out").read_text() == f"{node.work}/new\n"
+
+
 def test_a_missing_working_directory_gives_way_to_tmp_and_says_so(node):
     node.run(1, "pwd", work_dir=str(node.work / "gone"), std_out=str(node.work / "out"))
     reason = "No such file or directory: going to /tmp instead"
