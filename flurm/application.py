@@ -239,6 +239,7 @@ class Application:
         """Wait until somebody stops the controller; returns who or why."""
         take_name("waits for the end")
         while not self._stop.wait(1.0):
+            time.tzset()  # a laptop's zone changes, and Python would keep that of its start
             if self.system is not None and self.system.whereis("flurm_sup") is None:
                 self._stop_reason = GAVE_UP
                 return self._stop_reason

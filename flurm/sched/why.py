@@ -36,7 +36,7 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
         said = _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
-        said += f"; it is expected to start at {on_the_wall(verdict.start_s)}" if verdict.start_s > now_s else ""
+        said += f"; it is expected to start at {_with_zone(verdict.start_s)}" if verdict.start_s > now_s else ""
     return f"Job {arrays.label(job)} {said}."
 
 
@@ -69,7 +69,7 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
         return "may start once the cluster that it was submitted to says that no other one does"
     left_s = job.spec.begin_s - now_s
     if left_s > MOST_SECONDS:
-        return f"is not to begin before {on_the_wall(job.spec.begin_s)}"
+        return f"is not to begin before {_with_zone(job.spec.begin_s)}"
     return f"is not to begin for another {_count(left_s, 'second')}" if left_s > 0 else None
 
 
@@ -90,7 +90,7 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
         return None
     minutes = (window[0] - now_s) // 60
     hint = f" (--time={minutes} would end before)" if minutes > 0 else ""
-    return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {on_the_wall(window[1])}{hint}"
+    return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
 
 
 def _of_limit(cluster: Cluster, excess: Excess) -> str:
@@ -200,3 +200,8 @@ def _count(number: int, noun: str) -> str:
 def on_the_wall(moment_s: int) -> str:
     """A moment for people."""
     return time.strftime("%Y-%m-%d %H:%M", time.localtime(moment_s))
+
+
+def _with_zone(moment_s: int) -> str:
+    """Who reads the sentence may be in another zone than the controller, and have squeue tell times in that."""
+    return f"{on_the_wall(moment_s)} {time.localtime(moment_s).tm_zone}"

@@ -8,12 +8,14 @@ import re
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from pathlib import Path
 
 import pytest
 from click.testing import CliRunner
 
+from flurm.application import Application
 from flurm.cli.common import NotRunning, ask
 from flurm.cli.start import _environment
 from flurm.cli.start import command as start_command
@@ -255,3 +257,15 @@ def test_a_relative_state_home_means_the_same_to_the_controller(tmp_path, monkey
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_STATE_HOME", "here")
     assert _environment(Config())["XDG_STATE_HOME"] == str(tmp_path / "here")
+
+
+def test_a_controller_follows_its_machine_into_another_time_zone(monkeypatch):
+    application, waits = Application(Config()), iter([False, True])
+    monkeypatch.setattr(application._stop, "wait", lambda seconds: next(waits))
+    try:
+        with monkeypatch.context() as patch:
+            patch.setenv("TZ", "XYZ-3")
+            application.wait()
+            assert time.tzname[0] == "XYZ"
+    finally:
+        time.tzset()

@@ -41,10 +41,10 @@ def test_each_cause_is_one_sentence_with_its_names_and_numbers(zone):
         "Job 2 waits because account arts has GrpTRES=cpu=3, with 2 taken, and it needs 2 more.",
         "Job 3 cannot start as it is: it needs 4, and account arts has GrpTRES=cpu=3.",
         "Job 4 is next in partition debug, where 2 of 4 CPUs in service are idle, and waits for 4 CPUs and 400 MiB; "
-        "it is expected to start at 2030-03-17 18:17.",
+        "it is expected to start at 2030-03-17 18:17 UTC.",
         "Job 5 has priority 7, and waits behind 1 job in partition debug, the first with 7.",
-        "Job 6 would run into reservation repair, from 2030-03-17 19:47 to 2030-03-17 20:47 (--time=120 would end "
-        "before); it is expected to start at 2030-03-17 20:47.",
+        "Job 6 would run into reservation repair, from 2030-03-17 19:47 to 2030-03-17 20:47 UTC (--time=120 would end "
+        "before); it is expected to start at 2030-03-17 20:47 UTC.",
         "Job 7 waits for the licenses sim, with 0 of sim not in use.",
     ]
 
@@ -82,7 +82,7 @@ def test_the_timetable_goes_straight_to_a_begin_time_and_to_the_end_of_what_is_w
 def test_a_begin_time_that_is_far_is_told_by_the_calendar(zone):
     zone("UTC0")
     site = Site()
-    assert site.why(site.run(begin_s=site.now_s + 5 * 86400)) == "Job 1 is not to begin before 2030-03-22 17:47."
+    assert site.why(site.run(begin_s=site.now_s + 5 * 86400)) == "Job 1 is not to begin before 2030-03-22 17:47 UTC."
 
 
 def swf(*jobs):
