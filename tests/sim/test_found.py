@@ -102,6 +102,7 @@ class Unanswered(Answering):
 def test_the_pings_of_a_start_and_of_reconfigurations_are_no_missed_heartbeats():
     config = Config(heartbeat_interval=10_000, heartbeat_timeout=30_000)
     env = surroundings({"cluster": World(nodes=1).cluster}, config=config, agents=lambda env: Unanswered())
+    env.node_uids = {}
     system = Simulation(env)
     for name in ("flurm_consensus", "flurm_tracer"):
         system.spawn(Silent, name=name)
