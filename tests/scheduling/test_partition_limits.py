@@ -2,9 +2,11 @@
 
 import pytest
 
+from flurm.core.commands import SubmitJob
+from flurm.core.jobs.acceptance import check
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.resources import Resources
-from tests.scheduling.site import Site
+from tests.scheduling.site import Site, spec_of
 
 SMALL = "NodeName=small CPUs=4 RealMemory=400"
 ALL_MEMORY, WHOLE = {"memory_per_node_mib": 0}, {"exclusive": 0}
@@ -75,3 +77,23 @@ def test_no_node_is_given_whole_that_has_more_cpus_than_the_partition_may_use():
 def test_the_limit_of_a_socket_keeps_nobody_from_a_whole_node():
     site = site_with("MaxCPUsPerSocket=1 MaxCPUsPerNode=8", "NodeName=two Sockets=2 CoresPerSocket=4 RealMemory=900")
     assert site.states(site.run(partition="p", required_nodes="two", **WHOLE)) == "RUNNING"
+
+
+@pytest.mark.parametrize("limit", ["MaxTime=5", "MaxMemPerNode=500"])
+@pytest.mark.parametrize(
+    ("asked", "is_refused"),
+    [
+        ({}, False),
+        ({"memory_per_node_mib": 2000}, True),
+        ({"cpus_per_task": 9}, True),
+        ({"required_nodes": "n2", "reservation": "r"}, True),
+        ({"required_nodes": "n1", "reservation": "r"}, False),
+    ],
+)
+def test_a_job_waits_for_a_limit_only_if_it_could_run_without(limit, asked, is_refused):
+    """Slurm 22.05 takes them all."""
+    site = site_with(limit)
+    site.reserve(nodes="n1")
+    spec = spec_of(partition="p", **{"memory_per_node_mib": 600} | asked)
+    newer, older = (check(site.cluster, SubmitJob(spec, strict=each, now_s=site.now_s)) for each in (True, False))
+    assert (newer and newer.code, older) == (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE if is_refused else None, None)

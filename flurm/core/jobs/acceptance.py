@@ -18,6 +18,8 @@ from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.nodes import Partition
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.ties import ID_BITS, origin_of
 from flurm.core.reservations import access
 
@@ -177,21 +179,33 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     refusals = []
     for name in spec.partitions:
         found = known_misfit(cluster, wanted, name)
-        if found is not None and (terms := terms_of(cluster, spec, name)).qos.flags:
-            found = placement.misfit(cluster, wanted, terms.relaxed(cluster.partitions[name]))
+        if found is not None and terms_of(cluster, spec, name).qos.flags:
+            found = placement.misfit(cluster, wanted, _partition_for(cluster, spec, name))
         if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
             return Rejected(limit)
         if found is None and spec.reservation:
-            found = _misfit_in_reservations(cluster, spec, name)
+            found = _misfit_in_reservations(cluster, spec, _partition_for(cluster, spec, name))
+        elif found is not None and found.reason in _OF_AMOUNTS and command.strict and enforced == "NO":
+            found = _misfit_without_limits(cluster, spec, name) or found
         refusals.append(_refusal_of(found, command.strict, enforced=enforced != "NO"))
     if any(each is None or (held and each.code in _MAY_CHANGE) for each in refusals):
         return None
     return refusals[0]
 
 
-def _misfit_in_reservations(cluster: Cluster, spec: JobSpec, name: str) -> placement.Misfit | None:
+def _partition_for(cluster: Cluster, spec: JobSpec, name: str) -> Partition:
+    return terms_of(cluster, spec, name).relaxed(cluster.partitions[name])
+
+
+def _misfit_without_limits(cluster: Cluster, spec: JobSpec, name: str) -> placement.Misfit | None:
+    """Of a job that would wait for a limit on time or memory to be raised, and could not run then either."""
+    partition = _partition_for(cluster, spec, name).with_(max_time_min=UNLIMITED, max_memory_per_node_mib=UNLIMITED)
+    found = placement.misfit(cluster, placement.wanted_of(spec), partition)
+    return _misfit_in_reservations(cluster, spec, partition) if found is None and spec.reservation else found
+
+
+def _misfit_in_reservations(cluster: Cluster, spec: JobSpec, partition: Partition) -> placement.Misfit | None:
     """Of a job that fits its partition, but has to make do with the nodes of one of its reservations."""
-    partition = terms_of(cluster, spec, name).relaxed(cluster.partitions[name])
     wanted, layout = placement.wanted_of(spec), placement.Layout(cluster)
     required, holds_required = placement.demand_of(cluster, wanted, partition).required, False
     for each in map(cluster.reservations.__getitem__, access.names_in(spec)):
@@ -210,6 +224,7 @@ _REFUSED_AS: dict[Reason | None, Refusal] = {
     Reason.TOO_MUCH_MEMORY: Refusal.INVALID_TASK_MEMORY,
 }
 """What a job that a limit keeps out is told where it may not wait for another limit (EnforcePartLimits)."""
+_OF_AMOUNTS = (Reason.PARTITION_TIME_LIMIT, Reason.TOO_MUCH_MEMORY)
 _MAY_CHANGE = (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE,)
 
 
