@@ -71,6 +71,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.places.memory`, `flurm.core.places.demand`);
 - a job has the defaults of the partition that runs it, and an update changes what followed from its request
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
+- an update that stops a job from oversubscribing gives it no whole nodes (`flurm.core.jobs.following`);
 - a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);

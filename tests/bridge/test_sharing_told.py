@@ -1,9 +1,11 @@
-"""What prologs, epilogs and mail programs are told of how a job shares its nodes."""
+"""What prologs, epilogs and mail programs are told of how a job shares its nodes, and how that is changed."""
 
 import pytest
 
 from flurm.bridge.jobs.programs import _of_job
 from flurm.bridge.nodes.credentials import credential_of
+from protocol.constants import JobShared, MessageType
+from protocol.messages import JobDescription
 from protocol.versions import Version
 from tests.scheduling.site import Site
 
@@ -28,3 +30,12 @@ def test_programs_know_that_a_job_has_its_nodes_alone_by_its_wish_or_its_partiti
     assert (older.job_oversubscribe, (newer.job_exclusive, newer.job_oversubscribe)) == (old, new)
     told, _ = _of_job(job, site.cluster)
     assert (told["SLURM_JOB_EXCLUSIVE"], told["SLURM_JOB_OVERSUBSCRIBE"]) == words
+
+
+@pytest.mark.parametrize(("asked", "then"), [(None, None), (1, None), (0, 0), (2, 2)])
+def test_a_job_that_is_told_not_to_oversubscribe_gets_no_whole_nodes_for_that(asked, then):
+    site = Site()
+    job = site.submit(exclusive=asked)
+    site.ask(MessageType.REQUEST_UPDATE_JOB, JobDescription(job_id_str=str(job), shared=JobShared.NONE), 0)
+    site.wait()
+    assert (site.job(job).spec.exclusive, site.job(job).allocation.held.cpus) == (then, 2 if then == 0 else 1)

@@ -9,6 +9,7 @@ from collections.abc import Collection
 from flurm.core.jobs.accounts import filled_in
 from flurm.core.jobs.defaults import with_one_task_size, with_time_of_first, with_usual_memory
 from flurm.core.jobs.open_times import timed
+from flurm.core.places.oversubscription import MAY_SHARE, WHOLE_NODES
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
@@ -32,6 +33,8 @@ def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[st
         spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
     if (spec.num_tasks, spec.cpus_per_task, spec.min_nodes) != (was.num_tasks, was.cpus_per_task, was.min_nodes):
         spec = _with_cpus(was, spec, named)
+    if "exclusive" in named and spec.exclusive == WHOLE_NODES:  # as scontrol sends OverSubscribe=NO
+        spec = spec.with_(exclusive=None if was.exclusive == MAY_SHARE else was.exclusive)
     if "partitions" in named and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
         spec = with_time_of_first(spec, first)
     return _with_time(cluster, _with_memory(cluster, spec, named), named)
