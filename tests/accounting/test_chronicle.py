@@ -163,6 +163,7 @@ def test_runs_of_one_second_are_records_of_their_own(ledger):
     ledger.do(c.NodesMissing(ledger.job(job).node_names, down=True, now_s=1000))
     seen = [(each.state, len(each.steps)) for each in ledger.sacct()]
     assert seen == [(JobStateFlag.REQUEUE, 1), (JobState.NODE_FAIL, 1), (JobState.PENDING, 0)]
+    assert [each.exitcode for each in ledger.sacct()] == [0, 1 << 8, 0]
 
 
 def test_a_job_that_gives_a_node_back_pays_for_each_size_once(ledger):

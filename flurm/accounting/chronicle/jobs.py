@@ -32,6 +32,7 @@ from flurm.core.records.jobs import Job, Script
 from flurm.core.records.letters import Signal
 from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
+from flurm.core.records.statuses import NO_SUCCESS
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
 from flurm.node.filenames import usual_output
@@ -101,7 +102,7 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
             )
             end_s = job.queued_s if runs(job) else command.now_s
             yield _end(
-                was.with_(exit_status=job.exit_status, end_s=end_s),
+                was.with_(exit_status=NO_SUCCESS if how is JobState.NODE_FAIL else job.exit_status, end_s=end_s),
                 JobState.PREEMPTED if job.preempted_s and not runs(job) else how,
                 change,
             )

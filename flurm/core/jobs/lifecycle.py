@@ -35,7 +35,7 @@ from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Rea
 from flurm.core.records.jobs import NO_PAUSE, Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.occupancy import mark_completing, vacate
-from flurm.core.records.statuses import exit_parts, signal_text
+from flurm.core.records.statuses import NO_SUCCESS, exit_parts, signal_text
 from flurm.core.records.tables import drop_all, put, put_node
 from flurm.core.reservations import access
 
@@ -66,8 +66,6 @@ _OWN_ENDS = ("succeed", "fail")
 """Who works in an allocation ends it so himself."""
 OUT_OF_MEMORY = 253
 """What nodes tell in place of the wait status of what was killed for its memory."""
-_NO_SUCCESS = 1 << 8
-"""The wait status of a job that has failed where no script tells one: `sbatch --wait` goes by nothing else."""
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
 HOLD_FLAGS = JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD
@@ -380,7 +378,7 @@ def without_hold_flags(cluster: Cluster, job: Job) -> Job:
 
 
 def _without_success(cluster: Cluster, job: Job) -> Job:
-    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=_NO_SUCCESS)
+    return job if job.exit_status or cluster.machine_version < 2 else job.with_(exit_status=NO_SUCCESS)
 
 
 def expire(cluster: Cluster, command: ExpireJobs) -> Outcome:

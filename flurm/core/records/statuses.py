@@ -4,7 +4,10 @@ has to be read."""
 import os
 import signal
 
-__all__ = ["exit_parts", "signal_text"]
+__all__ = ["NO_SUCCESS", "exit_parts", "signal_text"]
+
+NO_SUCCESS = 1 << 8
+"""The wait status of a job that has failed where no script tells one: `sbatch --wait` goes by nothing else."""
 
 
 def exit_parts(status: int) -> tuple[int, int]:
