@@ -1,7 +1,9 @@
 """What is shown of jobs as accounts are kept and jobs end; the values are those of slurmctld 22.05 with a slurmdbd."""
 
 from flurm.bridge.shown.jobs import job_info
-from flurm.core.jobs.targets import ArrayRequest
+from flurm.bridge.shown.nodes import node_info
+from flurm.core.commands import SuspendJob
+from flurm.core.jobs.targets import ArrayRequest, Target
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 from tests.resources.gpu_site import GpuSite
@@ -29,3 +31,15 @@ def test_a_job_that_is_over_tells_the_cards_that_it_had_but_not_where():
     job = site.run(tres_per_node="gres/gpu:a:2")
     site.cancel(job)
     assert (shown(site, job).gres_total, shown(site, job).gres_detail_str) == ("gpu:a:2", [])
+
+
+def test_a_job_without_a_number_of_tasks_has_one_for_each_node_that_it_got():
+    site = Site()
+    assert shown(site, site.run(num_tasks=None, max_nodes=2)).num_tasks == 2
+
+
+def test_a_node_tells_the_memory_that_a_suspended_job_keeps():
+    site = Site(nodes=1)
+    assert node_info(site.cluster.nodes["n1"], None, 0, site.cluster).alloc_tres_fmt_str is None
+    site.do(SuspendJob(0, Target(site.run()), False, now_s=site.now_s))
+    assert node_info(site.cluster.nodes["n1"], None, 0, site.cluster).alloc_tres_fmt_str == "mem=100M"

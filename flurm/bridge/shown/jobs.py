@@ -332,7 +332,7 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     info.num_cpus, info.billable_tres = held[CPU], held[BILLING]
     info.num_nodes = lingering(job).bit_count() or held[NODE]
     if not job.spec.num_tasks:
-        info.num_tasks = min(info.num_tasks, held[NODE])  # one for each node, and it may have given some back
+        info.num_tasks = held[NODE]
     info.tres_alloc_str = tres_text(cluster, held)
     if job.spec.licenses:
         info.licenses_allocated = ",".join(f"{name}:{n}" for name, n in licenses.parse(job.spec.licenses).items())

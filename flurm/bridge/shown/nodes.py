@@ -21,7 +21,7 @@ from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import BILLING, NODE
+from flurm.core.records.registry import BILLING, CPU, NODE
 from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
 from protocol.messages import ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
 from protocol.versions import Version
@@ -156,7 +156,8 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
     features = ",".join(node.features) or None
     active = features if node.active_features is None else ",".join(node.active_features) or None
     used = tres.amounts(cluster, "", node.used.cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
-    used_tres = tres_text(cluster, used, BILLING) if node.used.cpus or node.used_gres else None
+    unsaid = (BILLING,) if node.used.cpus else (BILLING, CPU)  # suspended jobs keep all but their CPUs
+    used_tres = tres_text(cluster, used, *unsaid) or None
     used_cpus = min(node.used.cpus, node.job_cpus)  # it may have had more; clients subtract without a sign
     threads = node.cpus_per_core
     system_cpus = sum((1 << threads) - 1 << core * threads for core in bits_of(node.system_cores))
