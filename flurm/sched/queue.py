@@ -1,7 +1,7 @@
 """The order of the pending queue, and which of its jobs are to be considered at all.
 
 As in Slurm: jobs in reservations first, then those whose QOS preempts others, then by the tier of their partitions, by
-priority, and by age.
+priority, and by age; the records of an array by their tasks' numbers.
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ from __future__ import annotations
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 
+from flurm.core.jobs.arrays import next_task
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Job
 
-_Place = tuple[int, int, int, int]
+_Place = tuple[int, int, int, int, int, int]
 _ONE_BY_ONE = 100
 """Jobs that are moved so; each may shift the whole queue."""
 _RESERVED = 1 << 29
@@ -69,7 +70,8 @@ class Queue:
                 if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
                     tier = max(self._tiers.get(name, 0) for name in named) + self._might.get(spec.qos, 0)
                     rank = ranks[kind] = -tier - (_RESERVED if spec.reservation else 0)
-                places[job.id] = rank, -job.priority, job.submit_s, job.id
+                whole, task = (job.id, 0) if job.array is None else (job.array.job_id, next_task(job.array))
+                places[job.id] = rank, -job.priority, job.submit_s, whole, task, job.id
         return places
 
     def _move_all(self, ids: list[int], places: dict[int, _Place]) -> None:

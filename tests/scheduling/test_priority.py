@@ -6,7 +6,7 @@ from flurm.bridge import configure
 from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
 from flurm.core import snapshot
-from flurm.core.jobs.targets import Target
+from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.registry import BILLING, Association
 from flurm.sched import reckoning
 from flurm.sched.policies import Backfill
@@ -196,3 +196,17 @@ def test_sprio_keeps_private_jobs_private():
 def test_naming_a_better_partition_too_gives_no_priority_in_the_other():
     site = full("PriorityWeightPartition=100", "PartitionName=best Nodes=n1 PriorityJobFactor=10 State=DOWN")
     assert site.job(site.run(partitions=("best", "debug"))).priority == site.job(site.run()).priority
+
+
+@pytest.mark.parametrize("changed", [2, 3])
+def test_a_task_that_is_changed_keeps_its_turn(changed):
+    site = Site(nodes=1, cpus=1)
+    array = site.run(array=ArrayRequest(0b111110))
+    site.do(c.UpdateJob(0, Target(array, 1 << changed), {"time_limit_min": 9}, now_s=site.now_s))
+    turns = []
+    for _ in range(5):
+        (task,) = map(site.job, site.cluster.active)
+        turns.append(task.array.task_id)
+        site.do(c.KillJob(0, Target(array, 1 << turns[-1]), now_s=site.now_s))
+        site.wait()
+    assert turns == [1, 2, 3, 4, 5]

@@ -20,6 +20,7 @@ __all__ = [
     "each_record_of",
     "label",
     "new_array",
+    "next_task",
     "records_named",
     "records_of",
     "records_with",
@@ -45,6 +46,11 @@ def new_array(job_id: int, request: ArrayRequest) -> ArrayTask:
         highest=tasks.bit_length() - 1,
         step=request.step or (_lowest(others) - lowest if others else 1),
     )
+
+
+def next_task(array: ArrayTask) -> int:
+    """The number of a record's task, or the lowest of those that wait in it."""
+    return _lowest(array.waiting) if array.task_id is None else array.task_id
 
 
 def _lowest(tasks: int) -> int:
