@@ -1,9 +1,11 @@
 """What is shown of jobs as accounts are kept and jobs end; the values are those of slurmctld 22.05 with a slurmdbd."""
 
 from flurm.bridge.shown.jobs import job_info
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.nodes import node_info, state_word
+from flurm.bridge.states import node_state, with_use
 from flurm.core.commands import SuspendJob
 from flurm.core.jobs.targets import ArrayRequest, Target
+from flurm.core.records.enums import NodeFlag
 from protocol.constants import ShowFlag
 from protocol.versions import Version
 from tests.resources.gpu_site import GpuSite
@@ -43,3 +45,10 @@ def test_a_node_tells_the_memory_that_a_suspended_job_keeps():
     assert node_info(site.cluster.nodes["n1"], None, 0, site.cluster).alloc_tres_fmt_str is None
     site.do(SuspendJob(0, Target(site.run()), False, now_s=site.now_s))
     assert node_info(site.cluster.nodes["n1"], None, 0, site.cluster).alloc_tres_fmt_str == "mem=100M"
+
+
+def test_a_node_with_a_suspended_job_is_not_drained_yet():
+    site = Site(nodes=1)
+    site.do(SuspendJob(0, Target(site.run()), False, now_s=site.now_s))
+    nodes = (site.cluster.nodes["n1"].with_(flags=each) for each in (NodeFlag(0), NodeFlag.DRAIN))
+    assert [node_state(with_use(state_word(each), 0, 2)) for each in nodes] == ["IDLE", "DRAINING"]

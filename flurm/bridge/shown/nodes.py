@@ -146,6 +146,8 @@ def state_word(node: Node) -> int:
     base = node.shown_state
     if base is NodeState.MIXED:
         base = NodeState.ALLOCATED
+    elif base is NodeState.IDLE and node.jobs and node.flags & NodeFlag.DRAIN:
+        base = NodeState.MIXED  # it is not drained while jobs are suspended on it
     return int(base) | int(node.flags) & _SHOWN_FLAGS
 
 
