@@ -103,6 +103,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
 - a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.updates`);
+- an update gives a job no fewer tasks than nodes (the same);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - DenyOnLimit counts the nodes that follow from `--ntasks-per-node`, and `--mem=0` (`flurm.core.policy.tally`);

@@ -61,3 +61,10 @@ def test_a_job_moves_to_a_larger_partition_and_grows_in_one_go():
     job = site.submit(partition="small")
     assert update(site, job, min_nodes=2).code is Refusal.REQUESTED_PART_CONFIG_UNAVAILABLE
     assert update(site, job, min_nodes=2, partition="debug") == Done()
+
+
+def test_a_job_is_given_no_fewer_tasks_than_nodes():
+    site = Site()
+    job = site.submit(4, min_nodes=2)
+    assert update(site, job, num_tasks=1).code is Refusal.BAD_TASK_COUNT
+    assert update(site, job, num_tasks=2) == update(site, job, num_tasks=1, min_nodes=1) == Done()

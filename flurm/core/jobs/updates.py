@@ -115,6 +115,8 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
         return Rejected(Refusal.CANNOT_MODIFY_CRON_JOB)
     if job.state is not JobState.PENDING and _is_too_late(cluster, was, job, command):
         return Rejected(Refusal.JOB_NOT_PENDING)
+    if "num_tasks" in changes and (job.spec.num_tasks or UNLIMITED) < job.spec.min_nodes:
+        return Rejected(Refusal.BAD_TASK_COUNT)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.DECIDING.isdisjoint(changes) else accounts.filled_in(cluster, spec)
     spec = waivers.after_a_change(spec, changes, by_operator=is_operator(cluster, command.user_id))
