@@ -198,7 +198,7 @@ class Pass:
             verdict = self._start_parts_in(parts, [its[min(turn, len(its) - 1)] if its else None for its in named])
             if verdict is None:
                 return None
-            if first is None or (verdict.blocks and not first.blocks):
+            if first is None or verdict.weight > first.weight:
                 first = verdict
         return first
 
@@ -245,8 +245,8 @@ class Pass:
         return self._allowed[array.job_id]
 
     def try_to_start(self, job: Job, task_id: int | None) -> Verdict | None:
-        """Start the job in the first of its partitions and reservations where it fits; else the first verdict that
-        counts."""
+        """Start the job in the first of its partitions and reservations where it fits; else the first verdict of
+        the most weight."""
         spec, first = job.spec, None
         for name in spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job):
             if (partition := self._partitions.get(name)) is None:
@@ -258,7 +258,7 @@ class Pass:
                 verdict = self._try_in(job, task_id, partition, reservation)
                 if verdict is None or verdict.leaving or verdict.reason is Reason.BURST_BUFFER_STAGE_IN:
                     return verdict
-                if first is None or (verdict.blocks and not first.blocks):
+                if first is None or verdict.weight > first.weight:
                     first = verdict
         return first or Verdict(Reason.PARTITION_DOWN)
 

@@ -14,6 +14,10 @@ from flurm.core.records.enums import Reason
 
 MOST_AT_ONCE = 40_000
 """Jobs that one command starts, and that it tells why they wait; the next pass finds the others again."""
+_NEVER_THERE = frozenset({
+    Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
+    Reason.BAD_CONSTRAINTS, Reason.QOS_NOT_ALLOWED,
+})  # fmt: skip
 
 
 class Verdict(msgspec.Struct, frozen=True, gc=False):
@@ -32,6 +36,13 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     """Nodes out of service, without which it cannot start."""
     leaving: tuple[int, ...] = ()
     """Jobs that make room for it."""
+
+    @property
+    def weight(self) -> int:
+        """Of a job with several places to try: one where it has a turn tells most, one where it can never run least."""
+        if self.blocks:
+            return 2
+        return 0 if self.reason in _NEVER_THERE or (self.excess and not self.excess.taken) else 1
 
 
 class Plan(msgspec.Struct, frozen=True):

@@ -97,3 +97,12 @@ def test_a_job_waits_for_a_limit_only_if_it_could_run_without(limit, asked, is_r
     spec = spec_of(partition="p", **{"memory_per_node_mib": 600} | asked)
     newer, older = (check(site.cluster, SubmitJob(spec, strict=each, now_s=site.now_s)) for each in (True, False))
     assert (newer and newer.code, older) == (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE if is_refused else None, None)
+
+
+@pytest.mark.parametrize("limit", ["MaxTime=5", "MaxMemPerNode=50", "QOS=brief"])
+def test_a_job_in_several_partitions_is_told_why_it_waits_in_one_that_can_run_it(limit):
+    site = site_with(limit, "AccountingStorageEnforce=limits")
+    site.qos("brief", max_wall_pj=5)
+    site.limit("physics", "alice", max_jobs=1)
+    site.run()
+    assert site.reason(site.run(partitions=("p", "debug"))) == "AssocMaxJobsLimit"
