@@ -29,6 +29,7 @@ from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
 from actors.net.signal_lines import SignalLines
+from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
@@ -83,12 +84,7 @@ class State(msgspec.Struct):
     busy: set[agent.Task] = msgspec.field(default_factory=set)
     retrying: set[agent.Task] = msgspec.field(default_factory=set)
     """Tasks with a timer. Each heartbeat sends those for nodes as well, and must not leave one more behind."""
-    failures: dict[str, int] = msgspec.field(default_factory=dict)
-    """How often in a row each has not answered, whatever it was asked for."""
-    missed: dict[str, int] = msgspec.field(default_factory=dict)
-    """How many of those were heartbeats: only they tell how long it has been silent."""
-    beaten: set[str] = msgspec.field(default_factory=set)
-    """Nodes whose answer to the last heartbeat is still to come."""
+    silences: Silences = msgspec.field(default_factory=Silences)
     in_doubt: set[str] = msgspec.field(default_factory=set)
     """Nodes that are asked to register once more in a while."""
     calling: set[int] = msgspec.field(default_factory=set)
@@ -123,7 +119,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _recover(self, state: State) -> None:
         """Take up what the state says is still to be done, and ask all nodes what they have."""
         cluster = self._cluster()
-        state.failures.clear()  # another controller has watched the nodes until now
+        state.silences = Silences()  # another controller has watched the nodes until now
         state.signals = SignalLines()
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
@@ -182,7 +178,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 (self._signal if task.kind is agent.Kind.SIGNAL else self._send)(task, state, attempt)
             case "heartbeat":
                 self._arm("heartbeat", self._heartbeat_s(), state)
-                self._forget_deleted_nodes(state)
+                self._forget_deleted_nodes()
                 self._beat(state)
             case "health":
                 tick_s = HEALTH_TICK_S
@@ -205,7 +201,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._send(agent.Task(agent.Kind.RECONFIGURE, name), state)
 
     def _registered(self, command: c.RegisterNode, state: State) -> None:
-        state.failures.pop(command.name, None)
+        state.silences.heard(command.name)
         if command.startup and command.joins is not None:
             for name, why in dynamic.left_out(self._cluster(), command.joins).items():
                 log.warning("node not in a partition that it names", node=command.name, partition=name, reason=why)
@@ -293,7 +289,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.cast(CONSENSUS, m.propose(command))
         if sent.done:
             return
-        if not sent.reached and name not in state.failures:
+        if not sent.reached and name not in state.silences.by_node:
             log.info("node did not answer", node=name, reason=sent.error)
         if sent.task.kind in (agent.Kind.PING, agent.Kind.REGISTER):
             if not sent.reached:
@@ -307,31 +303,27 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
         node = self._cluster().nodes.get(name)
-        state.beaten.discard(name)
-        if state.failures.pop(name, 0) or (node is not None and node.flags & NodeFlag.NO_RESPOND):
+        if state.silences.heard(name) or (node is not None and node.flags & NodeFlag.NO_RESPOND):
             self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
 
     def _silent(self, name: str, state: State) -> None:
         """A ping was not answered: the first marks the node, and so many heartbeats set it down."""
         node = self._cluster().nodes.get(name)
         if node is not None and (node.sleep or node.is_off):  # one that is powering up has ResumeTimeout
-            state.failures[name] = 0
+            state.silences.excuse(name)
             return
-        failures = state.failures[name] = state.failures.get(name, 0) + 1
-        missed = state.missed[name] = (state.missed.get(name, 0) if failures > 1 else 0) + (name in state.beaten)
-        state.beaten.discard(name)
+        silence = state.silences.unanswered(name)
         if node is None or node.state is NodeState.DOWN:
             return
-        down = missed >= self.system.env.config.beats_until_down
-        if not keeps_up(self.system, CONSENSUS):
-            state.failures[name] = failures - 1  # the next heartbeat counts it again
-        elif failures == 1 or down:
+        down = silence.heartbeats >= self.system.env.config.beats_until_down
+        if (down or not silence.marked) and keeps_up(self.system, CONSENSUS):  # else at the next heartbeat
+            silence.marked = True
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(name,), down=down)))
 
-    def _forget_deleted_nodes(self, state: State) -> None:
+    def _forget_deleted_nodes(self) -> None:
         """In a cloud no name comes twice."""
         env, nodes = self.system.env, self._cluster().nodes
-        for table in (state.failures, state.missed, env.published.loads, env.node_uids):
+        for table in (env.published.loads, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
                 del table[name]
 
@@ -341,7 +333,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         cluster = self._cluster()
         asks_all = state.beats % REGISTER_BEATS == 0
         state.beats += 1
-        state.beaten = set(cluster.nodes)
+        state.silences.beat(cluster.nodes)
         for name, node in cluster.nodes.items():
             with self._failures.of("heartbeats of nodes"):
                 if _is_watched(node):
@@ -388,7 +380,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
         state.agents.close()
 
     def format_status(self, state: State) -> Any:
-        return {"under_way": len(state.busy), "failures": dict(state.failures), "requests": state.requests}
+        failures = {name: silence.questions for name, silence in state.silences.by_node.items()}
+        return {"under_way": len(state.busy), "failures": failures, "requests": state.requests}
 
 
 def _devices_are_untold(node: Node) -> bool:
