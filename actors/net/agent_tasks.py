@@ -140,6 +140,8 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
     if node is None or node.is_off or (node.sleep and task.kind not in (Kind.PING, Kind.REGISTER)):
         return False
     match task.kind:
+        case Kind.PING:
+            return node.state is not NodeState.FUTURE
         case Kind.PROLOG:
             return job is not None and job.state is JobState.RUNNING and job.restarts == task.restarts
         case Kind.LAUNCH:

@@ -15,6 +15,8 @@ from actors.state_manager import StateManager
 from flurm.config import Config
 from flurm.core.commands import NodesMissing, NodesResponded, Wake, encode
 from flurm.core.effects import LaunchBatch, PingNodes
+from flurm.core.records.enums import NodeState
+from flurm.core.records.tables import put_node
 from flurm.core.snapshot import dump
 from flurm.otp import GenServer, NoReply, Ok, Reply
 from flurm.otp.runtime.sim import Simulation
@@ -115,6 +117,16 @@ def test_the_pings_of_a_start_and_of_reconfigurations_are_no_missed_heartbeats()
         system.sleep(seconds)
         downs.append([message.token.command.down for message in system.call("flurm_consensus", "told")])
     assert downs == [[False], [False, True]]
+
+
+def test_a_future_node_is_not_pinged_and_its_silence_does_not_set_it_down():
+    core, agents = World(nodes=1), Noting()
+    core.cluster = put_node(core.cluster, core.cluster.nodes["n1"].with_(state=NodeState.FUTURE))
+    system, before = watching(core.cluster, agents), core.cluster.nodes["n1"]
+    system.cast("flurm_node_manager", Carry((PingNodes(("n1",)),)))
+    system.sleep(8)
+    core.do(NodesMissing(now_s=core.now_s, names=("n1",), down=True))
+    assert (agents.kinds, core.cluster.nodes["n1"]) == ([], before)
 
 
 def test_a_launch_that_waits_to_be_tried_again_does_not_take_the_next_run_of_its_job_to_the_host_of_the_last():

@@ -228,6 +228,8 @@ def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
         node = cluster.nodes.get(name)
         if node is None or node.state is NodeState.DOWN or node.sleep or node.is_off:
             continue
+        if node.state is NodeState.FUTURE and cluster.machine_version >= 2:
+            continue
         node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         cluster = put_node(cluster, node)
         if command.down:
