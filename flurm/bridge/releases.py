@@ -16,7 +16,7 @@ __all__ = ["counts_tasks_on_nodes", "default_output", "refuses_empty_partition",
 def refuses_what_never_fits(version: int) -> bool:
     """Whether a submission is refused that is larger than its partitions, or depends on a job that never was.
 
-    22.05 takes both and lets them wait (PartitionConfig, PartitionNodeLimit, Dependency).
+    22.05 takes both: the first waits (PartitionConfig, PartitionNodeLimit), the second has nothing to wait for.
     """
     return version >= Version.V23_02
 

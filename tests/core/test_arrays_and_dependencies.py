@@ -111,6 +111,8 @@ def test_what_a_held_job_depends_on_is_looked_at_when_it_is_released():
         ("7,8_1", "afterany:7(unfulfilled),afterany:8_1(unfulfilled)"),
         ("afterok:7,8", "afterok:7(unfulfilled),afterany:8(unfulfilled)"),
         ("singleton,7", "singleton(unfulfilled),afterany:7(unfulfilled)"),
+        ("afterok: 7: 8", "afterok:7(unfulfilled),afterok:8(unfulfilled)"),
+        ("afterok:7 8", None),
         ("7,afterok:8", None),
         ("7:8", None),
         ("7?8", None),
@@ -173,6 +175,7 @@ def test_newer_clients_cannot_ask_how_a_job_has_ended_that_nobody_knows():
     assert failed not in world.cluster.jobs
     for asked in (f"afterok:{failed}", f"afternotok:{failed}", f"afterok:{array}_2"):
         assert world.refused(dependency=asked, strict=True) is Refusal.DEPENDENCY
+    assert world.job(world.submit(dependency=f"afterok:{failed}")).dependencies == (), "as 22.05 asks"
     assert world.job(world.submit(dependency=f"afterany:{failed}", strict=True)).dependencies == ()
 
 

@@ -76,7 +76,7 @@ def _parse(text: str) -> tuple[Dependency, ...] | None:
 
 
 def _parse_job(kind: str, text: str, any_of: bool) -> Dependency | None:
-    matched = _JOB.fullmatch(text)
+    matched = _JOB.fullmatch(text.lstrip())
     if matched is None:
         return None
     task = matched[2]
