@@ -1,22 +1,26 @@
 """A word too many, or one that an unset variable has left empty, makes no command hit more than was meant."""
 
 import shlex
+from types import SimpleNamespace
 
 import pytest
 
 from flurm.client.errors import CommandError, Refused
 from flurm.client.options import UsageError
+from flurm.client.sacct import command as sacct
 from flurm.client.sacctmgr.changes import change
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.client.scontrol import command as scontrol
 from flurm.client.scrontab import command as scrontab
+from flurm.client.sinfo import command as sinfo
+from flurm.client.sshare import command as sshare
 from flurm.client.steps.nodes import Nodes
 from flurm.client.strigger import command as strigger
 from protocol.constants import ShowFlag
-from protocol.messages import JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
+from protocol.messages import DbJob, JobDescription, JobInfo, JobInfoResponse, PartitionDelete, PartitionUpdate
 from tests.client.test_sbatch import Submissions
 
-COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "strigger": strigger}
+COMMANDS = {"scontrol": scontrol, "scrontab": scrontab, "sshare": sshare, "strigger": strigger}
 
 
 class Namesakes(Submissions):
@@ -58,6 +62,7 @@ def sent(line):
         "scrontab -r daemon",
         "scrontab -e -r",
         "scrontab /dev/null second",
+        "sshare -A ''",
         "strigger --clear --user=root --jobid=0",
     ],
 )
@@ -101,6 +106,14 @@ def test_sacctmgr_reads_no_change_into_a_slip(line):
         Sentence(verb, words, None)
 
 
+@pytest.mark.parametrize(
+    ("empty", "found"), [("name", 0), ("user", 0), ("accounts", 0), ("nodelist", 0), ("jobs", 1), ("wckeys", 1)]
+)
+def test_an_empty_filter_of_sacct_finds_what_slurms_finds(empty, found):
+    history = SimpleNamespace(cluster="c", items=lambda *_: [DbJob(jobid=7, steps=[])])
+    assert len(sacct._jobs({empty: ""}, history)) == found
+
+
 def test_the_account_root_is_not_emptied():
     with pytest.raises(ValueError, match="only with its cluster"):
         change("delete", ["account", "root", "cluster=a"], None)
@@ -135,3 +148,15 @@ def test_scontrol_asks_for_what_is_otherwise_not_shown(monkeypatch, line, variab
     monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
     scontrol.run(line.split(), lambda: controller)
     assert asked[0].show_flags & flag
+
+
+@pytest.mark.parametrize(
+    ("line", "variable", "asks"), [("-F", "X", True), ("", "SINFO_FUTURE", True), ("", "X", False)]
+)
+def test_sinfo_asks_for_future_nodes_when_told_to(monkeypatch, line, variable, asks):
+    monkeypatch.setenv(variable, "1")
+    controller, asked = Submissions(), []
+    controller.fetch = lambda expected, kind, record: asked.append(record) or expected()
+    monkeypatch.setattr("flurm.client.clusters.wants_federation", lambda *_: False)
+    sinfo.run(line.split(), lambda: controller)
+    assert bool(asked[-1].show_flags & ShowFlag.FUTURE) is asks

@@ -53,6 +53,8 @@ _LISTS = (
     "format", "jobs", "user", "accounts", "partition", "name", "state", "qos", "nodelist", "clusters", "wckeys",
     "constraints", "group", "associations", "reason", "flags",
 )  # fmt: skip
+_NONE_IF_EMPTY = ("user", "accounts", "partition", "name", "qos", "nodelist", "clusters", "group", "flags")
+"""With one of these empty, as by a variable that is not set, Slurm finds no job; other empty filters it passes over."""
 _WHOLE = {"yes": JobCondFlag.WHOLE_HETJOB, "no": JobCondFlag.NO_WHOLE_HETJOB}
 _OWN_START = {"jobs", "state", "endtime"}
 """Without these, jobs are shown since midnight."""
@@ -128,6 +130,8 @@ def _jobs(options: dict[str, str | None], asked: Accounts) -> list[wire.DbJob]:
         raise ValueError(f"Start time ({start}) requested is after end time ({end}).")
     if "verbose" in options:
         print(_window(cond), file=sys.stderr)
+    if any(name in options and not parts(options[name]) for name in _NONE_IF_EMPTY):
+        return []
     jobs = asked.items(Dbd.DBD_GET_JOBS_COND, cond)
     if "array" in options:
         jobs = [task for job in jobs for task in _tasks(job)]

@@ -37,6 +37,7 @@ OPTIONS = (
     flag("federation", ""),
     takes("format", "o"),
     takes("Format", "O", "Format"),
+    flag("future", "F"),
     flag("help", ""),
     flag("hide", ""),
     takes("iterate", "i"),
@@ -64,6 +65,7 @@ _ENVIRONMENT = {
     "SINFO_ALL": "all",
     "SINFO_FORMAT": "format",
     "SINFO_FORMAT2": "Format",
+    "SINFO_FUTURE": "future",
     "SINFO_PARTITION": "partition",
     "SINFO_SORT": "sort",
 }
@@ -121,6 +123,8 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         listing(controller, header=not request.has("noheader"))
         return
     flags = int(ShowFlag.ALL) if request.has("all") or request.has("partition") else 0
+    if request.has("future"):
+        flags |= ShowFlag.FUTURE
     if any(map(request.has, ("Format", "json", "yaml"))):  # these may show GresUsed
         flags |= ShowFlag.DETAIL
     is_wide = clusters.wants_federation("sinfo", request.options, controller)

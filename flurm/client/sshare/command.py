@@ -85,6 +85,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if "helpformat" in options:
         table.show_titles(_columns(SharesResponse()), 17)
         return 0
+    if "accounts" in options and not parts(options["accounts"]):
+        raise CommandError("sshare: error: --accounts names no account")
     if named := clusters.named("sshare", options, controller):
         return clusters.in_turn(named, partial(_show, options), header=not options.keys() & {"json", "yaml"})
     return _show(options, controller())
