@@ -206,7 +206,7 @@ class DynamicNode(IntEnum):
 
 
 class HealthCheckState(IntFlag):
-    """HealthCheckNodeState; CYCLE was OLD_CYCLE until 25.05."""
+    """HealthCheckNodeState; before 25.11 CYCLE was OLD_CYCLE, and ANY 15."""
 
     IDLE = 1
     ALLOC = 2

@@ -6,6 +6,8 @@ Each function gives field name -> value for one subject; `combined` gives all of
 import pwd
 import re
 from collections.abc import Mapping
+from functools import reduce
+from operator import or_
 from typing import Any
 
 import flurm.config.show_cgroup as show_cgroup
@@ -13,8 +15,10 @@ import flurm.config.show_fields as f
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
+from flurm.config.slurmconf.keys import is_before
 from flurm.config.slurmconf.kinds import lower_words, yes_or_no
 from protocol.constants import SLURMDBD_PORT
+from protocol.field_constants import HealthCheckState
 
 __all__ = ["combined", "memory_limit", "user_id"]
 
@@ -31,6 +35,7 @@ def combined(config: Config, shown: Mapping[str, Any], release: str) -> dict[str
         **_authentication(config),
         **_limits(config, release),
         **_node_programs(config, release),
+        **_health_checks(config, release),
         "conf_flags": _conf_flags(config),
     }
 
@@ -105,6 +110,14 @@ def _job_defaults(raw: Mapping[str, str]) -> list[dict[str, int]] | None:
     kinds = {"DefCpuPerGPU": 1, "DefMemPerGPU": 2}
     found = [{"type": kind, "value": int(raw[key])} for key, kind in kinds.items() if raw.get(key, "").isdecimal()]
     return found or None
+
+
+def _health_checks(config: Config, release: str) -> dict[str, Any]:
+    """The words of HealthCheckNodeState have other bits from 25.11 on."""
+    if is_before(release, "25.11"):
+        return {}
+    bits = (HealthCheckState.__members__.get(word.upper(), 0) for word in config.health_check_node_state)
+    return {"health_check_node_state": int(reduce(or_, bits, 0))}
 
 
 def _node_programs(config: Config, release: str) -> dict[str, Any]:

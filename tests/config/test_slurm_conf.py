@@ -282,3 +282,9 @@ def test_a_munge_key_that_others_have_too_is_refused_with_the_remedy(tmp_path, m
 @pytest.mark.parametrize("mode", [0o400, 0o700, 0o611])
 def test_a_munge_key_of_its_owner_alone_is_taken(tmp_path, mode):
     assert munge_key(tmp_path / "key", 128, mode) == bytes(128)
+
+
+@pytest.mark.parametrize(("release", "bits"), [("25.05", 0x800F), ("25.11", 0x1FF)])
+def test_the_states_of_health_checks_are_told_in_the_bits_of_the_release_that_asks(release, bits):
+    config = Config(slurm={"HealthCheckNodeState": "CYCLE,ANY"}, health_check_node_state=frozenset({"cycle", "any"}))
+    assert show.values(config, release)["health_check_node_state"] == bits
