@@ -13,6 +13,7 @@ from protocol.constants import (
     NO_VAL16,
     JobShared,
 )
+from protocol.field_constants import JobOversubscribe
 from protocol.messages import JobInfo
 
 __all__ = [
@@ -46,6 +47,8 @@ def show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition
     info.cpus_per_task = spec.cpus_per_task or 1
     info.shared = shared(partition, info.shared)
     info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
+    if partition and partition.over_subscribe.upper() == "YES" and info.shared not in (JobShared.NONE, JobShared.OK):
+        info.oversubscribe = int(JobOversubscribe.OK)
     least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * (spec.ntasks_per_node or 1))
     info.pn_min_cpus = min(least, NO_VAL16 - 1)
     info.pn_min_memory = requested_memory(spec)
@@ -85,7 +88,7 @@ def shared(partition: Partition | None, asked: int) -> int:
             return int(JobShared.OK)
         case "EXCLUSIVE":
             return int(JobShared.NONE)
-    return int(JobShared.USER) if partition and partition.exclusive_user else asked
+    return int(JobShared.USER) if partition and partition.exclusive_user and asked != JobShared.NONE else asked
 
 
 def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:
