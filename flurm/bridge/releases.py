@@ -10,7 +10,13 @@ from __future__ import annotations
 from flurm.node.filenames import usual_output
 from protocol.versions import Version
 
-__all__ = ["counts_tasks_on_nodes", "default_output", "refuses_empty_partition", "refuses_what_never_fits"]
+__all__ = [
+    "counts_tasks_on_nodes",
+    "default_output",
+    "lets_partitions_grow",
+    "refuses_empty_partition",
+    "refuses_what_never_fits",
+]
 
 
 def refuses_what_never_fits(version: int) -> bool:
@@ -19,6 +25,11 @@ def refuses_what_never_fits(version: int) -> bool:
     22.05 takes both: the first waits (PartitionConfig, PartitionNodeLimit), the second has nothing to wait for.
     """
     return version >= Version.V23_02
+
+
+def lets_partitions_grow(version: int) -> bool:
+    """Whether a job that is larger than its partitions waits again, as for nodes that are to join: since 25.11.2."""
+    return version >= Version.V25_11
 
 
 def refuses_empty_partition(version: int) -> bool:

@@ -59,6 +59,8 @@ class SubmitJob(Command, frozen=True):
     """Of a copy: the one that its origin has given it."""
     grants_priority: bool = False
     """The priority that is requested counts though the job is no operator's: the site's plugins want it."""
+    waits_for_growth: bool = False
+    """Though strict, a job that is larger than its partitions waits for them to get nodes, or higher limits."""
 
     @property
     def task_count(self) -> int:

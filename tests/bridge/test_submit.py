@@ -111,6 +111,7 @@ def test_tasks_that_a_newer_client_has_not_counted_are_counted():
 def test_what_can_never_run_is_refused_to_clients_whose_own_controllers_do_so():
     assert not submitted(description(), release="22.05").strict
     assert submitted(description(), release="24.11").strict
+    assert [submitted(description(), release=each).waits_for_growth for each in ("24.11", "26.05")] == [False, True]
 
 
 def test_priority_zero_holds():

@@ -213,6 +213,7 @@ def test_what_waits_for_a_larger_partition_or_an_unknown_job_is_refused_where_th
     for asked in ({"min_nodes": 9, "min_cpus": 9}, {"min_nodes": 2, "partition": "long"}, {"num_tasks": 100}):
         assert isinstance(world.try_submit(**asked), Submitted)
         assert world.refused(strict=True, **asked) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+        assert isinstance(world.try_submit(strict=True, waits_for_growth=True, **asked), Submitted)
     assert isinstance(world.try_submit(dependency="afterok:99999"), Submitted)
     assert world.refused(strict=True, dependency="afterok:99999") is Refusal.DEPENDENCY
 

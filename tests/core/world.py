@@ -61,7 +61,8 @@ class World:
         return self.do(c.RegisterNode(now_s=self.now_s, name=name, facts=facts, jobs=jobs, since_s=since_s))
 
     def try_submit(self, user: int = ALICE, array: str | None = None, hold: bool = False, **spec: Any) -> Reply:
-        partition, strict = spec.pop("partition", None), spec.pop("strict", False)
+        partition = spec.pop("partition", None)
+        manner = {name: spec.pop(name, False) for name in ("strict", "waits_for_growth")}
         conditions = conditions_of(spec.pop("dependency", None))
         if conditions is None:
             return Rejected(Refusal.DEPENDENCY)
@@ -70,7 +71,7 @@ class World:
             spec["partitions"] = tuple(partition.split(","))
         tasks = (targets.parse_array(array) or targets.ArrayRequest()) if array else None
         command = c.SubmitJob(
-            now_s=self.now_s, **asked(**spec), array=tasks, dependencies=conditions, hold=hold, strict=strict
+            now_s=self.now_s, **asked(**spec), array=tasks, dependencies=conditions, hold=hold, **manner
         )
         return acceptance.check(self.cluster, command) or self.do(command)
 

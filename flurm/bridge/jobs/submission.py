@@ -77,6 +77,7 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
         blobs=new,
         grants_priority=privileges.grants_priority(record, context),
         strict=releases.refuses_what_never_fits(context.version),
+        waits_for_growth=releases.lets_partitions_grow(context.version),
     )
 
 
@@ -118,6 +119,7 @@ def without_script(record: JobDescription, context: Context) -> SubmitJob | Reje
         hold=record.priority == 0,
         grants_priority=privileges.grants_priority(record, context),
         strict=releases.refuses_what_never_fits(context.version),
+        waits_for_growth=releases.lets_partitions_grow(context.version),
     )
 
 

@@ -187,7 +187,7 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             found = _misfit_in_reservations(cluster, spec, _partition_for(cluster, spec, name))
         elif found is not None and found.reason in _OF_AMOUNTS and command.strict and enforced == "NO":
             found = _misfit_without_limits(cluster, spec, name) or found
-        refusals.append(_refusal_of(found, command.strict, enforced=enforced != "NO"))
+        refusals.append(_refusal_of(found, command.strict and not command.waits_for_growth, enforced=enforced != "NO"))
     if any(each is None or (held and each.code in _MAY_CHANGE) for each in refusals):
         return None
     return refusals[0]
