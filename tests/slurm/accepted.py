@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from tests.slurm.cluster import ALL_RELEASES
 from tests.slurm.story import Step
 
 
@@ -20,10 +21,11 @@ class Difference:
     theirs: str
     ours: str
     why: str
-    releases: tuple[str, ...] = ("22.05", "24.11")
+    releases: tuple[str, ...] = ALL_RELEASES
     exit: int | None = None
 
 
+_NEWEST = ("26.05",)
 ACCEPTED = (
     Difference(
         "sbatch-test_only_starts_nothing",
@@ -75,6 +77,32 @@ ACCEPTED = (
         "",
         "FLURM has no MPI plugins to configure",
         releases=("24.11",),
+    ),
+    *(
+        Difference(story, command, "state transition", "state specified", "one refusal for all releases", _NEWEST)
+        for story, command in (
+            ("scontrol-node_states", "scontrol update nodename=n1 state=resume"),
+            (
+                "scontrol-nodes_are_resumed_though_some_of_them_need_not_be",
+                "scontrol update nodename=n[1-4] state=resume",
+            ),
+        )
+    ),
+    Difference(
+        "sbatch-nodes_tasks_and_cpus",
+        "scontrol show job $C",
+        "NumNodes=3-3",
+        "NumNodes=3",
+        "FLURM makes up no greatest number of nodes for a job that names none",
+        _NEWEST,
+    ),
+    Difference(
+        "partition-oversubscribe_force",
+        "squeue -h -S i -o '%i|%P|%T|%r|%C|%m|%N|%h'",
+        "10M||OK",
+        "10M||YES",
+        "a job that will be made to share says so while it waits, as under older releases",
+        _NEWEST,
     ),
 )
 

@@ -14,7 +14,7 @@ from tests.slurm.sandbox import CLUSTER_DIR, Outcome, Sandbox
 from tests.slurm.slurm_conf import NODES, slurm_conf
 
 RELEASES = ("22.05", "24.11")
-"""Those with which stories are played that name none."""
+"""Those beside which most comparisons are made; the stories are played with the newest too."""
 ALL_RELEASES = (*RELEASES, "26.05")
 
 

@@ -1,9 +1,10 @@
 """Stories: what is typed at a cluster, written as it is typed.
 
 A file `scenarios/*.story` holds stories of one area. A line `## name` begins one; options stand behind the name in
-brackets: `fresh` (has a cluster of its own), `22.05` or `24.11` (only there), `thorough` (not every day). Lines
-`conf KEY=VALUE` before the first story are added to the slurm.conf of its file's cluster. A line `nodes slurmd flurmd`
-names the node daemons under FLURM's controller: the first for every day, all for tests/steps. Inside a story:
+brackets: `fresh` (has a cluster of its own), `24.11` or other releases (only those), `thorough` (not every day).
+Lines `conf KEY=VALUE` before the first story are added to the slurm.conf of its file's cluster. A line
+`nodes slurmd flurmd` names the node daemons under FLURM's controller: the first for every day, all for tests/steps.
+Inside a story:
 
     file alice job.sh               the indented lines that follow become /mnt/alice/job.sh
     A = alice: sbatch job.sh        a shell command of alice; A is the first job id that it printed, $A in later lines
@@ -26,7 +27,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from tests.slurm.cluster import ALL_RELEASES, RELEASES, Cluster
+from tests.slurm.cluster import ALL_RELEASES, Cluster
 from tests.slurm.normalise import JOB_ID, base_of, normalise
 from tests.slurm.sandbox import Outcome
 
@@ -69,9 +70,8 @@ class Story:
         return self.nodes[0] == "slurmd"
 
     def belongs_to(self, release: str) -> bool:
-        """Whether it is played with clients of `release`: those of steps with the newest too."""
-        named = self.options & {*ALL_RELEASES}
-        return release in (named or (ALL_RELEASES if len(self.nodes) > 1 else RELEASES))
+        """Whether it is played with clients of `release`."""
+        return release in (self.options & {*ALL_RELEASES} or ALL_RELEASES)
 
 
 @dataclass(frozen=True)

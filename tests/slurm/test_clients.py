@@ -2,7 +2,7 @@
 
 One cluster per release serves all stories; a story that ends it, or that got stuck, gets or leaves a new one. What real
 Slurm answered lies in `golden/` (see record.py); the few answers in which FLURM differs by intent in accepted.py.
-Native clients are 22.05; 24.11 ones come from a Debian 13 root.
+Native clients are 22.05; newer ones come from other Debian roots.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from tests.slurm.accepted import as_flurm_answers
 from tests.slurm.cluster import ALL_RELEASES, Cluster
 from tests.slurm.record import difference
 from tests.slurm.story import Story, StoryStuck, run, stories
-from tests.thorough import THOROUGH
+from tests.thorough import THOROUGH, thorough_only
 
 
 def why_not(release: str) -> str | None:
@@ -109,6 +109,18 @@ class TestNewerClients:
     @played_with("24.11")
     def test_clients_get_what_real_slurm_gives(self, story: Story, clusters: Clusters) -> None:
         play("24.11", story, clusters)
+
+
+@pytest.mark.slurm
+@thorough_only
+class TestNewestClients:
+    """Those of 26.05; the stories of steps are left to tests/steps."""
+
+    @pytest.mark.parametrize(
+        "story", [pytest.param(s, id=f"26.05-{s.name}") for s in stories() if s.belongs_to("26.05") and not s.nodes[1:]]
+    )
+    def test_clients_get_what_real_slurm_gives(self, story: Story, clusters: Clusters) -> None:
+        play("26.05", story, clusters)
 
 
 def play(release: str, story: Story, clusters: Clusters) -> None:

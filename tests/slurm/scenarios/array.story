@@ -6,7 +6,7 @@ wait $A COMPLETED
 alice: ls; cat out_*
 alice: squeue -h -t all -r -j $A -S i -o '%i %K %F %T'
 
-## environment_of_a_task
+## environment_of_a_task [22.05 24.11]
 hide SLURM_(?:JOB_ID|JOBID|TASK_PID)=(\d+)
 A = alice: sbatch -a 3,5,9-13:2 -J arr --wrap 'env | grep -E "^SLURM_(ARRAY|JOB)" | grep -vE "(START|END)_TIME" | sort'
 wait $A COMPLETED

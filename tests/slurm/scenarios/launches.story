@@ -3,7 +3,7 @@ conf MaxBatchRequeue=2
 conf Prolog=/bin/false
 conf SchedulerParameters=nohold_on_prolog_fail,batch_sched_delay=0,sched_min_interval=0,bf_interval=1
 
-## held_after_so_many_launches [24.11 fresh]
+## held_after_so_many_launches [24.11 26.05 fresh]
 A = alice: sbatch --wrap true
 until Restarts=1 in alice: scontrol show job $A
 wait $A PENDING BeginTime

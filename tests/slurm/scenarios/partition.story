@@ -141,6 +141,11 @@ alice: scancel $A
 wait $C RUNNING
 bob: scontrol show node n1 | grep -oE 'Owner=[^ ]*'
 
+## exclusive_job_in_a_partition_of_exclusive_users
+A = alice: sbatch -p owned --exclusive --mem=10 -w n1 --wrap 'sleep 60'
+wait $A RUNNING
+alice: squeue -h -o '%i|%T|%C|%h'; scontrol show job $A | grep -oE '(OverSubscribe|Exclusive)=[^ ]*'
+
 ## exclusive_user_asked_for
 A = alice: sbatch --exclusive=user --mem=10 -w n2 --wrap 'sleep 60'
 wait $A RUNNING

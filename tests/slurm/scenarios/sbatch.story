@@ -40,19 +40,19 @@ A = alice: printf '#!/bin/sh\n#SBATCH -J piped\necho piped $1\n' | sbatch
 wait $A COMPLETED
 alice: cat slurm-$A.out; squeue -h -t all -j $A -o '%j %o'
 
-## environment_of_the_job
+## environment_of_the_job [22.05 24.11]
 hide SLURM_TASK_PID=(\d+)
 A = alice: sbatch -J envjob -n 3 -c 1 --mem=50 -t 5 --wrap 'env | grep -E "^SLURM|^HOSTNAME|^TMPDIR|^ENVIRONMENT" | grep -vE "JOB_(START|END)_TIME|OOM_KILL|NODE_ALIASES|WORKING_CLUSTER|TRES_PER_TASK" | sort'
 wait $A COMPLETED
 alice: cat slurm-$A.out
 
-## environment_of_a_job_on_two_nodes
+## environment_of_a_job_on_two_nodes [22.05 24.11]
 hide SLURM_TASK_PID=(\d+)
 A = alice: sbatch -J envjob -N 2 --ntasks-per-node=2 --mem-per-cpu=70 -p debug -D /tmp --wrap 'env | grep -E "^SLURM" | grep -vE "JOB_(START|END)_TIME|OOM_KILL|NODE_ALIASES|WORKING_CLUSTER|TRES_PER_TASK" | sort' -o /mnt/alice/two.out
 wait $A COMPLETED
 alice: cat two.out
 
-## export_none_some_and_more
+## export_none_some_and_more [22.05 24.11]
 A = alice: FOO=foo BAR=bar sbatch --export=FOO,BAZ=baz --wrap 'echo FOO=$FOO BAR=$BAR BAZ=$BAZ'
 B = alice: FOO=foo sbatch --export=NONE --wrap 'echo FOO=$FOO export=$SLURM_EXPORT_ENV'
 C = alice: FOO=foo sbatch --export=ALL,BAZ=baz --wrap 'echo FOO=$FOO BAZ=$BAZ'
@@ -61,7 +61,7 @@ wait $B COMPLETED
 wait $C COMPLETED
 alice: cat slurm-$A.out slurm-$B.out slurm-$C.out
 
-## file_name_patterns
+## file_name_patterns [22.05 24.11]
 A = alice: sbatch -J pat -o 'o_%j_%x_%u_%N_%n_%t_%s_%%.txt' -e 'e_%5j.%J.txt' --wrap 'echo out; echo err >&2'
 wait $A COMPLETED
 alice: ls; grep . *.txt
@@ -266,9 +266,12 @@ B = alice: sbatch --deadline=now+15minutes -p long --wrap 'sleep 60'
 wait $A RUNNING
 wait $B RUNNING
 @24.11 alice: squeue -h -j $A,$B -S i -o '%i %l' | grep -c ' 1[45]:00'
+@26.05 alice: squeue -h -j $A,$B -S i -o '%i %l' | grep -c ' 1[45]:00'
 @22.05 alice: squeue -h -j $A -S i -o '%i %l' | grep -c ' 1[45]:00'
 @24.11 alice: sbatch --deadline=now+15minutes -t 20 --wrap true
+@26.05 alice: sbatch --deadline=now+15minutes -t 20 --wrap true
 @24.11 alice: sbatch --deadline=now+5minutes --wrap true
+@26.05 alice: sbatch --deadline=now+5minutes --wrap true
 alice: sbatch --deadline=2020-01-01 --wrap true
 alice: sbatch --time-min=5 -t 3 --wrap true
 

@@ -56,7 +56,7 @@ C = alice: sbatch -H -J survivor --wrap true
 alice: scancel --name=victim
 alice: squeue -h -j $A,$B,$C -o '%i %j %T'
 
-## a_signal_to_the_batch_script
+## a_signal_to_the_batch_script [22.05 24.11]
 file alice trap.sh
     #!/bin/bash
     trap 'echo got USR1' USR1

@@ -29,6 +29,7 @@ hide (Configuration data as of \S+)
 hide BOOT_TIME\s+= (\S+)
 hide NEXT_JOB_ID\s+= (\S+)
 hide HASH_VAL\s+= (\S+)
+hide SLURM_VERSION\s+= 26.05.(\d+)
 alice: scontrol show config
 
 ## ping

@@ -1,6 +1,6 @@
 # scontrol on jobs: show, hold, release, requeue, update, top, wait_job, write batch_script.
 
-## show_job_in_its_forms
+## show_job_in_its_forms [22.05 24.11]
 A = alice: sbatch -J shown -N 2 -n 3 -t 5 --wrap 'sleep 60'
 wait $A RUNNING
 alice: scontrol show job $A

@@ -1,7 +1,7 @@
 # MaxCPUsPerSocket, which came after 22.05. Nodes have one socket of two cores.
 conf PartitionName=half Nodes=n[1-2] MaxCPUsPerSocket=1
 
-## max_cpus_per_socket [24.11]
+## max_cpus_per_socket [24.11 26.05]
 A = alice: sbatch -p half -w n1 --wrap 'sleep 300'
 wait $A RUNNING
 B = alice: sbatch -p half -w n1 --wrap 'sleep 300'

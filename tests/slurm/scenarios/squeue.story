@@ -16,7 +16,7 @@ wait $D PENDING PartitionDown
 alice: squeue -S i
 alice: squeue -l -S i | tail -n +2
 
-## formats
+## formats [22.05 24.11]
 A = alice: sbatch -J fmt -H -n 2 -t 5 --comment=hi -C fast -x n4 --wrap true
 alice: squeue -j $A -o '%all'
 alice: squeue -j $A -o '%i %A %F %K %j %u %U %P %T %t %r %R %C %D %m %l %L %M %N %n %x %f %k %q %a %e %S %V %y %h %o %Z %c %d %H %I %J %X %Y %z %g %G %v %W %w %B %E %b'
@@ -113,7 +113,7 @@ wait $A RUNNING
 alice: squeue -s -j $A
 alice: squeue -h -s $A.batch -o '%i %j %P %u %N'
 
-## json [fresh]
+## json [22.05 24.11 fresh]
 hide "(?:micro|major|minor)": ("?[\d]+"?)
 hide "release": (".*")
 hide "accrue_time": (\d+)
