@@ -60,3 +60,12 @@ def test_cards_that_get_a_type_are_still_shown_as_used():
     assert used_on(declare(site, "gpu:a:2", TWO_CARDS)) == "gpu:a:1(IDX:0)"
     node = site.register("g1", tuple(each.with_(type="a") for each in TWO_CARDS))
     assert node.reason == "gres/gpu types changed and jobs are using them"
+
+
+def test_the_shards_of_a_type_are_shown_for_its_cards_alone():
+    found = [
+        Device(name, at, type=kind, count=n) for name, n in (("gpu", 1), ("shard", 4)) for at, kind in enumerate("ab")
+    ]
+    site = site_with("gpu:a:1,gpu:b:1,shard:8", tuple(found))
+    site.gres("shard:3")
+    assert used_on(site.cluster.nodes["g1"]).endswith("shard:a:3(3/4),shard:b:0(0/4)")

@@ -40,7 +40,7 @@ def used_on(node: Node) -> str | None:
     used = _grouped(e.with_(type=types.get((e.name, e.index), e.type)) for e in as_declared(every, node.used_gres))
     for label, alike in _grouped(every).items():
         grants = used.get(label, [])
-        detail = _which(node, alike[0].name, grants) if alike[0].type and alike[0].index != COUNTED else ""
+        detail = _which(alike, alike[0].name, grants) if alike[0].type and alike[0].index != COUNTED else ""
         words.append(f"{label}:{sum(each.count for each in grants)}{detail}")
     return ",".join(words) or None
 
@@ -49,7 +49,7 @@ def held_on(node: Node, grants: Grants, version: int) -> str:
     """What a job has on one node."""
     words = []
     for label, alike in _of_a_job(node, grants).items():
-        count, which = sum(each.count for each in alike), _which(node, alike[0].name, alike, version)
+        count, which = sum(each.count for each in alike), _which(node.devices, alike[0].name, alike, version)
         words.append(f"{label}(CNT:{count})" if alike[0].index == COUNTED else f"{label}:{count}{which}")
     return ",".join(words)
 
@@ -72,8 +72,8 @@ def _grouped(some: Iterable[_T]) -> dict[str, list[_T]]:
     return found
 
 
-def _which(node: Node, name: str, grants: Sequence[Grant], version: int = Version.V23_11) -> str:
+def _which(devices: Sequence[Device], name: str, grants: Sequence[Grant], version: int = Version.V23_11) -> str:
     counts = {each.index: each.count for each in grants if each.index != COUNTED}
     if name in PARTS and version >= Version.V23_11:
-        return f"({','.join(f'{counts.get(e.index, 0)}/{e.count}' for e in node.devices if e.name == name)})"
+        return f"({','.join(f'{counts.get(e.index, 0)}/{e.count}' for e in devices if e.name == name)})"
     return f"(IDX:{describe(sum(1 << index for index in counts)) or 'N/A'})"
