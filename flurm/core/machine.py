@@ -88,6 +88,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
   (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
 - a waiting job that is released loses the exit status of its last run (`flurm.core.jobs.updates`);
+- tasks of an array that are released together get one priority (the same);
 - a job is known to be stopped between SIGSTOP and SIGCONT (`flurm.core.jobs.kills`);
 - signals that have not reached a node are kept (`flurm.core.jobs.owed_signals`);
 - jobs are warned before their time is up (`flurm.core.jobs.warning`);

@@ -349,3 +349,12 @@ def test_minutes_behind_another_kind_than_after_are_taken_and_delay_nothing():
     second = world.submit(dependency=f"afterok:{first}+5")
     world.end(first)
     assert world.schedule() == [second]
+
+
+def test_tasks_that_are_released_together_have_one_priority_and_later_jobs_less():
+    world = World()
+    array = world.submit(array="1-5", hold=True)
+    world.update(f"{array}_4", time_limit_min=5)
+    world.update(array, priority=UNLIMITED)
+    (priority,) = {job.priority for job in world.cluster.jobs.values()}
+    assert world.job(world.submit()).priority == priority - 1

@@ -42,13 +42,19 @@ def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     """Change a job's fields, hold it, release it."""
     if (refusal := _check_dependencies(cluster, command)) is not None:
         return Outcome(cluster, refusal)
-    outcome = on_target(cluster, command.target, lambda c, job: _update_one(c, job, command))
+    outcome = on_target(cluster, command.target, lambda c, job: _update_one(_one_turn(c, job, cluster), job, command))
     outcome = with_missing(cluster, command.target, outcome)
     changed = outcome.cluster is not cluster
     if not changed:
         return outcome
     cluster = _throttle_ended_tasks(outcome.cluster, command).with_(jobs_changed_s=command.now_s)
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, ScheduleSoon()))
+
+
+def _one_turn(cluster: Cluster, job: Job, before: Cluster) -> Cluster:
+    """The records of an array that are released together get one priority, and so start by their tasks' numbers."""
+    follows = job.array is not None and not job.priority and cluster.next_priority != before.next_priority
+    return cluster.with_(next_priority=before.next_priority) if follows and cluster.machine_version >= 2 else cluster
 
 
 def _throttle_ended_tasks(cluster: Cluster, command: UpdateJob) -> Cluster:
