@@ -32,12 +32,25 @@ def test_a_suspended_job_gives_nodes_back_too_and_goes_on_with_the_rest():
     assert [job.node(name).used.cpus for name in ("n1", "n2", "n3")] == [2, 2, 0]
 
 
-@pytest.mark.parametrize(("asked", "shown"), [(None, 2), (3, 3)])
-def test_its_tasks_are_shown_to_follow_its_nodes_unless_it_has_named_them(asked, shown):
+@pytest.mark.parametrize(
+    ("asked", "shown"),
+    [
+        ({}, 2),
+        ({"num_tasks": 6}, 4),
+        ({"num_tasks": 3, "cpus_per_task": 2}, 2),
+        ({"num_tasks": 3, "exclusive": 0}, 3),
+        ({"num_tasks": 12, "overcommit": True}, 12),
+    ],
+)
+def test_it_is_shown_with_the_tasks_that_it_still_has_room_for_and_since_when(asked, shown):
     world = World(nodes=3)
-    job_id = world.start(min_nodes=3, num_tasks=asked)
+    job_id = world.start(min_nodes=3, **asked)
+    world.now_s += 10
     world.update(job_id, min_nodes=2)
-    assert job_info(world.cluster, world.job(job_id), NEWEST, 0, str).num_tasks == shown
+    info = job_info(world.cluster, world.job(job_id), NEWEST, 0, str)
+    assert (info.num_tasks, info.resize_time) == (shown, world.now_s)
+    world.requeue(job_id)
+    assert job_info(world.cluster, world.job(job_id), NEWEST, 0, str).resize_time == 0
 
 
 def test_steps_with_tasks_on_such_a_node_are_killed_and_no_others():

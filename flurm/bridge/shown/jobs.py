@@ -264,7 +264,7 @@ def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     info.submit_time = job.submit_s
     info.eligible_time, info.accrue_time = eligible_s, eligible_s and max(eligible_s, job.ageless_s)
     info.start_time = job.start_s
-    info.end_time = end_s
+    info.end_time, info.resize_time = end_s, job.resized_s
     info.last_sched_eval = job.last_evaluated_s or job.submit_s
 
 
@@ -333,6 +333,8 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     info.num_nodes = lingering(job).bit_count() or held[NODE]
     if not job.spec.num_tasks:
         info.num_tasks = held[NODE]
+    elif job.resized_s and not job.spec.overcommit:
+        info.num_tasks = max(1, min(job.spec.num_tasks, held[CPU] // (job.spec.cpus_per_task or 1)))
     info.tres_alloc_str = tres_text(cluster, held)
     if job.spec.licenses:
         info.licenses_allocated = ",".join(f"{name}:{n}" for name, n in licenses.parse(job.spec.licenses).items())

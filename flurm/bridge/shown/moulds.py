@@ -35,11 +35,12 @@ MOST = 4096
 _IN_HOLES = {
     *("id", "array", "priority", "script", "dependencies", "allocation", "node_names", "planned_nodes"),
     *("submit_s", "eligible_s", "ageless_s", "start_s", "end_s", "last_evaluated_s", "tie", "completing"),
+    *("queued_s", "run_queued_s"),
 }
 """Fields of `Job` that fill holes; what else follows from them is in the key of a mould."""
 _NOT_SHOWN = {
     *("hold", "launch", "kill_requested_s", "requeue_held", "prolog_run", "epilog_run", "mails_sent"),
-    *("warned_s", "queued_s", "run_queued_s", "ending_steps", "has_fixed_priority", "revision"),
+    *("warned_s", "ending_steps", "has_fixed_priority", "revision"),
     *("is_drawn", "is_heir"),
 }
 _SHARED = attrgetter(*(name for name in Job.__struct_fields__ if name not in _IN_HOLES | _NOT_SHOWN))
@@ -110,6 +111,7 @@ class Moulds:
                 not job.priority, not job.dependencies, not job.node_names, not start_s, job.script.digest is None,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares + allocation.gone)),
+                job.queued_s and job.resized_s,
                 job.completing and plain.lingering(job).bit_count(),
                 job.parts and job_id, job.tie and (job.tie.viable, job.tie.active, origin_of(job_id)),
             )  # fmt: skip

@@ -421,6 +421,12 @@ class Job(Record, frozen=True):
         return self.state is JobState.PENDING and not self.is_completing
 
     @property
+    def resized_s(self) -> int:
+        """When its last run has last given nodes back, or lost some; 0: never."""
+        has_run = self.start_s and self.allocation is not None and self.state is not JobState.PENDING
+        return self.queued_s if has_run and self.queued_s != self.run_queued_s else 0
+
+    @property
     def is_elsewhere(self) -> bool:
         """Whether this is only its origin's record, and another cluster has started it or is about to."""
         return self.tie is not None and self.tie.is_elsewhere
