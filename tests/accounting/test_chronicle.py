@@ -76,6 +76,27 @@ def test_a_step_belongs_to_the_size_that_its_job_had_when_it_began(ledger):
     assert told == [[(0, 15)], [(1, 5)]]
 
 
+@pytest.mark.parametrize(
+    ("nodes", "has_ended", "status"), [("n2", False, 9), ("n[1-2]", False, 9), ("n[1-2]", True, 0)]
+)
+def test_a_step_whose_tasks_have_gone_with_a_node_is_no_success(ledger, nodes, has_ended, status):
+    job, count = ledger.start(user=ANN, min_nodes=2, kill_on_node_fail=False), 1 + ("[" in nodes)
+    size = dict.fromkeys(("num_tasks", "cpus", "min_nodes", "max_nodes"), count)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(required_nodes=nodes, outlives_nodes=True, **size), now_s=1000))
+    if has_ended:
+        ledger.do(c.StepEnded(job, 0, 1, 1, now_s=1005))
+    ledger.do(c.UpdateNode(0, "n2", "down", "broken", now_s=1010))
+    ledger.do(c.StepEnded(job, 0, 0, 0, now_s=1020))
+    assert [step.exitcode for each in ledger.sacct() for step in each.steps] == [status]
+
+
+def test_a_step_of_whose_end_no_node_has_told_has_no_exit_code(ledger):
+    job = ledger.start(user=ANN)
+    ledger.do(c.CreateStep(ANN, job, StepSpec(), now_s=1000))
+    ledger.do(c.UpdateNode(0, "n1", "down", "broken", now_s=1010))
+    assert [(each.state, each.exitcode) for each in ledger.sacct()[0].steps] == [(JobState.CANCELLED, NO_VAL)]
+
+
 def test_a_job_that_loses_a_node_while_it_is_suspended_has_not_run_meanwhile(ledger):
     job = ledger.start(user=ANN, min_nodes=2, kill_on_node_fail=False)
     ledger.do(c.SuspendJob(0, Target(job), now_s=1010))

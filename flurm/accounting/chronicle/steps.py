@@ -1,5 +1,5 @@
-"""Reports of a job's steps, and of its script as the step `batch`. One that ends with its job is cancelled; when its
-nodes have told how it ended and what it used, it is reported once more."""
+"""Reports of a job's steps, and of its script as the step `batch`. One that ends with its job is cancelled, and has
+no exit code; when its nodes have told how it ended and what it used, it is reported once more."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from flurm.accounting.reports import Report
 from flurm.bridge import step_ids
 from flurm.core.commands import BatchEnded, StepEnded
 from flurm.core.jobs.step_ends import extern_step
-from flurm.core.jobs.steps import as_told
+from flurm.core.jobs.steps import SIGKILL, as_told
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
@@ -43,6 +43,8 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
         yield _start(after, job, now[number])
     for number in sorted(then.keys() - now.keys()):
         step = as_told(then[number], command) if isinstance(command, StepEnded) else then[number]
+        if was is not None and job.resized_s > was.resized_s:  # it has gone with its last node
+            step = step.with_(exit_status=max(step.exit_status, SIGKILL))
         yield _end(job, step, command.now_s, is_told=isinstance(command, StepEnded))
     if isinstance(command, StepEnded):
         late = (step for step in job.ending_steps if step.id == command.step_id)
@@ -114,7 +116,7 @@ def _end(job: Job, step: Step, now_s: int, *, is_told: bool) -> Report:
     return Dbd.DBD_STEP_COMPLETE, DbdStepComplete(
         db_index=index_of(job.id, queued_s),
         end_time=now_s,
-        exit_code=step.exit_status,
+        exit_code=step.exit_status if is_told else step.exit_status or NO_VAL,
         jobacct=measured.to_wire(step.used),
         job_submit_time=queued_s,
         req_uid=INFINITE if step.cancelled_by is None else step.cancelled_by,

@@ -77,7 +77,7 @@ def _killing(running: Iterable[Step], cluster: Cluster, job: Job, names: Collect
 
 
 def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
-    """The job without these nodes, on which its steps count as over."""
+    """The job without these nodes, on which what is left of its steps counts as killed."""
     assert job.allocation is not None
     nodes = [cluster.nodes[name] for name in sorted(names)]
     for node in nodes:
@@ -92,7 +92,8 @@ def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> 
     effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]
     for step in cluster.steps.get(job.id, NO_STEPS).running:
         for place in (place for place, share in enumerate(step.shares) if share.node in names):
-            over = StepEnded(now_s=now_s, job_id=job.id, step_id=step.id, first=place, last=place)
+            status = 0 if step.ended >> place & 1 else steps.SIGKILL
+            over = StepEnded(job.id, step.id, place, place, status, now_s=now_s)
             cluster, _, calls = steps.ended(cluster, over)
             effects += calls
     return Outcome(cluster, effects=tuple(effects))
