@@ -8,6 +8,7 @@ from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected, SignalJob
+from flurm.core.jobs import acceptance
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Dependency
@@ -189,3 +190,10 @@ def test_a_step_that_is_cancelled_by_the_number_of_the_whole_job_ends_in_every_p
         assert [(each.job_id, each.signal) for each in effects] == [(parts[each], signal) for each in reached]
     else:
         assert answer == Rejected(Refusal.INVALID_JOB_ID)
+
+
+def test_parts_that_together_want_more_licenses_than_there_are_are_refused():
+    site = Site("Licenses=cad:3")
+    first, second = (c.SubmitJob(spec_of(licenses="cad:2"), now_s=site.now_s) for _ in range(2))
+    assert acceptance.check(site.cluster, first.with_(followers=(second,))).code is Refusal.INVALID_LICENSES
+    assert site.states(*run(site, spec_of(licenses="cad:2"), spec_of(licenses="cad"))) == "RUNNING RUNNING"

@@ -4,6 +4,7 @@ is submitted, and again when it is changed."""
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import time_limit_of, with_defaults
+from flurm.core.places import licenses
 from flurm.core.policy import tally
 from flurm.core.policy.terms import ENFORCE_USAGE_THRES, groups_in, terms_of
 from flurm.core.records import bulk
@@ -53,6 +54,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
 
 def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
+    if not licenses.are_valid(",".join(each.licenses or "" for each in specs), licenses.configured(cluster)):
+        return Rejected(Refusal.INVALID_LICENSES, "the parts together ask for more licenses than there are")
     parts = [(spec, spec.partitions[0]) for spec in (completed(cluster, each) for each in specs)]
     timed = [(spec, name, time_limit_of(Job(0, spec), cluster.partitions[name])) for spec, name in parts]
     bound = tally.beyond_reach_together(cluster, timed)
