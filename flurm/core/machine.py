@@ -72,6 +72,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job has the defaults of the partition that runs it, and an update changes what followed from its request
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
 - an update that stops a job from oversubscribing gives it no whole nodes (`flurm.core.jobs.following`);
+- a job that gives up its GPUs has the usual memory in place of theirs (the same);
 - a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);
@@ -105,7 +106,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - job ids go on at a FirstJobId that was raised, and below a MaxJobId that was lowered (`flurm.core.configuration`);
 - a configuration that renames the cluster, or was cut short and would end jobs, is refused (the same);
 - a job may ask for as many nodes as any partition has that it is in or goes to (`flurm.core.jobs.updates`);
-- an update gives a job no fewer tasks than nodes (the same);
+- an update gives a job no fewer tasks than nodes, and no generic resources that contradict each other (the same);
 - jobs may end for their memory (`flurm.core.jobs.lifecycle`);
 - jobs need the QOS, the reservation and the room in the queue that they ask for (`flurm.core.jobs.entitlement`);
 - DenyOnLimit counts the nodes that follow from `--ntasks-per-node`, and `--mem=0` (`flurm.core.policy.tally`);

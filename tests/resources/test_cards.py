@@ -191,3 +191,25 @@ def test_a_promise_opens_no_card_that_is_closed_now(used, promised):
 def test_the_cores_flags_are_the_wires():
     assert (wanted.ENFORCE_BINDING, wanted.DISABLE_BINDING) == (JobFlag.GRES_ENFORCE_BIND, JobFlag.GRES_DISABLE_BIND)
     assert (demand.OVER_SOCKETS, demand.IN_BLOCKS) == (cpu_bind._OVER_SOCKETS, TaskDistribution.SOCKBLOCK)
+
+
+def change(site, job_id, **changes):
+    return site.do(c.UpdateJob(0, Target(job_id), changes, now_s=site.now_s))
+
+
+@pytest.mark.parametrize(
+    ("text", "refusal"),
+    [("gpu:a:1", Refusal.INVALID_GRES_TYPE), ("shard:1", Refusal.INVALID_GRES), ("gpu:2", Refusal.INVALID_GRES)],
+)
+def test_an_update_that_contradicts_the_rest_of_the_request_is_refused(text, refusal):
+    site = GpuSite()
+    job_id = site.submit(tres_per_job="gres/gpu:3")
+    assert change(site, job_id, tres_per_node=f"gres/{text}").code is refusal
+
+
+def test_a_job_that_gives_up_its_cards_has_the_usual_memory_in_place_of_theirs():
+    site = GpuSite("DefMemPerCPU=70")
+    job_id = site.submit(tres_per_node="gres/gpu:1", mem_per_tres="gres/gpu:900")
+    change(site, job_id, tres_per_node="gres/gpu:0")
+    site.wait()
+    assert site.job(job_id).allocation.held.memory_mib == 70

@@ -9,8 +9,10 @@ from collections.abc import Collection
 from flurm.core.jobs.accounts import filled_in
 from flurm.core.jobs.defaults import with_one_task_size, with_time_of_first, with_usual_memory
 from flurm.core.jobs.open_times import timed
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.oversubscription import MAY_SHARE, WHOLE_NODES
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.record import UNLIMITED
 
@@ -64,10 +66,12 @@ def _with_time(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSp
 
 
 def _with_memory(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:
-    """The way to ask for memory that was named last counts."""
+    """The way to ask for memory that was named last counts; that for each GPU goes with the last of them."""
     if "memory_per_cpu_mib" in named or "memory_per_node_mib" in named:
         return spec.with_(memory_is_default=False, mem_per_tres=None)
     if "mem_per_tres" in named and spec.mem_per_tres:
         return spec.with_(memory_is_default=False)
+    if spec.mem_per_tres and not any(ask.name == GPU for ask in valid_asks_of(spec)):
+        spec = spec.with_(mem_per_tres=None, memory_is_default=True)
     partition = cluster.partitions.get(spec.partitions[0]) if spec.partitions else None
     return spec if partition is None else with_usual_memory(cluster, spec, partition)

@@ -11,7 +11,7 @@ from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.jobs.top import NICEST
 from flurm.core.outcome import Outcome, is_operator, may_act_as, may_touch, rejected
-from flurm.core.places import licenses
+from flurm.core.places import asks, licenses
 from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
@@ -123,6 +123,11 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
         return Rejected(Refusal.JOB_NOT_PENDING)
     if "num_tasks" in changes and (job.spec.num_tasks or UNLIMITED) < job.spec.min_nodes:
         return Rejected(Refusal.BAD_TASK_COUNT)
+    if not changes.keys().isdisjoint(asks.TEXTS):
+        try:
+            asks.asks_of(job.spec)
+        except asks.BadGres as bad:
+            return Rejected(bad.refusal)
     spec = job.spec if job.spec.partitions else job.spec.with_(partitions=(job.partition,))
     spec = spec if accounts.DECIDING.isdisjoint(changes) else accounts.filled_in(cluster, spec)
     spec = waivers.after_a_change(spec, changes, by_operator=is_operator(cluster, command.user_id))
