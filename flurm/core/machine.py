@@ -73,6 +73,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
   (`flurm.core.jobs.defaults`, `flurm.core.jobs.following`);
 - an update that stops a job from oversubscribing gives it no whole nodes (`flurm.core.jobs.following`);
 - a job that gives up its GPUs has the usual memory in place of theirs (the same);
+- a reservation is given nodes of another one last (`flurm.core.reservations.choosing`);
 - a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
 - nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);

@@ -33,3 +33,12 @@ def test_the_default_partition_need_not_be_open_to_such_a_job():
     site.reserve(nodes="n1", plain={"partition": "course"})
     reply = site.ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, description(reservation="r"))
     assert site.job(reply.job_id).partition == "course"
+
+
+@pytest.mark.parametrize(("first", "second"), [("MAINT", ""), ("OVERLAP", ""), ("", "OVERLAP")])
+def test_nodes_of_another_reservation_are_the_last_to_be_chosen(first, second):
+    site = Site(nodes=2)
+    site.reserve(nodes="n1", flags=first)
+    site.reserve("one", node_count=1, flags=second)
+    site.reserve("both", node_count=2, flags="OVERLAP")
+    assert [site.cluster.reservations[name].nodes for name in ("one", "both")] == [("n2",), ("n1", "n2")]

@@ -57,7 +57,24 @@ def clash(cluster: Cluster, wanted: Reservation, now_s: int, had: int) -> Refusa
 
 
 def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shunned: int = 0) -> Reservation | None:
-    """The reservation with as many nodes or cores as it asks for, these `kept`; None where there are not so many."""
+    """The reservation with as many nodes or cores as it asks for, these `kept`; None where there are not so many.
+    Nodes that it would share with another one, such as those under maintenance, are the last to be chosen."""
+    shared = _shared(cluster, wanted, now_s) & ~kept if wanted.node_count or wanted.core_counts or wanted.gres else 0
+    apart = _chosen(cluster, wanted, now_s, kept, shunned | shared) if shared else None
+    return apart or _chosen(cluster, wanted, now_s, kept, shunned)
+
+
+def _shared(cluster: Cluster, wanted: Reservation, now_s: int) -> int:
+    """The nodes of those that hold at the same time and are no `rivals`."""
+    found = 0
+    for each in cluster.reservations.values():
+        may_overlap = wanted.has("MAINT", "OVERLAP") or each.has("MAINT", "OVERLAP")
+        if may_overlap and each.name != wanted.name and wanted.ever_meets(each.at(now_s)):
+            found |= nodes_of(cluster, each)
+    return found
+
+
+def _chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int, shunned: int) -> Reservation | None:
     layout = Layout(cluster)
     reserved, busy = _reserved(cluster, wanted, now_s), _busy(cluster, wanted, now_s)
     among = cluster.partitions.get(wanted.partition or "") or Partition(
