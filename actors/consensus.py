@@ -9,7 +9,8 @@ Effects  Append and StoreChunk go to the log writer, Send and SendChunk to the p
          state manager; who leads is published
 Errors   a poisoned log crashes the process: its supervisor opens storage anew
 
-It never waits for a disk or for a peer, so heartbeats go out on time. A cluster of one is the same with no peers.
+It never waits for a disk or for a peer, so heartbeats go out on time; where its disk hangs it has another member lead.
+A cluster of one is the same with no peers.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ import structlog
 
 from actors import messages as m
 from actors.environment import ControllerEnvironment
+from actors.handing_over import Hanging
 from actors.names import STATE_MANAGER
 from actors.net import bulk
 from actors.net.introductions import Introduction
@@ -41,6 +43,8 @@ LAGS_ENTRIES = 1_000
 RECOVER_PATIENCE_S = 5.0
 RECOVER_PATIENCE_OF_SEVERAL_S = 0.5
 """A member of several may come up while the others are away: it serves what it has, and is not in charge."""
+_UNASKED = "its own wish"
+"""The token of a handover whose outcome nobody waits for."""
 
 log = structlog.get_logger(__name__)
 
@@ -68,6 +72,7 @@ class State(msgspec.Struct):
     subscriber: Pid | None = None
     """The state manager that has asked. Its successor must ask itself: a commit that came to it before what it has to
     read back from the log would leave a gap."""
+    hanging: Hanging = msgspec.field(default_factory=Hanging)
 
 
 class Impatient(msgspec.Struct, frozen=True):
@@ -161,6 +166,7 @@ class Consensus(GenServer[ControllerEnvironment]):
                 self._happen(state)
                 self._see_to_peers(state)
                 self._publish(state)
+                self._hand_over_if_the_disk_hangs(state)
             case Impatient(sender) if sender is state.asking:
                 log.warning("log not committed in time", commit_index=state.server.commit_index)
                 self._hand_out(state, sender)
@@ -181,6 +187,12 @@ class Consensus(GenServer[ControllerEnvironment]):
         if state.armed_ms is None or due_ms < state.armed_ms:
             state.armed_ms = due_ms
             self.send_after((due_ms - now_ms) / 1000, v.Tick(due_ms))
+
+    def _hand_over_if_the_disk_hangs(self, state: State) -> None:
+        status = self.system.env.published.consensus
+        if status is not None and state.hanging.is_reason_to_go(status, self.monotonic_s()):
+            log.error("the disk hangs: another controller shall lead", state_dir=self.system.env.config.state_dir)
+            self._happen(state, v.TransferLeadership(token=_UNASKED))
 
     def _look_how_far_the_state_is(self, state: State) -> None:
         """A member that has just come back leads only when it knows the jobs, if others can."""
@@ -209,6 +221,8 @@ class Consensus(GenServer[ControllerEnvironment]):
                     self._committed(state, entries, tokens)
                 case e.Reject(token=m.Waiting(sender)):
                     self.reply(sender, effect)
+                case e.Reject(token) if token == _UNASKED:
+                    pass
                 case e.Reject(token, reason, detail):
                     self.cast(STATE_MANAGER, m.Refused(token, reason, detail))
                 case e.ReadReady(m.Waiting(sender)) | e.TransferEnded(m.Waiting(sender)):
