@@ -169,7 +169,7 @@ class Members:
         now: Configuration = self._published.members
         if now.outgoing or wish.what == "transfer":
             return False
-        return (wish.member in now.voters) == (wish.what == "add")
+        return wish.member in now.voters if wish.what == "add" else wish.member not in now.members
 
     def _ask(self, leader: str, wish: Wish) -> Outcome:
         assert self._peers is not None

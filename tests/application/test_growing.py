@@ -62,3 +62,16 @@ def test_one_that_has_run_alone_grows_with_its_jobs_also_where_it_has_moved_mean
     finally:
         for each in started:
             each.stop()
+
+
+@thorough_only
+def test_one_whose_addition_was_interrupted_is_gone_when_its_removal_says_so(tmp_path):
+    with Three(tmp_path, raft_election_timeout=[600, 1200], raft_heartbeat_interval=100) as three:
+        system = three.controllers["c1"].system
+        published = system.env.published
+        addition = ChangeMembership(("c1", "c2", "c3", "c4"), (), {"c4": "127.0.0.4:1"})
+        with pytest.raises(CallTimeout):
+            system.call(CONSENSUS, addition, 0.1)
+        until(lambda: "c4" in published.members.members)
+        Members(system).remove("c4")
+        assert "c4" not in published.members.members
