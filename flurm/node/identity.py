@@ -22,7 +22,7 @@ from flurm.portable import files, kernel
 __all__ = [
     "UNUSUAL",
     "become_user", "enter_job", "fork", "ignore_signals", "let_go", "limit_address_space", "limits_of",
-    "reset_signals", "set_oom_score",
+    "reset_signals", "set_oom_score", "take_groups",
 ]  # fmt: skip
 
 _IGNORED = {signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGQUIT, signal.SIGPIPE, signal.SIGTSTP}
@@ -103,7 +103,7 @@ def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:
     Raises OSError where the kernel refuses.
     """
     if os.getuid() == 0:
-        os.setgroups(plan["gids"])
+        take_groups(plan["gids"], plan["uid"])
         os.setgid(plan["gid"])
         if for_good:
             os.setuid(plan["uid"])
@@ -111,6 +111,18 @@ def become_user(plan: dict[str, Any], *, for_good: bool = True) -> None:
             os.setresuid(plan["uid"], plan["uid"], 0)
     kernel.forbid_tracing()
     os.umask(plan["umask"])
+
+
+def take_groups(gids: list[int], uid: int) -> None:
+    """Takes the groups of a user on. A container's root may be denied that: his own jobs then keep the daemon's.
+
+    Raises OSError.
+    """
+    try:
+        os.setgroups(gids)
+    except PermissionError:
+        if uid:
+            raise
 
 
 def reset_signals() -> None:

@@ -121,7 +121,7 @@ class Host:
             yield
             return
         groups, gid = os.getgroups(), os.getegid()
-        os.setgroups(self._plan["gids"])
+        identity.take_groups(self._plan["gids"], self._plan["uid"])
         os.setegid(self._plan["gid"])
         os.seteuid(self._plan["uid"])
         try:
@@ -129,7 +129,7 @@ class Host:
         finally:
             os.seteuid(0)
             os.setegid(gid)
-            os.setgroups(groups)
+            identity.take_groups(groups, self._plan["uid"])
             kernel.end_with_parent()
 
     def _fork_tasks(self) -> bool:
@@ -204,7 +204,7 @@ class _InTask:
         if os.getresuid()[2] == 0:
             os.setresuid(0, 0, 0)
             os.setgid(self._root_had[0])
-            os.setgroups(self._root_had[1])
+            identity.take_groups(self._root_had[1], self._plan["uid"])
             os.umask(_UMASK)
         was_there = os.path.isdir(self._plan["work_dir"]) if is_called else False  # noqa: PTH112
         self._call("task_init_privileged", environment, "spank_task_init_privileged failed")

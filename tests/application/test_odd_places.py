@@ -1,0 +1,43 @@
+"""A cluster of one machine in containers and CI, and with its files taken from under it."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from flurm.node.identity import take_groups
+from tests.application.controllers import write_config
+from tests.thorough import thorough_only
+
+TIMEOUT_S = 120
+AS_ROOT_OF_ITS_OWN = ("unshare", "--user", "--map-root-user")
+
+
+def shell(place: Path, words: str, *around: str) -> subprocess.CompletedProcess[str]:
+    """Runs `words`, in which `flurm` means a cluster in `place`, and stops that."""
+    config = write_config(place, embedded_node=True)
+    script = f'flurm() {{ $BEFORE "$0" -m flurm.cli.main "$@"; }}; {words}; flurm stop >&2'
+    return subprocess.run(
+        [*around, "sh", "-c", script, sys.executable], cwd=place, env=os.environ | {"FLURM_CONF": str(config)},
+        capture_output=True, text=True, timeout=TIMEOUT_S, check=False,
+    )  # fmt: skip
+
+
+@thorough_only
+def test_a_root_who_may_not_set_groups_runs_his_own_jobs(tmp_path):
+    done = shell(tmp_path, "flurm start >&2; flurm run echo batch; flurm srun echo step", *AS_ROOT_OF_ITS_OWN)
+    assert done.stdout == "batch\nstep\n", done.stderr
+
+
+def test_nobody_but_root_keeps_the_groups_of_the_daemon(monkeypatch):
+    def refuse(gids):
+        raise PermissionError
+
+    monkeypatch.setattr(os, "setgroups", refuse)
+    take_groups([0], 0)
+    with pytest.raises(PermissionError):
+        take_groups([1000], 1000)
