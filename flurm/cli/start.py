@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import shutil
@@ -22,11 +23,14 @@ from flurm.cli.status import page_of
 from flurm.cli.waiting import what_for
 from flurm.config import Config
 from flurm.config.nearby import CLIENT_CONF
+from flurm.node.daemon import LOG as NODE_LOG
 from flurm.storage import trusted_paths
 
 READY_TIMEOUT_S = 60.0
 ELECTION_S = 10.0
 """So long the others may take to answer, and to elect a leader."""
+NODE_S = 10.0
+"""So long its own node may take to register."""
 POLL_S = 0.05
 LAST_LINES = 15
 TELLS = "Error: "
@@ -54,6 +58,7 @@ def command(config_path: Path | None) -> None:
     log_path = Path(config.log_dir) / CONTROLLER_LOG
     status = _up(config, _begun(config, config_path, log_path), log_path)
     if _serves(status):
+        _await_own_node(config)
         click.echo(f"FLURM serves cluster {status['cluster']} on {status['address']} (pid {status['pid']})")
     else:
         click.echo(f"{config.member_name} is up (pid {status['pid']}) and waits {what_for(status, config)}")
@@ -140,6 +145,17 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
             return status
         time.sleep(POLL_S)
     raise click.ClickException(f"the controller does not answer after {READY_TIMEOUT_S:g} s; see {log_path}")
+
+
+def _await_own_node(config: Config) -> None:
+    """Until it has registered, a job would be told that its nodes are down."""
+    deadline_s = time.monotonic() + NODE_S
+    while time.monotonic() < deadline_s:
+        with contextlib.suppress(NotRunning):
+            if not ask(config, "/api/status", timeout_s=2.0)["awaits_own_node"]:
+                return
+        time.sleep(POLL_S)
+    click.echo(f"Warning: its node takes no jobs yet; see {Path(config.log_dir) / NODE_LOG}", err=True)
 
 
 def _next_commands(config_path: Path | None) -> list[str]:

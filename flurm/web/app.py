@@ -22,6 +22,8 @@ from starlette.routing import Route
 from actors.environment import ControllerSystem
 from actors.tracer import TRACER, Recent
 from flurm.config.records import bracketed
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.otp import OtpError
 from flurm.web import console, control, page, rest
 from flurm.web.asking import Asker
@@ -69,6 +71,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "page_failure": page.failure,
             "closed": cluster.closed if cluster is not None else None,
             "serves": system.env.listener.is_open,
+            "awaits_own_node": _is_awaited(cluster, config.embedded_node_name),
             "waits_for": system.env.published.waits_for(config.member_name),
         }
         return {
@@ -105,3 +108,9 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
         Route("/api/tree", api_tree),
         Route("/api/trace", api_trace),
     ]
+
+
+def _is_awaited(cluster: Cluster | None, name: str | None) -> bool:
+    """Whether there is such a node, and its daemon has yet to be heard."""
+    node = cluster.nodes.get(name) if cluster is not None and name is not None else None
+    return node is not None and (node.state is NodeState.UNKNOWN or NodeFlag.NO_RESPOND in NodeFlag(node.flags))

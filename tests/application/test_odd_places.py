@@ -41,3 +41,9 @@ def test_nobody_but_root_keeps_the_groups_of_the_daemon(monkeypatch):
     take_groups([0], 0)
     with pytest.raises(PermissionError):
         take_groups([1000], 1000)
+
+
+@thorough_only
+def test_the_node_is_there_when_the_start_returns(tmp_path):
+    done = shell(tmp_path, "flurm start >&2; flurm sinfo -h -o %t")
+    assert done.stdout == "idle\n", done.stderr
