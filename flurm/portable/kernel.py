@@ -13,7 +13,7 @@ from flurm.portable import IS_LINUX
 __all__ = [
     "TELLS_MEMORY",
     "adopt_orphans", "bind_cpus", "end_with_parent", "forbid_tracing", "is_clock_kept", "leave_keyring",
-    "limit_files_of", "spare_address_space",
+    "limit_files_of", "missing_address_space", "spare_address_space",
 ]  # fmt: skip
 
 TELLS_MEMORY = resource.RLIMIT_RSS if IS_LINUX else None
@@ -24,6 +24,7 @@ _KEYCTL_ELSEWHERE = 219
 _KEYCTL_JOIN_SESSION_KEYRING = 1
 _TIME_ERROR = 5
 _M_ARENA_MAX = -8
+_USUAL_STACK = 8 << 20
 _libc = ctypes.CDLL(None, use_errno=True)
 
 
@@ -59,6 +60,13 @@ def spare_address_space() -> None:
     """Under `ulimit -v`, has threads share their heap: glibc sets 64 MiB aside for each, gigabytes in a controller."""
     if IS_LINUX and resource.getrlimit(resource.RLIMIT_AS)[0] != resource.RLIM_INFINITY and hasattr(_libc, "mallopt"):
         _libc.mallopt(_M_ARENA_MAX, 1)
+
+
+def missing_address_space(size: int, threads: int) -> int:
+    """How many bytes `ulimit -v` would have to give for a program of this size and its threads; 0 where it does."""
+    limit, stack = (resource.getrlimit(kind)[0] for kind in (resource.RLIMIT_AS, resource.RLIMIT_STACK))
+    needed = size + threads * (_USUAL_STACK if stack == resource.RLIM_INFINITY else stack)
+    return needed if IS_LINUX and limit != resource.RLIM_INFINITY and limit < needed else 0
 
 
 def limit_files_of(pid: int, limits: tuple[int, int]) -> None:

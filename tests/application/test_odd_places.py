@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from flurm.cli.mistakes import fault_in_words
 from flurm.node.identity import take_groups
 from tests.application.controllers import write_config
 from tests.thorough import thorough_only
@@ -47,3 +48,15 @@ def test_nobody_but_root_keeps_the_groups_of_the_daemon(monkeypatch):
 def test_the_node_is_there_when_the_start_returns(tmp_path):
     done = shell(tmp_path, "flurm start >&2; flurm sinfo -h -o %t")
     assert done.stdout == "idle\n", done.stderr
+
+
+@thorough_only
+def test_too_little_address_space_is_refused_with_what_is_enough(tmp_path):
+    words = "ulimit -s 8192; (ulimit -v 400000; flurm start); ulimit -v 524288; flurm start >&2; flurm run echo ran"
+    done = shell(tmp_path, words)
+    assert "raise `ulimit -v` to 524288 or more" in done.stderr
+    assert done.stdout == "ran\n", done.stderr
+
+
+def test_a_thread_that_the_system_refuses_is_no_fault_of_flurm():
+    assert fault_in_words("can't start new thread", "Please report it").startswith("no further thread")

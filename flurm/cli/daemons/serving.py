@@ -12,13 +12,16 @@ import structlog
 from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import on_signals
 from flurm.config.records import bracketed
-from flurm.portable.kernel import spare_address_space
+from flurm.portable.kernel import missing_address_space, spare_address_space
 
 if TYPE_CHECKING:  # neither daemon loads the other's code
     from actors.node_daemon.application import NodeDaemon
     from flurm.application import Application
 
 __all__ = ["address_of", "announce", "serve_node", "start_controller"]
+
+CONTROLLER_BYTES, CONTROLLER_THREADS = 256 << 20, 32
+"""What one takes that has little to do; each thread has a stack of `ulimit -s`."""
 
 log = structlog.get_logger(__name__)
 
@@ -52,6 +55,10 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
 
 def start_controller(application: Application, log_file: logs.LogFile | None) -> None:
     """Start it, and have it obey signals; a SIGHUP meanwhile is obeyed afterwards. Raises what its start raises."""
+    if needed := missing_address_space(CONTROLLER_BYTES, CONTROLLER_THREADS):
+        from flurm.preparing import StartFailed
+
+        raise StartFailed(f"too little address space: raise `ulimit -v` to {needed >> 10} or more")
     spare_address_space()
     started = threading.Event()
 
