@@ -19,6 +19,7 @@ from flurm.cli.join import BadToken, JoinFailed, claims_of, ensure_key, hide_arg
 from flurm.collector import spare_the_collector
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.dynamic_node import dynamic_node
+from flurm.inherited import hear_signals
 from flurm.node.daemon import LOG, SpoolHeldError
 from flurm.os_errors import told
 from flurm.otp import OtpError
@@ -65,6 +66,7 @@ def main(
     SIGHUP has it read its configuration again, SIGUSR2 open a log anew that was moved away.
     """
     speak_utf8()
+    hear_signals()
     keep_files_from_others()
     spare_the_collector()
     dynamic = dynamic or token is not None

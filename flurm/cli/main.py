@@ -17,6 +17,7 @@ import click
 
 from flurm import __version__
 from flurm.collector import spare_the_collector
+from flurm.inherited import hear_signals
 from flurm.streams import BROKEN_PIPE, INTERRUPTED, is_stuck, to_the_end, told_of_output
 from flurm.utf8 import speak_utf8
 
@@ -132,6 +133,7 @@ def main(argv: list[str] | None = None) -> int:
     """Entry point of the `flurm` program."""
     if argv is None:
         speak_utf8()
+        hear_signals()
     spare_the_collector()
     words = sys.argv[1:] if argv is None else argv
     status = to_the_end(lambda: _dispatch(_in_order(words)))

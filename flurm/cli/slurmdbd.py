@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 
 from flurm.cli.daemons.options import SLURMDBD, BadUsage, SlurmdbdOptions, asked_to_print, bad_usage, number, parse
+from flurm.inherited import hear_signals
 from flurm.streams import to_the_end
 
 __all__ = ["main"]
@@ -24,6 +25,8 @@ Reads slurmdbd.conf beside $SLURM_CONF, or in /etc/slurm.
 
 def main(argv: list[str] | None = None) -> int:
     """Run the daemon; returns its exit status: 0 ended as asked, or printed what was asked for, 1 anything else."""
+    if argv is None:
+        hear_signals()
     return to_the_end(lambda: _run(sys.argv[1:] if argv is None else argv))
 
 

@@ -60,3 +60,10 @@ def test_too_little_address_space_is_refused_with_what_is_enough(tmp_path):
 
 def test_a_thread_that_the_system_refuses_is_no_fault_of_flurm():
     assert fault_in_words("can't start new thread", "Please report it").startswith("no further thread")
+
+
+@thorough_only
+def test_signals_that_the_caller_blocks_or_ignores_change_nothing(tmp_path):
+    words = "BEFORE='env --block-signal --ignore-signal=CHLD'; flurm start >&2; flurm salloc false; echo $?"
+    done = shell(tmp_path, f"{words}; grep SigBlk /proc/$(cat spool/slurmd/flurmd.pid)/status")
+    assert done.stdout.split() == ["1", "SigBlk:", "0" * 16], done.stderr
