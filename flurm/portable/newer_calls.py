@@ -3,14 +3,26 @@ asked without it."""
 
 from __future__ import annotations
 
+import errno
+import functools
 import os
 import signal
 
-__all__ = ["EPOLLEXCLUSIVE", "memfd_create", "pidfd_open", "pidfd_send_signal"]
+__all__ = ["EPOLLEXCLUSIVE", "has_pidfd", "memfd_create", "pidfd_open", "pidfd_send_signal"]
 
 EPOLLEXCLUSIVE = 1 << 28
 _PIDFD_SEND_SIGNAL, _PIDFD_OPEN = 424, 434  # on all processors but Alpha and MIPS
 _MFD_CLOEXEC = 1
+
+
+@functools.cache
+def has_pidfd() -> bool:
+    """Whether the kernel gives handles on processes: none before 5.3 does, nor does every sandbox."""
+    try:
+        os.close(pidfd_open(os.getpid()))
+    except OSError as error:
+        return error.errno not in (errno.ENOSYS, errno.EPERM)
+    return True
 
 
 def pidfd_open(pid: int) -> int:

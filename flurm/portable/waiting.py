@@ -118,7 +118,7 @@ class _ByPoll:
 
 def end_of(pid: int) -> int:
     """A file that is ready once a process has ended, which is not reaped by that. Raises ProcessLookupError."""
-    if IS_LINUX:
+    if IS_LINUX and newer_calls.has_pidfd():
         return newer_calls.pidfd_open(pid)
     from flurm.threads import helper
 
@@ -136,8 +136,8 @@ def end_of(pid: int) -> int:
 
 
 def own_end() -> int:
-    """A file for another process, ready once this one has ended; off Linux, with all that it starts from now on."""
-    if IS_LINUX:
+    """A file for another process, ready once this one has ended; without pidfd, with all that it starts from now on."""
+    if IS_LINUX and newer_calls.has_pidfd():
         return newer_calls.pidfd_open(os.getpid())
     reader, writer = os.pipe()
     os.set_inheritable(writer, True)

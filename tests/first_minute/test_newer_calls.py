@@ -1,5 +1,6 @@
 """A Python that was built for old systems too. test_readme.py runs a cluster on a real one, conda-forge's."""
 
+import errno
 import os
 import re
 import select
@@ -9,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from flurm.portable import files, waiting
+from flurm.portable import files, newer_calls, waiting
 from flurm.portable.processes import linux
 
 ROOT = Path(__file__).parents[2]
@@ -44,3 +45,14 @@ def test_a_file_without_a_name_is_in_memory_and_not_inherited():
 def test_nothing_else_asks_python_for_what_it_may_lack():
     sources = (each for package in ("flurm", "actors", "protocol") for each in (ROOT / package).rglob("*.py"))
     assert [each.name for each in sources if re.search(LACKING, each.read_text())] == ["newer_calls.py"]
+
+
+def test_a_kernel_without_handles_on_processes_signals_and_waits_all_the_same(monkeypatch):
+    def lacking(pid):
+        raise OSError(errno.ENOSYS, "Function not implemented")
+
+    monkeypatch.setattr(newer_calls, "pidfd_open", lacking)
+    monkeypatch.setattr(newer_calls, "has_pidfd", newer_calls.has_pidfd.__wrapped__)
+    with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(waiting.end_of(child.pid)) as end:
+        assert linux.signal_one(child.pid, signal.SIGKILL, lambda: True)
+        assert select.select([end], [], [], 100)[0] == [end]

@@ -5,11 +5,11 @@ from __future__ import annotations
 import contextlib
 import os
 import resource
-from collections.abc import Callable
 from pathlib import Path
 
 import psutil
 
+from flurm.portable.processes.by_number import signal_one as signal_one
 from flurm.portable.processes.records import Facts, Use
 
 _GONE = (psutil.Error, OSError, ValueError)
@@ -46,17 +46,6 @@ def orphans_of(leader: int) -> list[int]:
             if pid and os.getsid(pid) == leader and (facts := facts_of(pid)):
                 members[pid] = facts
     return [pid for pid, each in members.items() if pid != leader and each.parent not in members and not each.has_ended]
-
-
-def signal_one(pid: int, signum: int, is_meant: Callable[[], bool]) -> bool:
-    """By its number, the moment after `is_meant` has said so. Raises PermissionError."""
-    if pid <= 0 or not is_meant():
-        return False
-    try:
-        os.kill(pid, signum)
-    except ProcessLookupError:
-        return False
-    return True
 
 
 def has_open(pid: int, path: Path) -> bool:

@@ -1,4 +1,4 @@
-"""Processes by /proc. They are signalled through a handle (pidfd), which never means another."""
+"""Processes by /proc. They are signalled through a handle (pidfd), which never means another, where there is one."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 
 from flurm.portable import newer_calls
 from flurm.portable.files import content
+from flurm.portable.processes import by_number
 from flurm.portable.processes.records import Facts, Use
 
 _TICKS = os.sysconf("SC_CLK_TCK")
@@ -53,6 +54,8 @@ def signal_one(pid: int, signum: int, is_meant: Callable[[], bool]) -> bool:
     `is_meant` is asked once there is a handle on the process: what holds then holds for whom the signal reaches.
     Raises PermissionError.
     """
+    if not newer_calls.has_pidfd():
+        return by_number.signal_one(pid, signum, is_meant)
     try:
         handle = newer_calls.pidfd_open(pid)
     except (ProcessLookupError, ValueError):
