@@ -2,16 +2,23 @@
 
 from __future__ import annotations
 
+import contextlib
 import select
+import socket
+import time
 from pathlib import Path
 
 import click
 
 from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
+from flurm.config import Config
+from flurm.config.nearby import CONTROL_SOCKET, is_started
+from flurm.portable.sockets import peer_of
 from flurm.portable.waiting import end_of
 
 TIMEOUT_S = 60.0
+POLL_S = 0.05
 
 
 @click.command(name="stop")
@@ -20,22 +27,34 @@ def command(config_path: Path | None) -> None:
     """Stop the running controller; running jobs go on."""
     config = read_config(config_path)
     pid = ask(config, "/api/status")["pid"]
-    controller = _open(pid)
+    controller = _open(config)
     ask(config, "/control/stop", method="POST")
-    if controller is not None and not _has_ended(controller, TIMEOUT_S):
+    if not (_has_left(config) if controller is None else _has_ended(controller)):
         raise click.ClickException(f"the controller (pid {pid}) has not ended after {TIMEOUT_S:g} s")
     click.echo("stopped")
 
 
-def _open(pid: int) -> int | None:
-    """A handle on the controller, before it is asked to end: its number may be another's the moment after it has."""
-    try:
-        return end_of(pid)
-    except ProcessLookupError:
-        return None  # it runs where this process cannot see it
+def _open(config: Config) -> int | None:
+    """A handle on the controller, before it is asked to end: its number may be another's the moment after it has.
+
+    The kernel says which that is here; in a container the controller knows itself by another.
+    """
+    with contextlib.suppress(OSError), socket.socket(socket.AF_UNIX) as control:
+        control.connect(f"{config.state_dir}/{CONTROL_SOCKET}")
+        if pid := peer_of(control)[0]:
+            return end_of(pid)
+    return None  # it runs where this process cannot see it
 
 
-def _has_ended(process: int, patience_s: float) -> bool:
+def _has_ended(process: int) -> bool:
     end = select.poll()
     end.register(process, select.POLLIN)
-    return bool(end.poll(patience_s * 1000))
+    return bool(end.poll(TIMEOUT_S * 1000))
+
+
+def _has_left(config: Config) -> bool:
+    """It takes its socket away when its work is done."""
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while is_started(config.state_dir) and time.monotonic() < deadline_s:
+        time.sleep(POLL_S)
+    return not is_started(config.state_dir)

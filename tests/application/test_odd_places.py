@@ -67,3 +67,11 @@ def test_signals_that_the_caller_blocks_or_ignores_change_nothing(tmp_path):
     words = "BEFORE='env --block-signal --ignore-signal=CHLD'; flurm start >&2; flurm salloc false; echo $?"
     done = shell(tmp_path, f"{words}; grep SigBlk /proc/$(cat spool/slurmd/flurmd.pid)/status")
     assert done.stdout.split() == ["1", "SigBlk:", "0" * 16], done.stderr
+
+
+@thorough_only
+def test_a_controller_in_a_container_is_stopped_from_outside(tmp_path):
+    inside = 'unshare --pid --fork --mount-proc --kill-child "$0" -m flurm.cli.main foreground'
+    words = f"({inside} >&2 &); until flurm status >&2; do sleep 0.2; done; flurm stop"
+    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN)
+    assert done.stdout == "stopped\n", done.stderr
