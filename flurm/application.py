@@ -240,6 +240,8 @@ class Application:
         take_name("waits for the end")
         while not self._stop.wait(1.0):
             time.tzset()  # a laptop's zone changes, and Python would keep that of its start
+            if self.store is not None and self.store.is_deleted:
+                self.fail(f"{self.store.directory} was deleted: nothing that this controller stores would be kept")
             if self.system is not None and self.system.whereis("flurm_sup") is None:
                 self._stop_reason = GAVE_UP
                 return self._stop_reason

@@ -172,6 +172,11 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
     if not isinstance(error, FileNotFoundError | NotADirectoryError | ConnectionRefusedError):
         why = told(error) if isinstance(error, OSError) else error
         return NoAnswer(f"the controller on {config.state_dir} gave no answer: {why}")
+    if pid := _holder_of(config):
+        return NotRunning(
+            f"process {pid} has {config.state_dir}, and no socket there: a controller that is starting or ending."
+            f" If that stays, its socket was removed: `kill {pid}`, then `flurm start`; running jobs go on"
+        )
     if host := started_elsewhere(config):
         return NotRunning(
             f"the controller on {config.state_dir} was started on {host}, and not stopped: run this there."
@@ -194,6 +199,12 @@ def started_elsewhere(config: Config) -> str | None:
 
     host = last_host(Path(config.state_dir)) if is_started(config.state_dir) else None
     return host if host != socket.gethostname() else None
+
+
+def _holder_of(config: Config) -> int | None:
+    from flurm.storage.lock import holder_here
+
+    return holder_here(Path(config.state_dir))
 
 
 def _is_roots(config: Config) -> bool:

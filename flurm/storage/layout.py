@@ -18,6 +18,7 @@ the directory is opened: a log that ends before the snapshot, or holds another e
 
 from __future__ import annotations
 
+import os
 import threading
 from collections.abc import Iterable
 from pathlib import Path
@@ -84,6 +85,11 @@ class Store:
             self._open_newest()
         except OSError as error:
             raise from_os_error("opening", self.directory, error) from error
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the directory was removed since it was opened: what is written goes into files that nobody finds."""
+        return self.lock.is_deleted and not os.access(self.directory / "raft", os.F_OK)
 
     def _check_whole(self) -> None:
         if (self.directory / RESTORING).exists():

@@ -6,6 +6,7 @@ What stands in the file is only there to be read: pid, host and start time of th
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import socket
@@ -14,6 +15,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any
 
+from flurm.portable import processes
 from flurm.storage import owner_lock
 from flurm.storage.errors import StateDirHeld, from_os_error
 from flurm.storage.files import make_directory
@@ -42,6 +44,13 @@ class StateDirLock:
             self.release()
             raise from_os_error("locking", self._path, error) from error
 
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the file that is locked has no name any more."""
+        with contextlib.suppress(OSError):
+            return os.fstat(self._fd).st_nlink == 0
+        return False
+
     def release(self) -> None:
         """Let go of the directory; nothing happens where it is not held."""
         if self._fd >= 0:
@@ -61,6 +70,12 @@ class StateDirLock:
 def last_host(directory: Path) -> str | None:
     """Where the process runs, or ran, that has taken the directory last; None where that cannot be read."""
     return _holder(directory / _LOCK).get("host")
+
+
+def holder_here(directory: Path) -> int | None:
+    """The process of this host that has the directory; None where there is none that this one may look at."""
+    pid = _holder(directory / _LOCK).get("pid")
+    return pid if isinstance(pid, int) and processes.has_open(pid, directory / _LOCK) else None
 
 
 def _sign(fd: int) -> None:

@@ -3,15 +3,19 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
 
 import pytest
 
+from flurm.cli.common import NotRunning, ask
 from flurm.cli.mistakes import fault_in_words
+from flurm.config import load
 from flurm.node.identity import take_groups
-from tests.application.controllers import write_config
+from flurm.storage.layout import Store
+from tests.application.controllers import running, write_config
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 120
@@ -75,3 +79,30 @@ def test_a_controller_in_a_container_is_stopped_from_outside(tmp_path):
     words = f"({inside} >&2 &); until flurm status >&2; do sleep 0.2; done; flurm stop"
     done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN)
     assert done.stdout == "stopped\n", done.stderr
+
+
+def test_a_controller_whose_socket_was_removed_is_named(tmp_path):
+    config = load(write_config(tmp_path))
+    store = Store(Path(config.state_dir))
+    with pytest.raises(NotRunning, match=f"`kill {os.getpid()}`"):
+        ask(config, "/api/status")
+    store.close()
+    with pytest.raises(NotRunning, match="no controller is running"):
+        ask(config, "/api/status")
+
+
+def test_a_state_directory_is_deleted_neither_by_moving_it_nor_with_its_lock(tmp_path):
+    moved, cleaned = Store(tmp_path / "moved"), Store(tmp_path / "cleaned")
+    moved.directory.rename(tmp_path / "elsewhere")
+    (cleaned.directory / "lock").unlink()
+    assert not (moved.is_deleted or cleaned.is_deleted)
+    moved.close()
+    cleaned.close()
+
+
+@thorough_only
+def test_a_controller_ends_whose_state_directory_is_deleted(tmp_path):
+    with running(tmp_path) as controller:
+        shutil.rmtree(controller.config.state_dir, ignore_errors=True)
+        assert "was deleted" in controller.wait()
+        assert controller.has_failed
