@@ -165,6 +165,9 @@ class Launcher:
         plan["environment"] |= programs.topology
         plan["socket"] = name_of(self.node_name, key.job_id, key.step_id)
         with self._lock:
+            if not os.access(self.spool_dir, os.F_OK):
+                log.warning("the spool was removed, and is made anew", spool=str(self.spool_dir))
+                spool.prepare(self.spool_dir)
             plan["private"] = self.private_places(spec.job_id, spec.uid, spec.gid, programs.private_dirs)
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
@@ -274,7 +277,11 @@ class Launcher:
         return found
 
     def _entries(self, prefix: str = "") -> list[StepKey]:
-        keys = (StepKey.parse(name) for name in os.listdir(self.spool_dir) if name.startswith(prefix))  # noqa: PTH208
+        try:
+            names = os.listdir(self.spool_dir)  # noqa: PTH208
+        except FileNotFoundError:
+            return []
+        keys = (StepKey.parse(name) for name in names if name.startswith(prefix))
         return sorted(key for key in keys if key is not None)
 
     def _take_up(self, key: StepKey, directory: Path) -> bool:

@@ -317,7 +317,8 @@ class StepManager:
         while True:
             try:
                 spool.write_record(os.curdir, spool.STATUS, status)
-            except FileNotFoundError:
+            except FileNotFoundError:  # the daemon has forgotten the step, or somebody has cleared the spool
+                self._tell_end(status)
                 return
             except OSError as error:
                 name = self.plan["name"]

@@ -381,3 +381,14 @@ def test_a_step_of_which_a_power_cut_left_nothing_but_names_has_failed_and_stops
     (found,) = node.launcher.recover()
     assert isinstance(found, FinishedStep) and isinstance(found.event, StepFailedToStart)
     assert not (node.work / "slurm-9.out").exists()
+
+
+def test_a_spool_that_is_deleted_costs_neither_the_result_of_a_job_nor_the_next_one(node):
+    go = node.fifo("go")
+    node.launcher.launch(batch(1, "cat go; exit 3", node.work))
+    node.wait_for(StepStarted, 1)
+    shutil.rmtree(node.spool)
+    go.write_text("")
+    assert node.wait_for(StepEnded, 1).wait_status == 3 << 8
+    node.launcher.forget(1)
+    assert node.run(2, "true").wait_status == 0
