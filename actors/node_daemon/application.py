@@ -34,7 +34,7 @@ from flurm.config import Config, ConfigError, authority_of, munge_key_path
 from flurm.config.munge_key import read_key
 from flurm.log_levels import LEVELS
 from flurm.node import predecessor
-from flurm.node.daemon import SpoolLock, port_refused
+from flurm.node.daemon import SpoolLock, check_scripts_run, port_refused
 from flurm.node.spank.around import Resident
 from flurm.otp import OtpError, RuntimeEvent, System
 from flurm.threads import helper, take_name
@@ -84,6 +84,7 @@ class NodeDaemon:
         config = self._read_config()
         settings = self._settings(config)
         predecessor.check_is_gone(Path(settings.spool_dir), settings.node_name)
+        check_scripts_run(config, Path(settings.spool_dir))
         self.lock = SpoolLock(settings.spool_dir)
         self.lock.take(replace=self._replace)
         authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache())

@@ -86,6 +86,7 @@ def check(config: Config) -> None:
         raise ConfigError(
             expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir)
         ) from error
+    check_scripts_run(config, spool_dir)
     if is_serving(config):
         return
     port = port_of(config, own.node_name)
@@ -93,6 +94,14 @@ def check(config: Config) -> None:
         listening(loopback_of(config), port).close()
     except OSError as error:
         raise port_refused(config, port, error) from error
+
+
+def check_scripts_run(config: Config, spool_dir: Path) -> None:
+    """Raises ConfigError where no batch script could be executed in a spool, which need not be there yet."""
+    nearest = next(each for each in (spool_dir, *spool_dir.parents) if os.access(each, os.F_OK))
+    if os.statvfs(nearest).f_flag & getattr(os, "ST_NOEXEC", 0):
+        expected = "batch scripts are executed there, and its file system is mounted noexec; name another"
+        raise ConfigError(expected, file=config.source or "defaults", key="slurmd.spool_dir", value=str(spool_dir))
 
 
 def is_serving(config: Config) -> bool:

@@ -106,3 +106,10 @@ def test_a_controller_ends_whose_state_directory_is_deleted(tmp_path):
         shutil.rmtree(controller.config.state_dir, ignore_errors=True)
         assert "was deleted" in controller.wait()
         assert controller.has_failed
+
+
+@thorough_only
+def test_a_spool_in_which_nothing_may_be_executed_is_refused(tmp_path):
+    words = 'mkdir spool; mount -t tmpfs -o noexec none spool; flurm start; "$0" -m flurm.cli.flurmd --foreground'
+    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount")
+    assert done.stderr.count("mounted noexec") == 2, done.stderr
