@@ -30,6 +30,9 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         name = str(everyday.submitted(words, controller, may_be_array=False))
         try:
             job = following.show_output(name, controller, everyday.say, follows=True)
+        except following.Unreadable as error:
+            everyday.say(str(error))
+            job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as why:
             _cancel(name, controller)
             if isinstance(why, BrokenPipeError):

@@ -35,6 +35,7 @@ from protocol.job_output import OutputPiece
 
 __all__ = [
     "Output",
+    "Unreadable",
     "all_of",
     "end_of",
     "kill",
@@ -55,6 +56,14 @@ WAITS_S = 1.0
 OVERLAP = 256
 """So many bytes of a file are read again with each piece, to notice that it was begun anew."""
 STREAMS = ("stdout", "stderr")
+
+
+class Unreadable(CommandError):
+    """What a job has written cannot be had, as when it has removed its own file."""
+
+    def __init__(self, text: str, job: wire.JobInfo) -> None:
+        super().__init__(text)
+        self.job = job
 
 
 def records_of(name: str, controller: Controller) -> list[wire.JobInfo]:
@@ -225,8 +234,8 @@ class Output:
                 return os.pread(file.fileno(), PIECE, offset), not self._node_gives
         except OSError as error:
             if must:
-                raise CommandError(
-                    f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})"
+                raise Unreadable(
+                    f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})", job
                 ) from error
         return b"", False
 

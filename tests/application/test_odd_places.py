@@ -113,3 +113,10 @@ def test_a_spool_in_which_nothing_may_be_executed_is_refused(tmp_path):
     words = 'mkdir spool; mount -t tmpfs -o noexec none spool; flurm start; "$0" -m flurm.cli.flurmd --foreground'
     done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount")
     assert done.stderr.count("mounted noexec") == 2, done.stderr
+
+
+@thorough_only
+def test_run_ends_as_its_job_has_though_that_has_removed_its_output(tmp_path):
+    done = shell(tmp_path, 'flurm start >&2; for n in 0 3; do flurm run "rm slurm-*; exit $n"; echo $?; done')
+    assert done.stdout == "0\n3\n", done.stderr
+    assert "cannot be had" in done.stderr
