@@ -105,6 +105,7 @@ def _gres_types(config: Config) -> str | None:
 
 
 def _line(key: str, value: str) -> str:
+    value = value.replace("\\", "\\\\")
     quoted = f'"{value}"' if any(each in value for each in " \t") else value.replace("#", "\\#")
     return f"{key}={quoted}"
 

@@ -12,7 +12,7 @@ import pytest
 
 from flurm.cli.common import NotRunning, ask
 from flurm.cli.mistakes import fault_in_words
-from flurm.config import load
+from flurm.config import Config, load, render_slurm_conf
 from flurm.node.identity import take_groups
 from flurm.storage.layout import Store
 from tests.application.controllers import running, write_config
@@ -120,3 +120,7 @@ def test_run_ends_as_its_job_has_though_that_has_removed_its_output(tmp_path):
     done = shell(tmp_path, 'flurm start >&2; for n in 0 3; do flurm run "rm slurm-*; exit $n"; echo $?; done')
     assert done.stdout == "0\n3\n", done.stderr
     assert "cannot be had" in done.stderr
+
+
+def test_the_backslash_of_a_domain_user_reaches_slurms_commands():
+    assert r"SlurmUser=CORP\\ada" in render_slurm_conf(Config(slurm_user=r"CORP\ada")).splitlines()
