@@ -65,7 +65,7 @@ def test_one_that_has_run_alone_grows_with_its_jobs_also_where_it_has_moved_mean
 
 
 @thorough_only
-def test_one_whose_addition_was_interrupted_is_gone_when_its_removal_says_so(tmp_path):
+def test_one_whose_addition_was_interrupted_is_not_said_to_be_removed_while_it_is_there(tmp_path, monkeypatch):
     with Three(tmp_path, raft_election_timeout=[600, 1200], raft_heartbeat_interval=100) as three:
         system = three.controllers["c1"].system
         published = system.env.published
@@ -73,5 +73,6 @@ def test_one_whose_addition_was_interrupted_is_gone_when_its_removal_says_so(tmp
         with pytest.raises(CallTimeout):
             system.call(CONSENSUS, addition, 0.1)
         until(lambda: "c4" in published.members.members)
-        Members(system).remove("c4")
-        assert "c4" not in published.members.members
+        monkeypatch.setattr("actors.net.members.PATIENCE_S", 0.5)
+        with pytest.raises(Refused, match="another change"):
+            Members(system).remove("c4")

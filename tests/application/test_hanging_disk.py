@@ -39,7 +39,7 @@ def test_a_job_is_taken_while_the_disk_of_the_one_that_led_hangs(tmp_path, monke
         replace = segments.replace
         monkeypatch.setattr(segments, "replace", lambda *given, **more: thawed.wait() and replace(*given, **more))
         try:
-            assert three.client("c2").submit("true") > 0
+            assert three.client("c2").submit("true", priority=0) > 0
             assert three.leader("c2") != "c1"
         finally:
             thawed.set()

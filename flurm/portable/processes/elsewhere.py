@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 
-from flurm.portable.processes.by_number import signal_one as signal_one
+from flurm.portable.processes import by_number
 from flurm.portable.processes.records import Facts, Use
 
 _GONE = (psutil.Error, OSError, ValueError)
@@ -46,6 +46,9 @@ def orphans_of(leader: int) -> list[int]:
             if pid and os.getsid(pid) == leader and (facts := facts_of(pid)):
                 members[pid] = facts
     return [pid for pid, each in members.items() if pid != leader and each.parent not in members and not each.has_ended]
+
+
+signal_one = by_number.signal_one
 
 
 def has_open(pid: int, path: Path) -> bool:
