@@ -111,7 +111,8 @@ def test_a_controller_ends_whose_state_directory_is_deleted(tmp_path):
 @thorough_only
 def test_a_spool_in_which_nothing_may_be_executed_is_refused(tmp_path):
     words = 'mkdir spool; mount -t tmpfs -o noexec none spool; flurm start; "$0" -m flurm.cli.flurmd --foreground'
-    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount")
+    done = shell(tmp_path, f"{words}; flurm doctor", *AS_ROOT_OF_ITS_OWN, "--mount")
+    assert "mounted noexec" in done.stdout
     assert done.stderr.count("mounted noexec") == 2, done.stderr
 
 

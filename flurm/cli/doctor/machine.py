@@ -14,8 +14,9 @@ import psutil
 from flurm import __version__
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.doctor.place import Place
-from flurm.config import Config, Machine, this_machine
+from flurm.config import Config, ConfigError, Machine, this_machine
 from flurm.config.nearby import CONTROL_SOCKET
+from flurm.node.daemon import check_scripts_run
 from flurm.portable import IS_LINUX
 from flurm.portable.sockets import LONGEST_PATH
 
@@ -41,6 +42,15 @@ def check(place: Place) -> Iterator[Finding]:
     for key, path in {} if is_anothers else places.items():
         if key == "state_dir" or not Path(path).is_relative_to(config.state_dir):
             yield _directory(key, Path(path))
+    if config.embedded_node or place.is_node_alone:
+        yield from _spool(config)
+
+
+def _spool(config: Config) -> Iterator[Finding]:
+    try:
+        check_scripts_run(config, Path(config.slurmd.spool_dir))
+    except ConfigError:
+        yield failure(f"{config.slurmd.spool_dir} is mounted noexec: no batch script runs", "name another spool_dir")
 
 
 def _size(config: Config, it: Machine) -> Iterator[Finding]:
