@@ -7,7 +7,7 @@ import socket
 from collections.abc import Iterable, Sequence
 from itertools import product
 
-from flurm.net.ports import families_of
+from flurm.net.ports import families_of, to_bind
 from flurm.threads import waiting
 
 __all__ = ["accepted", "bound", "has_hung_up", "received", "send_all"]
@@ -28,7 +28,7 @@ def bound(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> l
             if each.family == socket.AF_INET6:
                 each.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
             each.setblocking(False)
-            each.bind((host, port))
+            each.bind((to_bind(host, family), port))
     except OSError:
         for each in made:
             each.close()

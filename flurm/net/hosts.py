@@ -6,7 +6,10 @@ import contextlib
 import socket
 from collections.abc import Sequence
 
-__all__ = ["addresses_of", "connected", "is_address"]
+__all__ = ["LOCALHOST", "addresses_of", "connected", "is_address"]
+
+LOCALHOST = "127.0.0.1"
+"""Where `localhost` is listened at and found, also where /etc/hosts has only ::1 for it, or nothing."""
 
 
 def is_address(host: str) -> bool:
@@ -22,6 +25,14 @@ def addresses_of(host: str) -> list[str]:
     """Those of a host, at least one, in the order in which they are to be tried. Raises OSError."""
     if is_address(host):
         return [host]
+    if host != "localhost":
+        return _looked_up(host)
+    with contextlib.suppress(OSError):
+        return list(dict.fromkeys([*_looked_up(host), LOCALHOST]))
+    return [LOCALHOST]
+
+
+def _looked_up(host: str) -> list[str]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:

@@ -9,7 +9,9 @@ import struct
 from collections.abc import Sequence
 from pathlib import Path
 
-__all__ = ["families_of", "first_free", "listening", "local_user_between", "local_user_of", "socket_between"]
+from flurm.net.hosts import LOCALHOST, addresses_of
+
+__all__ = ["families_of", "first_free", "listening", "local_user_between", "local_user_of", "socket_between", "to_bind"]
 
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
@@ -23,12 +25,22 @@ def families_of(host: str) -> list[socket.AddressFamily]:
     """Those in which an address or a name can be listened at, IPv4 first. Raises OSError where a name has none."""
     if not host:
         return [socket.AF_INET]
+    if host == "localhost":
+        return sorted({socket.AF_INET6 if ":" in each else socket.AF_INET for each in addresses_of(host)})
     return sorted({each[0] for each in socket.getaddrinfo(host.encode(), None, type=socket.SOCK_STREAM)})
+
+
+def to_bind(host: str, family: socket.AddressFamily) -> str:
+    """What a socket of that family is bound to, to listen at a host."""
+    return LOCALHOST if (host, family) == ("localhost", socket.AF_INET) else host
 
 
 def listening(host: str, port: int, backlog: int | None = None) -> socket.socket:
     """A socket that listens there; `::` stands for every address, of IPv4 too. Raises OSError."""
-    return socket.create_server((host, port), family=families_of(host)[0], backlog=backlog, dualstack_ipv6=host == "::")
+    family = families_of(host)[0]
+    return socket.create_server(
+        (to_bind(host, family), port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
+    )
 
 
 def first_free(ports: Sequence[int], host: str = "") -> socket.socket:

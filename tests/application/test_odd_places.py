@@ -125,3 +125,16 @@ def test_run_ends_as_its_job_has_though_that_has_removed_its_output(tmp_path):
 
 def test_the_backslash_of_a_domain_user_reaches_slurms_commands():
     assert r"SlurmUser=CORP\\ada" in render_slurm_conf(Config(slurm_user=r"CORP\ada")).splitlines()
+
+
+@thorough_only
+@pytest.mark.parametrize("hosts", ["", "::1 localhost"])
+def test_localhost_need_not_be_in_etc_hosts(tmp_path, hosts):
+    (tmp_path / "hosts").write_text(hosts)
+    (tmp_path / "nsswitch.conf").write_text("hosts: files\n")
+    words = (
+        "ip link set lo up; for each in hosts nsswitch.conf; do mount --bind $each /etc/$each; done; "
+        "sed -i /slurmctld_host/d flurm.toml; flurm start >&2 && flurm run echo ran"
+    )
+    done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount", "--net")
+    assert done.stdout == "ran\n", done.stderr
