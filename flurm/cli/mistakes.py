@@ -56,7 +56,7 @@ def tell_of_fault(error: Exception) -> None:
 
 def fault_in_words(message: str, report: str) -> str:
     """One line, of what an exception says and how to report it."""
-    if message == _NO_THREAD:
+    if message.endswith(_NO_THREAD):
         return "no further thread can be started: raise `ulimit -u` or `ulimit -v`, or the container's limit of pids"
     what = " ".join(message.split())[:300]
     return f"a fault in FLURM itself{f' ({what})' if what else ''}. {report}"

@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # neither daemon loads the other's code
 
 __all__ = ["address_of", "announce", "serve_node", "start_controller"]
 
-CONTROLLER_BYTES, CONTROLLER_THREADS = 256 << 20, 32
+CONTROLLER_BYTES, CONTROLLER_THREADS = 160 << 20, 44
 """What one takes that has little to do; each thread has a stack of `ulimit -s`."""
 
 log = structlog.get_logger(__name__)
