@@ -61,6 +61,8 @@ def ended(steps: Process, event: StepEnded | StepFailedToStart, state: State) ->
         state.untold.end(event)
         steps.send_after(SRUN_WAITS_S, ("release", event.key))
     end = job.unacknowledged[event.key] = m.Ended(event, job.uid, _leaves_nothing(steps, event, job))
+    if isinstance(event, StepFailedToStart):
+        log.info("step not begun", step=event.key.name, stage=event.stage, reason=event.error)
     log.info("job ended", job=event.key.job_id, wait_status=event.wait_status, slurm_rc=event.slurm_rc)
     _report_end(steps, end, state)
     if isinstance(event, StepEnded) and event.unkillable:

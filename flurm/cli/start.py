@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import shlex
 import shutil
@@ -22,7 +23,7 @@ from flurm.cli.mistakes import fault_in_words
 from flurm.cli.status import page_of
 from flurm.cli.waiting import what_for
 from flurm.config import Config
-from flurm.config.nearby import CLIENT_CONF
+from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon import LOG as NODE_LOG
 from flurm.storage import trusted_paths
 
@@ -90,9 +91,7 @@ class _Child:
 
     def last_words(self) -> str:
         """Why it has ended, in its own words; where it found none, the end of what it has logged."""
-        with self._log_path.open("rb") as file:
-            file.seek(self._began if os.fstat(file.fileno()).st_size >= self._began else 0)  # else it was rotated
-            lines = file.read().decode(errors="replace").splitlines()
+        lines = self._lines()
         told = next((number for number, line in enumerate(lines) if line.startswith(TELLS)), None)
         if told is not None:
             return "\n".join(lines[told:]).removeprefix(TELLS)
@@ -103,6 +102,19 @@ class _Child:
             if lines
             else f"it could not log to {self._log_path}: {self._silence()}"
         )
+
+    def why_not_at(self, address: str) -> str | None:
+        """What it has logged as the reason why it cannot listen there."""
+        for line in self._lines():
+            with contextlib.suppress(ValueError, TypeError, KeyError):
+                if (said := json.loads(line))["address"] == address and said["level"] == "error":
+                    return str(said["reason"])
+        return None
+
+    def _lines(self) -> list[str]:
+        with self._log_path.open("rb") as file:
+            file.seek(self._began if os.fstat(file.fileno()).st_size >= self._began else 0)  # else it was rotated
+            return file.read().decode(errors="replace").splitlines()
 
     def _silence(self) -> str:
         place = os.statvfs(self._log_path.parent)
@@ -141,10 +153,22 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
             status: dict[str, Any] = ask(config, "/api/status", timeout_s=2.0)
         except NotRunning:
             status = {"pid": None}
+            _end_without_a_socket(config, child)
         if status["pid"] == child.process.pid and (_serves(status) or _waits(status, passed_s)):
             return status
         time.sleep(POLL_S)
     raise click.ClickException(f"the controller does not answer after {READY_TIMEOUT_S:g} s; see {log_path}")
+
+
+def _end_without_a_socket(config: Config, child: _Child) -> None:
+    """One that cannot have its control socket could be neither asked nor stopped. Raises ClickException then."""
+    path = str(Path(config.state_dir) / CONTROL_SOCKET)
+    with contextlib.suppress(OSError):  # its log is being rotated
+        if why := child.why_not_at(path):
+            child.process.terminate()
+            raise click.ClickException(
+                f"the controller cannot have its socket {path}: {why}; name a state_dir on another file system"
+            )
 
 
 def _await_own_node(config: Config) -> None:

@@ -138,3 +138,9 @@ def test_localhost_need_not_be_in_etc_hosts(tmp_path, hosts):
     )
     done = shell(tmp_path, words, *AS_ROOT_OF_ITS_OWN, "--mount", "--net")
     assert done.stdout == "ran\n", done.stderr
+
+
+@thorough_only
+def test_a_start_says_so_where_the_state_directory_takes_no_socket(tmp_path):
+    done = shell(tmp_path, "mkdir -p state/flurm.sock; flurm start")
+    assert "cannot have its socket" in done.stderr
