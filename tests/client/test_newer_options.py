@@ -10,13 +10,14 @@ from flurm.client.job_fields.row import View
 from flurm.client.layout import render
 from flurm.client.options import UsageError, parse
 from flurm.client.sacct import command as sacct
+from flurm.client.sacct.fields import COLUMNS, Line
 from flurm.client.sbatch.options import settled
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
 from flurm.client.squeue import command as squeue
 from flurm.client.srun import options as srun
 from protocol.constants import NO_VAL, JobState, ReservationFlag
-from protocol.messages import DbJob, JobDescriptionList, JobInfo, StepInfo
+from protocol.messages import DbJob, DbStep, JobDescriptionList, JobInfo, StepInfo
 from protocol.versions import Version
 from tests.client.test_habits import submitted
 
@@ -122,3 +123,9 @@ def test_sacct_names_the_files_of_a_script(nodes, file):
     job = DbJob(jobid=7, jobname="fit", work_dir="/w", nodes=nodes, std_out="%x-%j.%N")
     sacct._name_files([job])
     assert (job.std_out, job.std_err) == (file, None)
+
+
+def test_sacct_shows_no_exit_code_of_a_step_whose_end_nobody_has_told():
+    (column,) = (each for each in COLUMNS if each.title == "ExitCode")
+    steps = (None, DbStep(exitcode=NO_VAL), DbStep(exitcode=9))
+    assert [column.value(Line(DbJob(exitcode=NO_VAL), each, None)) for each in steps] == ["0:0", "", "0:9"]

@@ -167,7 +167,7 @@ _COLUMNS = (
     Column("Account", 10, lambda line: line.job.account),
     Column("Cluster", 10, lambda line: line.job.cluster),
     Column("State", 10, _state),
-    Column("ExitCode", 8, lambda line: _exit(line.it.exitcode)),
+    Column("ExitCode", 8, lambda line: "" if line.step and line.it.exitcode == NO_VAL else _exit(line.it.exitcode)),
     Column("Submit", 19, lambda line: texts.moment(line.step.start if line.step else line.job.submit)),
     Column("Eligible", 19, lambda line: texts.moment(line.step.start if line.step else line.job.eligible)),
     Column("Start", 19, lambda line: "None" if line.it.start == NO_VAL else texts.moment(line.it.start)),
