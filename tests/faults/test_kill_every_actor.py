@@ -49,7 +49,7 @@ class Tree:
         """Whether every documented process runs and the pool is filled."""
         wanted = {tree.ROOT, *tree.PARENT}
         running = {name for name, row in self.rows.items() if row["status"] == "running"}
-        return wanted <= running and len(self.handlers) >= HANDLERS
+        return wanted <= running and len(self.handlers) >= HANDLERS and all(row["pid"] for row in self.handlers)
 
 
 class Killer:
