@@ -30,7 +30,7 @@ def command(config_path: Path | None, words: tuple[str, ...]) -> int:
         name = str(everyday.submitted(words, controller, may_be_array=False))
         try:
             job = following.show_output(name, controller, everyday.say, follows=True)
-        except following.Unreadable as error:
+        except following.Removed as error:
             everyday.say(str(error))
             job = error.job
         except (KeyboardInterrupt, BrokenPipeError) as why:

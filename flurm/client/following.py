@@ -35,7 +35,7 @@ from protocol.job_output import OutputPiece
 
 __all__ = [
     "Output",
-    "Unreadable",
+    "Removed",
     "all_of",
     "end_of",
     "kill",
@@ -58,8 +58,8 @@ OVERLAP = 256
 STREAMS = ("stdout", "stderr")
 
 
-class Unreadable(CommandError):
-    """What a job has written cannot be had, as when it has removed its own file."""
+class Removed(CommandError):
+    """A job's node says that the file of its output is not there, as when the job has cleaned its directory."""
 
     def __init__(self, text: str, job: wire.JobInfo) -> None:
         super().__init__(text)
@@ -234,9 +234,9 @@ class Output:
                 return os.pread(file.fileno(), PIECE, offset), not self._node_gives
         except OSError as error:
             if must:
-                raise Unreadable(
-                    f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})", job
-                ) from error
+                text = f"{path} cannot be had from {node} ({answer}), nor here ({error.strerror})"
+                is_gone = isinstance(answer, Refused) and answer.number == errno.ENOENT
+                raise (Removed(text, job) if is_gone else CommandError(text)) from error
         return b"", False
 
 
