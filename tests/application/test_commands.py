@@ -130,6 +130,7 @@ def test_a_start_says_that_there_is_no_page_where_another_program_has_its_port(t
     assert f"http_port = {port}: Address already in use" in shown
 
 
+@thorough_only
 def test_a_start_tells_what_to_type_next_and_that_works(tmp_path):
     config = write_config(tmp_path, embedded_node=True)
     started = flurm("start", "--config", str(config))

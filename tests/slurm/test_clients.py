@@ -83,13 +83,14 @@ def played_with(release: str) -> pytest.MarkDecorator:
 
 def _is_daily(story: Story, release: str) -> bool:
     """Stories of steps take long, and tests/steps plays them with all releases: here one release does for each daemon.
-    So it does, unless tests are thorough, for all others; and then none is played that takes a cluster of its own."""
+    Unless tests are thorough, a third of the others is played, each with one release, and none that takes a cluster
+    of its own."""
     if not THOROUGH and (story.conf or "fresh" in story.options):
         return False
     if len(story.nodes) == 1:
         if THOROUGH or not (story.belongs_to("22.05") and story.belongs_to("24.11")):
             return True
-        return release == ("24.11" if zlib.crc32(story.name.encode()) % 2 else "22.05")
+        return release == {0: "22.05", 1: "24.11"}.get(zlib.crc32(story.name.encode()) % 6)
     return "thorough" not in story.options and release == ("24.11" if story.slurmd else "22.05")
 
 

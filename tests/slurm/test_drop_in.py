@@ -108,6 +108,7 @@ def succeeded(outcome: Outcome) -> str:
     return outcome.stdout
 
 
+@thorough_only
 def test_a_script_that_knows_only_slurms_ways_starts_and_stops_the_controller(site):
     said = succeeded(sh(site, START_AND_STOP.format(rounds=ROUNDS), timeout_s=40 * ROUNDS))
     ids = [int(line.split()[-1]) for line in said.splitlines() if line.startswith("Submitted")]
