@@ -152,6 +152,11 @@ class Backlog:
         """Have the calls that wait fail, and those that are put back. It has been closed."""
         with self._changed:
             self._end = self._end or why
+        self.fail(why)
+
+    def fail(self, why: BaseException) -> None:
+        """Have the calls that wait now fail."""
+        with self._changed:
             waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             if call.begins():

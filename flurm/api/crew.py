@@ -4,6 +4,7 @@ One thread, the foreman, submits jobs while calls wait, looks how they stand, an
 do. Each worker has a thread that gives it calls. A job that has ended is replaced, by the time limit for instance; not
 one that somebody has cancelled, nor one that never had a worker, as the next would fare no better, unless it was
 preempted or its node has failed: the calls then do with the jobs that are left. When there is none, they fail.
+What the cluster refuses it may take later, so that fails the calls that wait, and not the executor.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import itertools
 import json
+import math
 import os
 import re
 import sys
@@ -29,7 +31,6 @@ from flurm.calls.line import Line
 from flurm.client import following
 from flurm.client.connection import Controller
 from flurm.threads import name_of
-from protocol.errno import Errno
 
 __all__ = ["Crew"]
 
@@ -41,8 +42,8 @@ RARELY_S = 5.0
 """The cluster is asked about the jobs this often when nothing happens."""
 ONE_BY_ONE = 4
 """More jobs than these are asked for by one request."""
-AT_THE_LIMIT_S = 10.0
-"""Where the user may have no more jobs, another is submitted after so long, or when one of these has ended."""
+REFUSED_S = 10.0
+"""Where a job was refused, another is submitted after so long, or when one of these has ended."""
 _FOR_GOOD = re.compile(r"Partition|BadConstraints|Invalid|.*NotAllowed|QOSMin|(QOS|Assoc)Max\w+Per(Job|Node)")
 """Reasons to wait that no other job's end takes away."""
 
@@ -57,6 +58,8 @@ class _Hired:
     has_worked: bool = False
     has_lost_a_call: bool = False
     needed_s: float = field(default_factory=time.monotonic)
+    left_s: float = -math.inf
+    """When a worker of it has gone last."""
     dismissed_s: float | None = None
     """From then on its workers take no call."""
     sent_away: threading.Event = field(default_factory=threading.Event)
@@ -73,7 +76,7 @@ class Crew:
         self._numbers = itertools.count()
         self._news = threading.Event()
         self._told: set[str] = set()
-        self._at_the_limit_until_s = 0.0
+        self._refused_until_s = 0.0
         self._left: int | None = None
         """So many jobs were left when one was lost for good: it counts until no call waits or runs."""
         self._foreman: threading.Thread | None = None
@@ -127,6 +130,7 @@ class Crew:
         try:
             self._give_calls(hired, line)
         finally:
+            hired.left_s = time.monotonic()
             hired.lines.discard(line)
             self._news.set()
 
@@ -192,8 +196,11 @@ class Crew:
 
     def _round(self) -> None:
         """Jobs that wait are cancelled before others leave, or they would start in their place."""
-        with contextlib.suppress(Unreachable):
-            self._review()
+        try:
+            with contextlib.suppress(Unreachable):
+                self._review()
+        except Refused as error:
+            self._go_on_unseen(error)
         if not self.backlog.unfinished:
             self._left = None
         for number, hired in list(self._hired.items()):
@@ -202,7 +209,7 @@ class Crew:
                 if not hired.busy and time.monotonic() > max(hired.dismissed_s, hired.needed_s) + 2 * LEAVING_S:
                     del self._hired[number]  # no controller answers; its workers will find nobody, and end
         with contextlib.suppress(Unreachable):
-            while len(self._staying()) < self._wanted() and time.monotonic() >= self._at_the_limit_until_s:
+            while len(self._staying()) < self._wanted() and time.monotonic() >= self._refused_until_s:
                 self._take_on()
 
     def _staying(self) -> list[_Hired]:
@@ -221,10 +228,28 @@ class Crew:
             del self._hired[number]
             if isinstance(error, Unreachable):
                 raise
-            if self._hired and isinstance(error, Refused) and error.number == Errno.ESLURM_ACCOUNTING_POLICY:
-                self._at_the_limit_until_s = time.monotonic() + AT_THE_LIMIT_S
-            else:
+            if not isinstance(error, Refused):
                 self._do_with(len(self._staying()), error)
+            elif self._hired:
+                self._refused_until_s = time.monotonic() + REFUSED_S
+            else:
+                self.backlog.fail(error)
+
+    def _go_on_unseen(self, why: Refused) -> None:
+        """The cluster tells no more of the jobs, as when a token has expired. Workers that there are do not need it."""
+        self._tell(str(why.number), f"the jobs of workers cannot be asked for: {why}")
+        for number, hired in list(self._hired.items()):
+            if hired.dismissed_s is not None and not hired.lines:
+                self._send_away(self._hired.pop(number), at_once=True)
+                self._refused_until_s = 0.0
+        lately_s, staying = time.monotonic() - LEAVING_S, self._staying()
+        if self.backlog.waiting and staying and not any(each.lines or each.left_s > lately_s for each in staying):
+            self._break(why)
+
+    def _tell(self, about: str, text: str) -> None:
+        if about not in self._told:
+            self._told.add(about)
+            log.warning("%s", text)
 
     def _dismiss(self) -> bool:
         """Whether a job was dismissed just now."""
@@ -257,9 +282,9 @@ class Crew:
             elif hired.dismissed_s is not None and self._is_to_be_cancelled(hired, hired.dismissed_s, info):
                 with contextlib.suppress(Refused):
                     hired.job.cancel()
-            elif info.reason and _FOR_GOOD.match(info.reason) and info.reason not in self._told:
-                self._told.add(info.reason)
-                log.warning("job %s for workers cannot start as the cluster is set up: %s", hired.job, info.reason)
+            elif info.reason and _FOR_GOOD.match(info.reason):
+                text = f"job {hired.job} for workers cannot start as the cluster is set up: {info.reason}"
+                self._tell(info.reason, text)
 
     def _is_to_be_cancelled(self, hired: _Hired, dismissed_s: float, info: JobInfo) -> bool:
         if hired.busy:
@@ -267,7 +292,7 @@ class Crew:
         return info.started is None or time.monotonic() > max(dismissed_s, hired.needed_s) + LEAVING_S
 
     def _has_ended(self, hired: _Hired, job: Job, info: JobInfo | None) -> None:
-        was_dismissed, self._at_the_limit_until_s = hired.dismissed_s is not None, 0.0
+        was_dismissed, self._refused_until_s = hired.dismissed_s is not None, 0.0
         self._send_away(hired, at_once=True)
         if was_dismissed:
             return

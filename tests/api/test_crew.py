@@ -21,6 +21,8 @@ from protocol.errno import Errno
 class Site:
     """Takes `room` jobs at a time; a crew has two calls for it."""
 
+    refusal = Errno.ESLURM_ACCOUNTING_POLICY
+
     def __init__(self, most, room=9):
         self.infos, self.room = [], room
         self.crew = Crew(self, self.hire, most, retries=0)
@@ -31,7 +33,7 @@ class Site:
 
     def hire(self, _):
         if sum(each.exit_code is None for each in self.infos) >= self.room:
-            raise flurm.Refused("too many", Errno.ESLURM_ACCOUNTING_POLICY)
+            raise flurm.Refused("not now", self.refusal)
         self.infos.append(next(job_infos(wire.JobInfo(job_id=(index := len(self.infos))))))
         return SimpleNamespace(id=index, info=lambda: self.infos[index], cancel=lambda: None)
 
@@ -54,8 +56,34 @@ def test_a_limit_on_submitted_jobs_holds_an_executor_back_only_while_it_is_reach
     assert len(site.crew.jobs) == 2
 
 
-def test_calls_are_refused_where_there_is_room_for_no_job():
-    assert isinstance(Site(most=2, room=0).calls[0].future.exception(0), flurm.Refused)
+def test_calls_are_refused_while_there_is_room_for_no_job():
+    site = Site(most=2, room=0)
+    assert isinstance(site.calls[0].future.exception(0), flurm.Refused)
+    site.room = 1
+    site.crew.add(Call(b"", b""))
+    site.crew._round()
+    assert len(site.crew.jobs) == 1
+
+
+def test_a_partition_that_is_drained_for_a_while_costs_no_worker_for_good(monkeypatch):
+    monkeypatch.setattr(Site, "refusal", Errno.ESLURM_PARTITION_NOT_AVAIL)
+    site = Site(most=2, room=1)
+    site.room, site.crew._refused_until_s = 2, 0.0
+    site.crew._round()
+    assert len(site.crew.jobs) == 2
+
+
+@pytest.mark.parametrize("has_a_worker", [True, False])
+def test_calls_go_on_past_the_end_of_a_token_where_there_are_workers(has_a_worker, caplog):
+    def expired():
+        raise flurm.Refused("expired", Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR)
+
+    site = Site(most=1)
+    site.crew.jobs[0].info = expired
+    site.crew._hired[0].lines |= {"a line"} if has_a_worker else set()
+    site.crew._round()
+    assert site.calls[0].future.done() != has_a_worker
+    assert "cannot be asked for: expired" in caplog.text
 
 
 @pytest.mark.parametrize(
