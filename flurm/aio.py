@@ -12,7 +12,7 @@ import asyncio
 import contextlib
 import itertools
 import os
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from concurrent.futures import Future
 from functools import wraps
 from typing import Any, Concatenate, ParamSpec, TypeVar
@@ -43,15 +43,30 @@ def _giving_a_job(
 ) -> Callable[Concatenate[Any, _P], Coroutine[Any, Any, Job]]:
     @wraps(method)
     async def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Job:
-        submitting = asyncio.ensure_future(asyncio.to_thread(method, self.blocking, *args, **kwargs))
+        made: Future[api.Job] = Future()
         try:
-            return Job(await asyncio.shield(submitting))
-        except asyncio.CancelledError:  # the thread goes on, and nobody would learn of its job
-            with contextlib.suppress(Exception):
-                await asyncio.to_thread((await submitting).cancel)
+            await asyncio.to_thread(_fulfil, made, lambda: method(self.blocking, *args, **kwargs))
+        except asyncio.CancelledError:
+            if not made.cancel():  # the thread goes on, and nobody would learn of its job
+                with contextlib.suppress(Exception):
+                    await _come_what_may(lambda: made.result().cancel())
             raise
+        return Job(made.result())
 
     return call
+
+
+def _fulfil(future: Future[_T], work: Callable[[], _T]) -> None:
+    if future.set_running_or_notify_cancel():
+        try:
+            future.set_result(work())
+        except BaseException as error:
+            future.set_exception(error)
+
+
+def _come_what_may(work: Callable[[], None]) -> Awaitable[None]:
+    """In a thread, also where who waits is cancelled again. It is no task: `asyncio.run` ends by cancelling those."""
+    return asyncio.shield(asyncio.get_running_loop().run_in_executor(None, work))
 
 
 class Job:
@@ -141,7 +156,7 @@ class Cluster:
             )
             await loop.run_in_executor(thread, executor.shutdown)
         except BaseException:
-            await asyncio.to_thread(_abort, making)
+            await _come_what_may(lambda: _abort(making))
             raise
         finally:
             thread.shutdown(wait=False)

@@ -103,6 +103,8 @@ class Backlog:
                 raise self._refusal.with_traceback(None)
             self._waiting.append(call)
             self._changed.notify()
+        if self._end is not None:  # by a signal's handler, in the midst of this
+            self.fail(self._end)
 
     def take(self, is_wanted: Callable[[], bool]) -> Call | None:
         """The next call, to be `finished` or `put_back`; None once the worker is not wanted. `wake` has it look."""

@@ -80,7 +80,7 @@ class Crew:
         self._left: int | None = None
         """So many jobs were left when one was lost for good: it counts until no call waits or runs."""
         self._foreman: threading.Thread | None = None
-        self._serving = threading.local()
+        self._thread = threading.local()
 
     @property
     def jobs(self) -> list[Job]:
@@ -95,18 +95,25 @@ class Crew:
 
     def add(self, call: Call) -> None:
         """Have a call made. Raises RuntimeError where no more are taken."""
-        self.backlog.add(call)
-        if len(self._staying()) < self._wanted():
-            self._news.set()
+        try:
+            self._thread.is_adding = True
+            self.backlog.add(call)
+            if len(self._staying()) < self._wanted():
+                self._news.set()
+        finally:
+            self._thread.is_adding = False
 
     def end(self, *, wait: bool) -> None:
         """Take no more calls, and dismiss all when those that there are have been made.
 
-        A future's callback runs in a thread of the crew, which would wait for itself: there is no waiting then.
+        A future's callback runs in a thread of the crew, which would wait for itself, and a signal's handler may run
+        in the midst of `add`, with its locks: there is no waiting then.
         """
         self.backlog.close(RuntimeError("cannot schedule new futures after shutdown"))
+        if getattr(self._thread, "is_adding", False):
+            return
         self._news.set()
-        is_own_thread = self._foreman is threading.current_thread() or hasattr(self._serving, "line")
+        is_own_thread = self._foreman is threading.current_thread() or hasattr(self._thread, "line")
         if wait and self._foreman is not None and not is_own_thread:
             self._foreman.join()
 
@@ -119,7 +126,7 @@ class Crew:
 
     def serve(self, line: Line) -> None:
         """Give calls to the worker at this line until it goes, or is to. Raises OSError."""
-        self._serving.line = line
+        self._thread.line = line
         hired = self._hired.get(int(line.receive()))
         if hired is None or hired.sent_away.is_set():
             return

@@ -101,9 +101,9 @@ class Executor(concurrent.futures.Executor):
         _state_dirs[self._crew] = Path(controller.config.state_dir)
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """Wait for the calls, but not after Ctrl-C."""
+        """Wait for the calls, but not after Ctrl-C, of which asyncio makes a CancelledError."""
         try:
-            if kind is not KeyboardInterrupt:
+            if kind is None or issubclass(kind, Exception | SystemExit | GeneratorExit):
                 self.shutdown()
         finally:
             self.abort()

@@ -10,7 +10,8 @@ from flurm import aio
 from flurm.api import cluster
 
 
-def test_a_submission_that_is_cancelled_leaves_no_job_of_which_nobody_knows(monkeypatch):
+@pytest.mark.parametrize("how", ["once", "twice", "by the end of the loop"])
+def test_a_submission_that_is_cancelled_leaves_no_job_of_which_nobody_knows(monkeypatch, how):
     sent, answered, cancelled = threading.Event(), threading.Event(), threading.Event()
 
     def slowly(*_):
@@ -21,7 +22,13 @@ def test_a_submission_that_is_cancelled_leaves_no_job_of_which_nobody_knows(monk
     async def give_up():
         task = asyncio.create_task(aio.submit("true"))
         await asyncio.to_thread(sent.wait)
+        if how == "by the end of the loop":
+            threading.Timer(0.05, answered.set).start()
+            raise asyncio.CancelledError
         task.cancel()
+        if how == "twice":
+            await asyncio.sleep(0.01)
+            task.cancel()
         answered.set()
         await task
 

@@ -1,8 +1,10 @@
 """What an executor does about jobs that are refused, wait, or end before they have a worker."""
 
+import asyncio
 import dataclasses
 import pickle
 import threading
+from collections import deque
 from types import SimpleNamespace
 
 import pytest
@@ -134,6 +136,19 @@ def test_a_callback_may_end_the_executor():
     assert has_returned.wait(5)
 
 
+def test_a_signals_handler_may_abort_in_the_midst_of_a_submission():
+    class Interrupted(deque):
+        def append(self, call):
+            site.crew.abort()
+            site.crew.backlog._waiting.append(call)
+
+    site, call = Site(most=1), Call(b"", b"")
+    site.crew._foreman = SimpleNamespace(join=lambda: pytest.fail("the foreman needs the lock that this thread has"))
+    site.crew.backlog._waiting = Interrupted()
+    site.crew.add(call)
+    assert call.future.done()
+
+
 @pytest.fixture
 def no_cluster(monkeypatch):
     monkeypatch.setattr(executor, "connected", lambda _: controller)
@@ -165,3 +180,12 @@ def test_variables_of_the_shell_make_workers_no_array_and_send_them_no_signal(no
         assert (made._job.array_inx, made._job.warn_signal) == (None, 0)
     with pytest.raises(ValueError, match="would end the workers"):
         flurm.Executor(signal="USR1@60")
+
+
+@pytest.mark.parametrize(("kind", "waits"), [(asyncio.CancelledError, False), (SystemExit, True), (KeyError, True)])
+def test_a_task_that_is_cancelled_does_not_wait_for_the_calls_of_its_executor(no_cluster, kind, waits):
+    made, waited = flurm.Executor(), []
+    made.shutdown = lambda: waited.append(True)
+    with pytest.raises(kind), made:
+        raise kind
+    assert bool(waited) == waits
