@@ -30,7 +30,10 @@ class _Future(Future[Any]):
         while not self.done() and (left_s := until_s - time.monotonic()) > 0:
             with contextlib.suppress(TimeoutError):
                 self.exception(min(left_s, AWAKE_S))
-        return super().result(0)
+        value = super().result(0)
+        if (error := self.exception(0)) is not None:  # Python passes over one that is false, as with a length of 0
+            raise error
+        return value
 
 
 @dataclass(eq=False)

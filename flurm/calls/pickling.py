@@ -2,6 +2,9 @@
 
 A cached function is pickled by its name, which the worker's main program does not have; the other two hold a lock or
 weak references. Each is made anew from the function that it wraps, with an empty cache.
+
+A class of the main program travels whole, and so it comes back with each result that is of it. cloudpickle would put
+that copy's attributes on the class: methods that see the globals of back then, and the worker's counters.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import functools
 import io
 import sys
+import weakref
 from collections.abc import Callable
 from types import FunctionType
 from typing import Any, cast
@@ -19,6 +23,8 @@ __all__ = ["dumps"]
 
 _CACHED = type(functools.cache(abs))
 _DISPATCHING = cast(FunctionType, functools.singledispatch(abs)).__code__
+_is_own: weakref.WeakKeyDictionary[type, bool] = weakref.WeakKeyDictionary()
+"""Of each class that has travelled whole: whether this process has sent it before it has received it."""
 
 
 def dumps(value: object) -> bytes:
@@ -36,7 +42,17 @@ class _Pickler(cloudpickle.Pickler):
             return _dispatching, (dict(vars(it)["registry"]),)
         if type(it) is functools.cached_property:
             return functools.cached_property, (it.func,), {"attrname": it.attrname}
-        return super().reducer_override(it)
+        match reduced := super().reducer_override(it):
+            case (make, arguments, state, None, None, furnish) if isinstance(it, type):
+                _is_own.setdefault(it, True)
+                return make, arguments, (furnish, state), None, None, _furnish
+        return reduced
+
+
+def _furnish(kind: type, how: tuple[Callable[[type, object], object], object]) -> None:
+    furnish, state = how
+    if not _is_own.setdefault(kind, False):
+        furnish(kind, state)
 
 
 def _is_importable(function: Any) -> bool:

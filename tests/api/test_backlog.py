@@ -30,3 +30,14 @@ def test_a_wait_for_a_result_ends_with_its_time_and_with_what_the_call_has_raise
     future.set_exception(TimeoutError("the call's own"))
     with pytest.raises(TimeoutError, match="own"):
         future.result()
+
+
+def test_an_exception_that_counts_as_false_is_raised_too():
+    class NoFindings(Exception):
+        def __len__(self):
+            return 0
+
+    future = backlog.Call(b"", b"").future
+    future.set_exception(NoFindings())
+    with pytest.raises(NoFindings):
+        future.result()
