@@ -1,15 +1,17 @@
 """A program whose output cannot be written, to a full disk or to a pipe that nobody reads, ends as any other tool.
 
 Python keeps what it could not write, tries once more when it ends, and then complains in its own words: status 120.
+A pipe that is only full is waited for, also where its maker has set it not to block, as programs in Node.js do.
 """
 
 from __future__ import annotations
 
 import contextlib
+import io
 import os
 import sys
 from collections.abc import Callable
-from typing import TextIO
+from typing import Any, TextIO
 
 from flurm.os_errors import told
 
@@ -23,6 +25,7 @@ INTERRUPTED = 128 + 2
 
 def to_the_end(program: Callable[[], int]) -> int:
     """Run a program, and write what it has left; its exit status. One that fails has said why."""
+    sys.stdout, sys.stderr = _patient(sys.stdout), _patient(sys.stderr)
     try:
         status = program()
         if not status and sys.stdout is not None:
@@ -56,3 +59,23 @@ def _is_stuck(stream: TextIO | None) -> bool:
     except OSError:
         return True
     return False
+
+
+def _patient(stream: TextIO) -> TextIO:
+    """Python would drop what does not fit, or fail. The flag has to stay: it is that of all who share the pipe."""
+    with contextlib.suppress(OSError, ValueError):  # it is closed, or no file
+        if isinstance(stream, io.TextIOWrapper) and not os.get_blocking(stream.fileno()):
+            file = _PatientFile(stream.fileno(), "w", closefd=False)
+            is_prompt = stream.line_buffering or stream.write_through
+            return io.TextIOWrapper(io.BufferedWriter(file), stream.encoding, stream.errors, line_buffering=is_prompt)
+    return stream
+
+
+class _PatientFile(io.FileIO):
+    def write(self, data: Any) -> int:
+        import select
+
+        while True:
+            with contextlib.suppress(BlockingIOError):
+                return os.write(self.fileno(), data)
+            select.select([], [self], [])
