@@ -33,7 +33,7 @@ class Cluster:
     """
 
     def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
-        self.config = None if config is None else Path(config).absolute()
+        self.config = None if config is None else Path(config).expanduser().absolute()
 
     def __repr__(self) -> str:
         return f"Cluster({'' if self.config is None else repr(str(self.config))})"

@@ -83,7 +83,8 @@ class Executor(concurrent.futures.Executor):
         controller = connected(cluster.config if cluster else None)
         if "job_name" not in options:
             options.setdefault("name", "flurm-worker")
-        script = _script(str(python or sys.executable), controller.config, is_one_job, keeps_output="output" in options)
+        interpreter = os.path.expanduser(python or sys.executable)  # noqa: PTH111 a Path has no ./
+        script = _script(interpreter, controller.config, is_one_job, keeps_output="output" in options)
         earlier = [] if after is None else list(several(after))
         self._job = job = described(script, options, {**controller.variables, **(env or {})}, controller, earlier)
         job.array_inx, job.warn_signal, job.warn_time, job.warn_flags = None, 0, 0, 0  # SBATCH_* may have said so

@@ -134,7 +134,9 @@ class Job:
 
     def signal(self, number: int) -> None:
         """Send a signal to the script, what it has started, and the job's steps."""
-        self._kill(signals.Signals(number), KillFlag.FULL_JOB)
+        if (number := whole("number", number, 1)) >= signals.NSIG:
+            raise ValueError(f"there is no signal {number}")
+        self._kill(number, KillFlag.FULL_JOB)
 
     def _is_of(self, controller: Controller) -> bool:
         """Whether its number means it there too. A host may have several names, and a federation shares its numbers."""

@@ -137,7 +137,7 @@ def _text(keyword: str, value: object) -> str:
 
 def _script(command: Command) -> Script:
     if isinstance(command, os.PathLike):
-        path = Path(command).absolute()
+        path = Path(command).expanduser().absolute()
         script = Script(path.read_bytes().decode(errors="surrogateescape"), path.name, [str(path)])
     elif isinstance(command, str) and command.lstrip("\ufeff \t\r\n").startswith("#!"):
         script = Script(submitting.unindented(command), "sbatch", [])

@@ -18,6 +18,8 @@ __all__ = ["Broken", "Line"]
 _SEAL = 32
 _KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
 """A host that is gone is missed after a minute and a half."""
+_NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
+"""A program may have SIGPIPE end it, for the sake of `| head`."""
 
 
 class Broken(OSError):
@@ -36,7 +38,7 @@ class Line:
         for name, value in _KEEPALIVE.items():
             if hasattr(socket, name):
                 connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
-        connection.sendall(ours := os.urandom(_SEAL))
+        connection.sendall(ours := os.urandom(_SEAL), _NO_SIGNAL)
         theirs = bytes(self._read(_SEAL))
         self._own_key = hmac.digest(secret, bytes([is_worker]) + ours + theirs, "sha256")
         self._their_key = hmac.digest(secret, bytes([not is_worker]) + theirs + ours, "sha256")
@@ -57,7 +59,7 @@ class Line:
                 _seal(self._own_key, self._sent + 1, frame),
             ]
             self._sent += 2
-        self._socket.sendall(b"".join(parts))
+        self._socket.sendall(b"".join(parts), _NO_SIGNAL)
 
     def receive(self) -> memoryview:
         """The next frame. Raises OSError."""

@@ -8,6 +8,7 @@ import time
 from typing import NamedTuple
 
 from flurm.net.hosts import addresses_of, connected
+from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import ANY, FrameSigner
 from protocol.codec import decode_body
 from protocol.errors import ProtocolError
@@ -87,7 +88,7 @@ def send(
         with contextlib.closing(connection):
             connection.settimeout(timeout_s)
             connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            connection.sendall(request)
+            connection.sendall(request, NO_SIGNAL)
             data = receive(connection, deadline_s, limit)
     except OSError as error:
         raise Unreachable(f"{where}: {error}") from error

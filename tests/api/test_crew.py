@@ -5,6 +5,7 @@ import dataclasses
 import pickle
 import threading
 from collections import deque
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -13,6 +14,7 @@ import flurm
 from flurm.api import executor
 from flurm.api.backlog import Call
 from flurm.api.crew import Crew
+from flurm.api.options import _script
 from flurm.api.records import job_infos
 from flurm.client.connection import Controller
 from protocol import messages as wire
@@ -189,3 +191,12 @@ def test_a_task_that_is_cancelled_does_not_wait_for_the_calls_of_its_executor(no
     with pytest.raises(kind), made:
         raise kind
     assert bool(waited) == waits
+
+
+def test_a_tilde_is_the_home_for_interpreter_cluster_and_script(no_cluster, monkeypatch, tmp_path):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    (tmp_path / "job.sh").write_text("#!/bin/sh\n")
+    with flurm.Executor(python="~/python") as made:
+        assert f"{tmp_path}/python -P" in made._job.script
+    assert flurm.Cluster("~/flurm.toml").config == tmp_path / "flurm.toml"
+    assert _script(Path("~/job.sh")).text == "#!/bin/sh\n"

@@ -4,6 +4,7 @@ import dataclasses
 import inspect
 import pickle
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -158,6 +159,27 @@ def test_a_frame_counts_once():
     program.send(b"call")
     with connection, pytest.raises(Broken):
         worker.receive()
+
+
+def test_a_worker_that_is_gone_sends_its_program_no_sigpipe():
+    connection, program, _ = ends(b"secret", b"secret")
+    program.hang_up()
+    got, before = [], signal.getsignal(signal.SIGPIPE)
+    signal.signal(signal.SIGPIPE, lambda *_: got.append(True))
+    try:
+        with connection, pytest.raises(BrokenPipeError):
+            program.send(b"call")
+    finally:
+        signal.signal(signal.SIGPIPE, before)
+    assert not got
+
+
+def test_a_signal_that_has_no_name_is_sent(monkeypatch):
+    sent = []
+    monkeypatch.setattr("flurm.client.following.kill", lambda _, __, number, ___: sent.append(number))
+    monkeypatch.setattr(signal, "NSIG", 65)
+    flurm.Job(Controller([], NoneSigner(0, 0, "here")), 7).signal(36)
+    assert sent == [36]
 
 
 @thorough_only
