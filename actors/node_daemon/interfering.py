@@ -34,12 +34,16 @@ STATE_REASONS: dict[int, str] = {
 
 
 def signal_tasks(exchange: Exchange, system: NodeSystem) -> Response:
-    """Also REQUEST_TERMINATE_TASKS, which kills whatever its signal: `scancel -s KILL` of a step names none."""
+    """Also REQUEST_TERMINATE_TASKS, which kills whatever its signal: `scancel -s KILL` of a step names none.
+
+    A step that is gone has what that asks for: scancel may send it twice, and the first is carried out at once here.
+    """
     record: SignalTasks = exchange.record
-    signum = int(Signal.KILL) if exchange.frame.msg_type == MessageType.REQUEST_TERMINATE_TASKS else record.signal
+    terminates = exchange.frame.msg_type == MessageType.REQUEST_TERMINATE_TASKS
+    signum = int(Signal.KILL) if terminates else record.signal
     request = m.Signal(record.step_id.job_id, signum, _signal_target(record), _signalled_step(record))
     reached = system.call(m.STEPS, request, CALL_TIMEOUT_S)
-    return code(0 if reached else Errno.ESLURM_INVALID_JOB_ID)
+    return code(0 if reached or terminates else Errno.ESLURM_INVALID_JOB_ID)
 
 
 def terminate(exchange: Exchange, system: NodeSystem) -> Response:

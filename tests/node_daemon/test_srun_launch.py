@@ -132,6 +132,12 @@ def test_a_step_that_is_terminated_is_killed_though_the_request_names_no_signal(
     assert srun.ended().return_code == signal.SIGKILL
 
 
+def test_a_step_that_is_gone_counts_as_terminated_and_takes_no_signal(cluster, srun):
+    gone = SignalTasks(step_id=srun.step, signal=signal.SIGTERM)
+    assert cluster.node.code(MessageType.REQUEST_TERMINATE_TASKS, gone) == 0
+    assert cluster.node.code(MessageType.REQUEST_SIGNAL_TASKS, gone) == Errno.ESLURM_INVALID_JOB_ID
+
+
 @pytest.fixture
 def own(stopped_cluster):
     """A node daemon that may be killed, and an srun with a step on it."""
