@@ -5,7 +5,6 @@ from __future__ import annotations
 import contextlib
 import math
 import pickle
-import threading
 import time
 from collections import deque
 from collections.abc import Callable
@@ -14,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from flurm.api.errors import Error
+from flurm.api.interruptible import Condition
 
 __all__ = ["Backlog", "Call"]
 
@@ -23,6 +23,10 @@ AWAKE_S = 0.5
 
 class _Future(Future[Any]):
     """Ctrl-C may be given to a thread that is just starting; the main one learns of it only when it runs again."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._condition = Condition()
 
     def result(self, timeout: float | None = None) -> Any:
         """As that of any future."""
@@ -73,7 +77,7 @@ class Backlog:
     """Calls in the order of their coming. Futures are settled outside of its lock: their callbacks may submit."""
 
     def __init__(self) -> None:
-        self._changed = threading.Condition()
+        self._changed = Condition()
         self._waiting: deque[Call] = deque()
         self._taken = 0
         self._refusal: BaseException | None = None

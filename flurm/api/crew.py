@@ -26,6 +26,7 @@ from pathlib import Path
 from flurm.api.backlog import Backlog, Call
 from flurm.api.errors import Error, NoSuchJob, Refused, Unreachable, WorkerLost, asking
 from flurm.api.handle import Job, last_words, log
+from flurm.api.interruptible import Bell
 from flurm.api.records import JobInfo, job_infos
 from flurm.calls.line import Line
 from flurm.client import following
@@ -74,7 +75,7 @@ class Crew:
         self._controller, self._hire, self._most, self._retries = controller, hire, most, retries
         self._hired: dict[int, _Hired] = {}
         self._numbers = itertools.count()
-        self._news = threading.Event()
+        self._news = Bell()
         self._told: set[str] = set()
         self._refused_until_s = 0.0
         self._left: int | None = None
@@ -99,7 +100,7 @@ class Crew:
             self._thread.is_adding = True
             self.backlog.add(call)
             if len(self._staying()) < self._wanted():
-                self._news.set()
+                self._news.ring()
         finally:
             self._thread.is_adding = False
 
@@ -107,14 +108,12 @@ class Crew:
         """Take no more calls, and dismiss all when those that there are have been made.
 
         A future's callback runs in a thread of the crew, which would wait for itself, and a signal's handler may run
-        in the midst of `add`, with its locks: there is no waiting then.
+        in the midst of `add`, with its lock: there is no waiting then.
         """
         self.backlog.close(RuntimeError("cannot schedule new futures after shutdown"))
-        if getattr(self._thread, "is_adding", False):
-            return
-        self._news.set()
+        self._news.ring()
         is_own_thread = self._foreman is threading.current_thread() or hasattr(self._thread, "line")
-        if wait and self._foreman is not None and not is_own_thread:
+        if wait and self._foreman is not None and not (is_own_thread or getattr(self._thread, "is_adding", False)):
             self._foreman.join()
 
     def abort(self) -> None:
@@ -139,7 +138,7 @@ class Crew:
         finally:
             hired.left_s = time.monotonic()
             hired.lines.discard(line)
-            self._news.set()
+            self._news.ring()
 
     def _give_calls(self, hired: _Hired, line: Line) -> None:
         known = known_path = b""
@@ -165,7 +164,7 @@ class Crew:
             finally:
                 self.backlog.finished()
             if self.backlog.is_done:
-                self._news.set()
+                self._news.ring()
         hired.sent_away.wait()
 
     def _lost(self, call: Call, hired: _Hired) -> None:
@@ -183,8 +182,7 @@ class Crew:
         pauses, next_look_s = following.pauses(RARELY_S), 0.0
         try:
             while self._hired or not self.backlog.is_done:
-                if self._news.wait(min(1.0, max(0.0, next_look_s - time.monotonic()))):
-                    self._news.clear()
+                if self._news.has_rung(min(1.0, max(0.0, next_look_s - time.monotonic()))):
                     pauses, next_look_s = following.pauses(RARELY_S), 0.0
                 if not threading.main_thread().is_alive():
                     self.backlog.close(RuntimeError("cannot schedule new futures after interpreter shutdown"))

@@ -1,6 +1,7 @@
 """The futures of calls."""
 
 import signal
+import sys
 import threading
 
 import pytest
@@ -41,3 +42,13 @@ def test_an_exception_that_counts_as_false_is_raised_too():
     future.set_exception(NoFindings())
     with pytest.raises(NoFindings):
         future.result()
+
+
+@pytest.mark.parametrize("lock", [backlog.Backlog()._changed, backlog.Call(b"", b"").future._condition])
+def test_no_python_runs_where_ctrl_c_would_leave_a_lock_taken(lock):
+    events = []
+    sys.setprofile(lambda _, event, __: events.append(event))
+    with lock:
+        pass
+    sys.setprofile(None)
+    assert "call" not in events

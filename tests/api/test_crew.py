@@ -162,7 +162,7 @@ def no_cluster(monkeypatch):
 
 def test_an_executor_that_is_dropped_leaves_no_thread(no_cluster):
     crew = flurm.Executor()._crew
-    crew._news.set()
+    crew._news.ring()
     crew._foreman.join(5)
     is_left = crew._foreman.is_alive()
     crew.end(wait=True)
