@@ -227,6 +227,8 @@ class Members:
         if wish.member not in now.members:
             raise Refused(f"{wish.member} is no member; there are {', '.join(sorted(now.members))}")
         voters = tuple(name for name in now.voters if name != wish.member)
+        if wish.member in now.voters:
+            check_those_left(voters, self.status(), self._system.env.config.raft_election_timeout[1])
         learners = tuple(name for name in now.learners if name != wish.member)
         return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
 
@@ -235,6 +237,16 @@ class Members:
         if now.voters != (self._member,):
             return now.addresses
         return now.addresses | {self._member: self._system.env.config.members()[self._member]}
+
+
+def check_those_left(voters: tuple[str, ...], status: Status, longest_ms: int) -> None:
+    """Without a majority of them a removal can neither end nor be taken back. Raises Refused."""
+    silent = [name for name in voters if name in status.progress and status.progress[name].silent_ms >= longest_ms]
+    if silent and 2 * len(silent) >= len(voters):
+        raise Refused(
+            f"of {', '.join(voters)}, who would be left, no majority answers, and the cluster would stand still: "
+            f"start or remove {', '.join(silent)} first"
+        )
 
 
 def _check_address(address: str) -> None:
