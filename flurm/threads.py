@@ -15,14 +15,15 @@ import re
 import threading
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
-from typing import Any
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, TypeVar
 
 __all__ = [
     "APPLICATION",
     "Helpers",
     "ProcessThread",
     "adopt",
+    "begun",
     "by_owner",
     "helper",
     "name_of",
@@ -40,6 +41,7 @@ Waiting = Callable[[], contextlib.AbstractContextManager[None]]
 """Gives what is entered while a thread waits."""
 _NUMBER = re.compile(r"_\d+$")  # a pool counts its threads
 _adopted: dict[str, str] = {}
+_T = TypeVar("_T")
 
 
 class ProcessThread(threading.Thread):
@@ -78,6 +80,20 @@ def when_waiting(enter: Waiting | None) -> None:
 def helper(purpose: str, work: Callable[[], object], *, owner: str | None = None) -> threading.Thread:
     """A thread that does `work` once it is started; its owner is whoever makes it, where none is given."""
     return threading.Thread(target=work, name=name_of(purpose, owner), daemon=True)
+
+
+def begun(purpose: str, work: Callable[[], _T]) -> Future[_T]:
+    """What a helper makes of `work` that may hang for ever: nobody has to wait for it, not even the program's end."""
+    outcome: Future[_T] = Future()
+
+    def do() -> None:
+        try:
+            outcome.set_result(work())
+        except Exception as error:
+            outcome.set_exception(error)
+
+    helper(purpose, do).start()
+    return outcome
 
 
 def pool(purpose: str, most: int) -> ThreadPoolExecutor:

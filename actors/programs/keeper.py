@@ -12,13 +12,13 @@ and writes one for each program that has ended by itself, or could not begin:
     {"run": 7, "status": 256, "error": null, "output": "the first of what it printed", "answer": "..."}
 
 `names` are variables that hold the name of a user or group; looking it up may take long where there is a directory
-server, which holds up nobody but programs. `files` are variables that name a file with that text, which is the
+server, which holds up that program alone. `files` are variables that name a file with that text, which is the
 program's for as long as it runs. What is in the one that `answer` names at the end is told.
 
 `login` gives the program its user's HOME, USER, LOGNAME and SHELL and a PATH. A keeper that is not root runs what is
 not `login` as itself, whatever `uid` says. A program is the leader of a session of its own, has nothing open but
 /dev/null and a pipe for what it prints, and is killed with its group when its time is up, when it is told so, and when
-the controller is gone: when the input ends.
+the controller is gone: when the input ends. The keeper waits for none to begin or to die: either can hang on a disk.
 Standard library only; started without site packages.
 """
 
@@ -31,17 +31,18 @@ import os
 import pwd
 import selectors
 import signal
-import subprocess
 import sys
 import tempfile
 import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NoReturn
 
 MOST_OUTPUT = 2000
 MOST_ANSWER = 1 << 21
 MOST_READS = 16
+DYING_S = 2.0
+"""A program whose time is up is told of after this at the latest, though it is still there."""
 LOGIN_PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _PR_SET_PDEATHSIG = 1
 _libc = ctypes.CDLL(None)
@@ -50,14 +51,25 @@ _libc = ctypes.CDLL(None)
 class Running:
     """A program that has begun."""
 
-    def __init__(self, number: int, process: subprocess.Popen[bytes], until_s: float, files: ExitStack) -> None:
-        self.number = number
-        self.files = files
-        self.process = process
-        self.until_s = until_s
+    def __init__(self, order: dict[str, Any], files: ExitStack) -> None:
+        self.number: int = order["run"]
+        self.until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
         self.output = b""
         self.error: str | None = None
+        environment = dict(order["env"])
+        owner = order["uid"] if _changes_user(order) else -1
+        for variable, text in order.get("files", {}).items():
+            environment[variable] = _written(text, owner, files)
         self.answer: BinaryIO | None = None
+        if "answer" in order:
+            self.answer = files.enter_context(Path(environment[order["answer"]]).open("rb"))  # noqa: SIM115 (`files` closes it)
+        with ExitStack() as childs:
+            self.printed, prints = _pipe(files, childs)
+            self.complaint, complains = _pipe(files, childs)
+            self.pid = os.fork()
+            if not self.pid:
+                _become(order, environment, prints, complains)
+        self.files = files.pop_all()
 
     def kill(self) -> None:
         """End the program and whatever it has begun in its process group.
@@ -65,9 +77,9 @@ class Running:
         The number of the group is nobody else's before the program has been waited for.
         """
         try:
-            os.killpg(self.process.pid, signal.SIGKILL)
-        except (ProcessLookupError, PermissionError):  # it has left the group; a Mac's word for a group of zombies
-            os.kill(self.process.pid, signal.SIGKILL)
+            os.killpg(self.pid, signal.SIGKILL)
+        except (ProcessLookupError, PermissionError):  # it is not in the group; a Mac's word for a group of zombies
+            os.kill(self.pid, signal.SIGKILL)
 
 
 class Keeper:
@@ -104,9 +116,10 @@ class Keeper:
 
     def _look_for_ends(self) -> None:
         os.read(self._signals, 1 << 16)
-        for running in list(self._running.values()):
-            if running.process.poll() is not None:
-                self._over(running)
+        with suppress(ChildProcessError):
+            while (ended := os.waitpid(-1, os.WNOHANG))[0]:
+                for running in [each for each in self._running.values() if each.pid == ended[0]]:
+                    self._over(running, os.waitstatus_to_exitcode(ended[1]))
 
     def _patience_s(self) -> float | None:
         soonest_s = min((each.until_s for each in self._running.values()), default=float("inf"))
@@ -114,10 +127,13 @@ class Keeper:
 
     def _kill_late_ones(self) -> None:
         now_s = time.monotonic()
-        for running in self._running.values():
-            if running.until_s <= now_s:
-                running.error, running.until_s = "its time was up, it was killed", float("inf")
+        for running in [each for each in self._running.values() if each.until_s <= now_s]:
+            if running.error is None:
+                running.error, running.until_s = "its time was up, it was killed", now_s + DYING_S
                 running.kill()
+            else:
+                running.error = "its time was up, and it cannot be killed"
+                self._over(running, -signal.SIGKILL)
 
     def _read_orders(self) -> bool:
         data = os.read(0, 1 << 16)
@@ -131,27 +147,19 @@ class Keeper:
         return bool(data)
 
     def _begin(self, order: dict[str, Any]) -> None:
-        number = order["run"]
         try:
             with ExitStack() as so_far:
-                process, answer = _started(order, so_far)
-                files = so_far.pop_all()
-        except (OSError, subprocess.SubprocessError, KeyError, ValueError) as error:
-            _say(number, 0, f"cannot run {order['argv'][0]}: {error}", b"")
+                running = Running(order, so_far)
+        except (OSError, KeyError, ValueError) as error:
+            _say(order["run"], 0, _cannot_run(order, error), b"")
             return
-        until_s = time.monotonic() + order["limit_s"] if order["limit_s"] else float("inf")
-        running = Running(number, process, until_s, files)
-        running.answer = answer
-        self._running[number] = running
-        assert process.stdout is not None
-        os.set_blocking(process.stdout.fileno(), False)
-        self._selector.register(process.stdout.fileno(), selectors.EVENT_READ, running)
+        self._running[running.number] = running
+        self._selector.register(running.printed, selectors.EVENT_READ, running)
 
     def _end(self, number: int) -> None:
         running = self._running.get(number)
         if running is not None:
             running.kill()
-            running.process.wait()
             self._drop(running)
 
     def _read_output(self, running: Running, fd: int) -> bool:
@@ -164,53 +172,77 @@ class Keeper:
             self._selector.unregister(fd)
         return bool(data)
 
-    def _over(self, running: Running) -> None:
-        stdout = running.process.stdout
-        assert stdout is not None
+    def _over(self, running: Running, code: int) -> None:
         for _ in range(MOST_READS):  # not for ever: what it began may go on printing
-            if stdout.fileno() not in self._selector.get_map() or not self._read_output(running, stdout.fileno()):
+            if running.printed not in self._selector.get_map() or not self._read_output(running, running.printed):
                 break
-        code = running.process.wait()
+        status = -code if code < 0 else code << 8
+        with suppress(BlockingIOError):
+            if complaint := os.read(running.complaint, MOST_OUTPUT):
+                status, running.error = 0, complaint.decode(errors="replace")
         answer = running.answer.read(MOST_ANSWER) if running.answer is not None else b""
         self._drop(running)
-        status = -code if code < 0 else code << 8
         _say(running.number, status, running.error, running.output, answer)
 
     def _drop(self, running: Running) -> None:
         del self._running[running.number]
-        assert running.process.stdout is not None
-        if running.process.stdout.fileno() in self._selector.get_map():
-            self._selector.unregister(running.process.stdout.fileno())
-        running.process.stdout.close()
+        if running.printed in self._selector.get_map():
+            self._selector.unregister(running.printed)
         running.files.close()
 
 
-def _started(order: dict[str, Any], files: ExitStack) -> tuple[subprocess.Popen[bytes], BinaryIO | None]:
-    environment = dict(order["env"])
-    for variable, (kind, number) in order["names"].items():
-        environment[variable] = _name(kind, number)
-    become: dict[str, Any] = {}
-    uid = order["uid"]
+def _pipe(readers: ExitStack, writers: ExitStack) -> tuple[int, int]:
+    """One whose reader never waits; each end is closed with its stack."""
+    reading, writing = os.pipe()
+    readers.callback(os.close, reading)
+    writers.callback(os.close, writing)
+    os.set_blocking(reading, False)
+    return reading, writing
+
+
+def _changes_user(order: dict[str, Any]) -> bool:
+    return order["uid"] not in (None, os.geteuid()) and (os.geteuid() == 0 or order["login"])
+
+
+def _become(order: dict[str, Any], environment: dict[str, str], prints: int, complains: int) -> NoReturn:
+    """In the child: be the program, or write to `complains` why not."""
+    try:
+        os.setsid()
+        signal.set_wakeup_fd(-1)
+        for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores them
+            signal.signal(number, signal.SIG_DFL)
+        os.dup2(os.open(os.devnull, os.O_RDWR), 0)
+        os.dup2(prints, 1)
+        os.dup2(prints, 2)
+        os.umask(0o022)
+        environment |= _looked_up(order)
+        if _changes_user(order):
+            entry = pwd.getpwuid(order["uid"])
+            os.setgroups(os.getgrouplist(entry.pw_name, entry.pw_gid))
+            os.setregid(entry.pw_gid, entry.pw_gid)
+            os.setreuid(entry.pw_uid, entry.pw_uid)
+        _die_with_me()
+        os.execvpe(order["argv"][0], order["argv"], environment)  # noqa: S606 the site's program
+    except Exception as error:
+        os.write(complains, _cannot_run(order, error).encode(errors="replace")[:MOST_OUTPUT])
+    finally:
+        os._exit(127)
+
+
+def _cannot_run(order: dict[str, Any], error: Exception) -> str:
+    return f"cannot run {order['argv'][0]}: {error}"
+
+
+def _looked_up(order: dict[str, Any]) -> dict[str, str]:
+    """The variables that come from the name service."""
+    found = {variable: _name(kind, number) for variable, (kind, number) in order["names"].items()}
     if order["login"]:
-        entry = pwd.getpwuid(os.geteuid() if uid is None else uid)
-        environment |= {
+        entry = pwd.getpwuid(os.geteuid() if order["uid"] is None else order["uid"])
+        found |= {
             "HOME": entry.pw_dir, "USER": entry.pw_name, "LOGNAME": entry.pw_name, "SHELL": entry.pw_shell,
             "PATH": LOGIN_PATH,
         }  # fmt: skip
-    if uid is not None and uid != os.geteuid() and (os.geteuid() == 0 or order["login"]):
-        entry = pwd.getpwuid(uid)
-        groups = os.getgrouplist(entry.pw_name, entry.pw_gid)
-        become = {"user": uid, "group": entry.pw_gid, "extra_groups": groups}
-    for variable, text in order.get("files", {}).items():
-        environment[variable] = _written(text, become.get("user", -1), files)
-    answer = None
-    if "answer" in order:
-        answer = files.enter_context(Path(environment[order["answer"]]).open("rb"))  # noqa: SIM115 (`files` closes it)
-    process = subprocess.Popen(
-        order["argv"], env=environment, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
-        start_new_session=True, umask=0o022, preexec_fn=_die_with_me, **become,
-    )  # fmt: skip
-    return process, answer
+    return found
 
 
 def _written(text: str, uid: int, files: ExitStack) -> str:

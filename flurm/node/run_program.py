@@ -2,6 +2,7 @@
 
 Each is a process group of its own with /dev/null as its input. What it prints is kept for the message of a failure and
 for nothing else. A program is over when its process has ended: what it leaves in the background lives on.
+Its time also holds for finding and loading it, which may hang on a file server.
 """
 
 from __future__ import annotations
@@ -11,17 +12,22 @@ import os
 import select
 import signal
 import subprocess
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
+from concurrent.futures import Future
 from typing import IO
 
 from flurm.node.programs import NoSuchProgram, matching
 from flurm.portable.waiting import end_of
+from flurm.threads import begun
 
 __all__ = ["run_all", "run_one"]
 
 _TERM_GRACE_S = 1.0
 _KEPT_BYTES = 2048
+_VFORK_STOPS_ALL = sys.version_info < (3, 11, 5)
+"""These may keep the interpreter's lock until the program is loaded; where a user is named they fork instead."""
 
 
 def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
@@ -30,9 +36,11 @@ def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s
     Returns what was wrong, None where nothing was.
     """
     try:
-        paths = matching(patterns)
+        paths = begun("looks for programs", lambda: matching(patterns)).result(timeout_s)
     except NoSuchProgram as error:
         return str(error)
+    except TimeoutError:
+        return f"{','.join(patterns)} was not found within {timeout_s:g} s: its file system hangs"
     for path in paths:
         failure = run_one([path], environment, timeout_s)
         if failure is not None:
@@ -43,15 +51,12 @@ def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s
 def run_one(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
     """Run one program; returns what was wrong with it, None where it ended with 0."""
     with tempfile.TemporaryFile() as output:
+        loading = begun("loads a program", lambda: _started(argv, environment, output))
         try:
-            process = subprocess.Popen(
-                argv,
-                env=_as_c_reads(environment),
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=subprocess.STDOUT,
-                process_group=0,
-            )
+            process = loading.result(timeout_s)
+        except TimeoutError:
+            loading.add_done_callback(_end_late_one)
+            return f"{argv[0]} was not loaded within {timeout_s:g} s: its file system hangs"
         except OSError as error:
             return f"{argv[0]} cannot be executed: {error.strerror}"
         try:
@@ -63,6 +68,23 @@ def run_one(argv: Sequence[str], environment: Mapping[str, str], timeout_s: floa
             return None
         how = f"was killed by signal {-status}" if status < 0 else f"ended with {status}"
         return f"{argv[0]} {how}{_printed(output)}"
+
+
+def _started(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:
+    return subprocess.Popen(
+        argv,
+        env=_as_c_reads(environment),
+        stdin=subprocess.DEVNULL,
+        stdout=output,
+        stderr=subprocess.STDOUT,
+        process_group=0,
+        user=os.getuid() if _VFORK_STOPS_ALL and os.getuid() == os.geteuid() else None,
+    )
+
+
+def _end_late_one(loading: Future[subprocess.Popen[bytes]]) -> None:
+    if loading.exception() is None:
+        _end(loading.result())
 
 
 def _as_c_reads(environment: Mapping[str, str]) -> dict[str, bytes]:

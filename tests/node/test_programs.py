@@ -2,6 +2,7 @@
 
 import json
 import stat
+import threading
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from flurm.node.programs import (
     prolog_environment,
 )
 from flurm.node.run_program import run_all, run_one
+from tests.hanging import hanging_program
 
 RECORDED = json.loads((Path(__file__).parents[1] / "data/node/program_environments.json").read_text())
 JOB = JobFacts(
@@ -95,6 +97,18 @@ def test_a_program_that_may_not_be_executed_is_a_failure(tmp_path):
 def test_a_program_that_takes_too_long_is_killed_with_all_that_it_started(tmp_path):
     path = program(tmp_path, "prolog", "trap '' TERM; sleep 600 & wait; sleep 600")
     assert run_one([str(path)], {"PATH": "/usr/bin:/bin"}, 0.2) == f"{path} was ended after 0.2 s"
+
+
+def test_a_program_that_hangs_as_it_is_loaded_has_its_time_too(tmp_path):
+    with hanging_program(tmp_path / "check") as check:
+        assert run_one([check], {}, 0.1) == f"{check} was not loaded within 0.1 s: its file system hangs"
+
+
+def test_a_folder_of_programs_that_hangs_has_their_time(monkeypatch):
+    back = threading.Event()
+    monkeypatch.setattr("flurm.node.run_program.matching", lambda patterns: back.wait(5) and [])
+    assert run_all(("/site/*",), {}, 0.05) == "/site/* was not found within 0.05 s: its file system hangs"
+    back.set()
 
 
 def test_what_a_program_leaves_in_the_background_is_not_waited_for(tmp_path):

@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from actors.programs.runner import Ended, Keeper, KeeperGone
+from tests.hanging import hanging_program
 
 PATIENCE_S = 20
 
@@ -119,7 +120,17 @@ def test_a_program_that_is_ended_says_nothing_any_more(keeper, told, tmp_path):
     keeper.end(1)
     keeper.begin(shell(2, "exit 0"))
     assert told.get(timeout=PATIENCE_S) == Ended(2)
-    assert is_gone(pid)
+    await_that(lambda: is_gone(pid))
+
+
+def test_a_program_that_hangs_as_it_is_loaded_holds_up_no_other_and_has_its_time(keeper, told, tmp_path):
+    with hanging_program(tmp_path / "mail") as mail:
+        keeper.begin(order(1, mail))
+        keeper.begin(shell(2, "exit 0"))
+        assert told.get(timeout=PATIENCE_S) == Ended(2)
+        keeper.begin(order(3, mail, limit_s=0.1))
+        assert told.get(timeout=PATIENCE_S) == Ended(3, int(signal.SIGKILL), "its time was up, it was killed")
+        keeper.end(1)
 
 
 def test_much_output_holds_nothing_up_and_little_of_it_is_kept(keeper, told):
