@@ -5,16 +5,22 @@ Only processors that this process may use are counted, so a daemon in a cpuset r
 
 from __future__ import annotations
 
+import contextlib
 import os
 import time
+from concurrent.futures import Future
 from functools import cache
 from pathlib import Path
 
 import msgspec
 
 from flurm.portable import machine
+from flurm.threads import begun
 
 _CPU_ROOT = Path("/sys/devices/system/cpu")
+_LOOK_S = 2.0
+_looks: dict[str, Future[int]] = {}
+_sizes_mib: dict[str, int] = {}
 
 
 class Hardware(msgspec.Struct, frozen=True, kw_only=True):
@@ -58,8 +64,17 @@ def hardware(tmp_dir: str = "/tmp") -> Hardware:  # noqa: S108 TmpFS as Slurm ha
         cores_per_socket=len(cores) // sockets if regular else count,
         threads_per_core=threads if regular else 1,
         real_memory_mib=os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE") >> 20,
-        tmp_disk_mib=machine.disk_mib(tmp_dir),
+        tmp_disk_mib=_disk_mib(tmp_dir),
     )
+
+
+def _disk_mib(folder: str) -> int:
+    """Where the file system hangs: what it was last, or 0. One thread waits for it then, however often this asks."""
+    if folder not in _looks or _looks[folder].done():
+        _looks[folder] = begun("looks at TmpFS", lambda: machine.disk_mib(folder))
+    with contextlib.suppress(TimeoutError):
+        _sizes_mib[folder] = _looks[folder].result(_LOOK_S)
+    return _sizes_mib.get(folder, 0)
 
 
 def vitals() -> Vitals:
