@@ -22,6 +22,7 @@ from flurm import client_conf
 from flurm.bridge import configure, users
 from flurm.bridge.configure import Reading
 from flurm.config import Config, in_force, validate_for_reconfigure
+from flurm.config.reconfigure import check_not_emptied
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
 from flurm.log_levels import LEVELS
@@ -104,7 +105,10 @@ class Reconfiguring:
         users.forget()
         config = self._load()
         self._check(config)
-        return configure.read_from(config)
+        reading, before = configure.read_from(config), self._system.env.reading
+        if before is not None and reading.fingerprint != before.fingerprint:
+            check_not_emptied(config)
+        return reading
 
     def _adopt(self, reading: Reading) -> None:
         """Go by these files from now on, but for what takes a restart; that is told."""

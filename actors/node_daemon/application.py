@@ -32,6 +32,7 @@ from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of, munge_key_path
 from flurm.config.munge_key import read_key
+from flurm.config.reconfigure import check_not_emptied
 from flurm.log_levels import LEVELS
 from flurm.node import predecessor
 from flurm.node.daemon import SpoolLock, check_scripts_run, port_refused
@@ -143,6 +144,8 @@ class NodeDaemon:
                 self._take_files(sent)
             config = self._read_config()
             settings = with_plugins(self._following(self.system.env.settings, config), config, self._plugins)
+            if settings.controllers != self.system.env.settings.controllers:
+                check_not_emptied(config)
         except (ConfigError, OSError) as error:
             log.error("reconfigure refused", reason=str(error))
             return

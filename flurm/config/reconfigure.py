@@ -103,3 +103,9 @@ def _members(key: str, before: tuple, after: tuple) -> list[Change]:
     return [
         Change(f"{key}.{name}", old.get(name), new.get(name), False) for name in names if old.get(name) != new.get(name)
     ]
+
+
+def check_not_emptied(config: Config) -> None:
+    """A full disk or a failed copy leaves an empty file, which says: a cluster of one machine. Raises ConfigError."""
+    if config.source and Path(config.source).is_file() and not Path(config.source).stat().st_size:
+        raise ConfigError("it is empty; where all defaults are meant, write [flurm] into it", file=config.source)

@@ -46,6 +46,15 @@ def test_a_slip_in_a_file_for_the_nodes_is_told_and_nothing_is_taken(tmp_path):
         assert application.system.env.published.cluster.shape_version == before
 
 
+@thorough_only
+def test_a_file_that_has_been_emptied_is_not_taken_for_a_cluster_of_one_machine(tmp_path):
+    with running(tmp_path) as application:
+        before = application.system.env.published.cluster.fingerprint
+        application.config_path.write_text("")
+        assert "it is empty" in application.carry_out(Reconfigure()).text
+        assert application.system.env.published.cluster.fingerprint == before
+
+
 def test_a_shorter_interval_does_not_wait_for_the_end_of_the_longer_one(tmp_path, monkeypatch):
     sent = set()
     monkeypatch.setattr("actors.node_manager.HEALTH_TICK_S", 3600.0)
