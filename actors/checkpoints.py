@@ -29,6 +29,8 @@ __all__ = ["Checkpoints", "Contents", "Pace"]
 
 REST = 100
 """After one that took a second there is none for so many."""
+MOST_REST_S = 900.0
+"""One that took an hour has waited for its disk, which is no reason to write none for days."""
 LOOK_S = 5.0
 """A changed interval counts after this time at the latest."""
 LEFT_FREE = 64 * 1024 * 1024
@@ -55,7 +57,7 @@ class Pace:
 
     def is_due(self, now_s: float, interval_s: float) -> bool:
         """Whether one may begin now."""
-        return now_s - self._begun_s >= max(interval_s, self._took_s * REST)
+        return now_s - self._begun_s >= max(interval_s, min(self._took_s * REST, self._took_s + MOST_REST_S))
 
     def ended(self, begun_s: float, now_s: float) -> None:
         """One that was begun then has ended, well or not."""
@@ -107,7 +109,8 @@ class Checkpoints:
     def _take(self) -> None:
         failure, begun_s = None, self._env.clock.monotonic()
         try:
-            self._write(self.file)
+            with self._env.failures.watching("checkpoints", str(self.file.parent)):
+                self._write(self.file)
         except (StorageError, OSError) as problem:
             failure = str(problem)
         except Exception as problem:

@@ -3,11 +3,14 @@
 Most faults are gone once a supervisor has started the process anew. One whose cause lies in the cluster's state or in
 its configuration is not, and the process of the next controller in charge would die of it as well, until none is left.
 So such work ends its process once; when it fails again soon, it costs only itself. The log and `flurm status` say so.
+
+Work that hangs fails never. What may do so is watched, and stands in `flurm status` too while it lasts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import contextlib
+from collections.abc import Callable, Iterator
 
 import msgspec
 import structlog
@@ -15,6 +18,7 @@ import structlog
 from flurm.os_errors import in_words
 
 SOON_S = 60.0
+HANGS_S = 60.0
 
 log = structlog.get_logger(__name__)
 
@@ -26,6 +30,7 @@ class Failures:
         self._now_s = monotonic_s
         self._failed: dict[str, tuple[float, str]] = {}
         self._lasting: set[str] = set()
+        self._watched: dict[str, tuple[float, str]] = {}
 
     def of(self, work: str) -> _Work:
         """Do some of this `work`, of which there are few kinds. What it raises is passed on, unless it failed a moment
@@ -48,9 +53,22 @@ class Failures:
         self._failed[work] = self._now_s(), why
         self._lasting.add(work)
 
+    @contextlib.contextmanager
+    def watching(self, work: str, awaited: str) -> Iterator[None]:
+        """Do the one piece of this `work` that is done at a time, which may wait for ever for what is `awaited`."""
+        self._watched[work] = self._now_s(), awaited
+        try:
+            yield
+        finally:
+            self._watched.pop(work, None)
+
     def lasting(self) -> dict[str, str]:
-        """What is left out at the moment, and why."""
-        return {work: why for work, why in self._recent().items() if work in self._lasting}
+        """What is left out or hangs at the moment, and why."""
+        found = {work: why for work, why in self._recent().items() if work in self._lasting}
+        for work, (since_s, awaited) in self._watched.copy().items():
+            if (waited_s := self._now_s() - since_s) >= HANGS_S:
+                found[work] = f"has waited for {awaited} for {waited_s:.0f} s"
+        return found
 
     def _recent(self) -> dict[str, str]:
         since_s = self._now_s() - SOON_S

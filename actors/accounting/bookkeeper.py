@@ -13,6 +13,7 @@ import msgspec
 import structlog
 
 from actors.accounting.environment import AccountingEnvironment
+from actors.failures import Failures
 from flurm.accounting.errors import Away
 from flurm.accounting.keeper import Keeper
 from flurm.os_errors import in_words
@@ -49,7 +50,8 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
             self.send_after(AGAIN_S if message.failure else BREATH_S if message.has_more else LOOK_S, LOOK)
             return NoReply(message)
         if message == LOOK and keeper is not None:
-            self.system.beside(lambda: self.system.info(self.pid, _work(keeper, state)), "keeps the books")
+            failures = self.system.env.failures
+            self.system.beside(lambda: self.system.info(self.pid, _work(keeper, state, failures)), "keeps the books")
         return NoReply(state)
 
     def _tell(self, failure: str | None, before: str | None) -> None:
@@ -65,9 +67,9 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
         return {"waiting": keeper.books.outbox.waiting if keeper else 0, "failure": state.failure}
 
 
-def _work(keeper: Keeper, before: Worked) -> Worked:
+def _work(keeper: Keeper, before: Worked, failures: Failures) -> Worked:
     try:
-        with keeper.at_work:
+        with keeper.at_work, failures.watching("accounting", "its database or daemon"):
             return Worked(keeper.go_on())
     except Away as error:
         return Worked(failure=str(error))

@@ -108,7 +108,8 @@ class Completions:
             log.warning("a job's completion is not told", job=facts["jobid"], reason="JobCompType was changed")
             return True
         try:
-            _WAYS[config.job_comp_type](config.job_comp_loc, completion.with_names(facts))
+            with self._failures.watching("job completion", "JobCompLoc"):
+                _WAYS[config.job_comp_type](config.job_comp_loc, completion.with_names(facts))
         except Exception as error:
             self._failures.tell("job completion", str(error))
             if isinstance(error, OSError | http.client.HTTPException):

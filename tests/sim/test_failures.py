@@ -42,3 +42,13 @@ def test_what_costs_no_process_is_told_at_once():
     failures = Failures(lambda: 0.0)
     failures.tell("sweeping", "no broom")
     assert failures.lasting() == {"sweeping": "no broom"}
+
+
+def test_work_that_hangs_is_told_for_as_long_as_it_does():
+    now_s = [0.0]
+    failures = Failures(lambda: now_s[0])
+    with failures.watching("checkpoints", "/nfs"):
+        assert failures.lasting() == {}
+        now_s[0] = 75.0
+        assert failures.lasting() == {"checkpoints": "has waited for /nfs for 75 s"}
+    assert failures.lasting() == {}

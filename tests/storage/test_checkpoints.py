@@ -33,6 +33,12 @@ def test_they_take_about_a_hundredth_of_the_time_at_most():
     assert [pace.is_due(60 + after_s, interval_s=60) for after_s in (229, 231)] == [False, True]
 
 
+def test_one_that_has_waited_an_hour_for_its_disk_puts_the_next_off_for_minutes():
+    pace = Pace(now_s=0)
+    pace.ended(begun_s=0, now_s=3600)
+    assert pace.is_due(3600 + 900, interval_s=60)
+
+
 def test_heartbeats_are_nothing_new_and_everything_else_is():
     world = World()
     contents = Contents(world.cluster)
