@@ -28,6 +28,7 @@ from actors.failures import Failures
 from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
+from actors.net.blob_exchange import mend
 from actors.net.signal_lines import SignalLines
 from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
@@ -41,6 +42,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender, TimerRef
+from flurm.storage.state import blobs_of_job
 
 REGISTER_BEATS = 20
 """So many heartbeats from one question to all nodes which jobs they have to the next: what was lost is found then."""
@@ -289,6 +291,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.cast(CONSENSUS, m.propose(command))
         if sent.done:
             return
+        self._see_to_obstacle(sent)
         if not sent.reached and name not in state.silences.by_node:
             log.info("node did not answer", node=name, reason=sent.error)
         if sent.task.kind in (agent.Kind.PING, agent.Kind.REGISTER):
@@ -299,6 +302,16 @@ class NodeManager(GenServer[ControllerEnvironment]):
             state.retrying.add(sent.task)
             delay_s = sent.retry_after_s or RETRY_S[min(sent.attempt, len(RETRY_S) - 1)]
             self.send_after(delay_s, Retry(sent.task, sent.attempt + 1))
+
+    def _see_to_obstacle(self, sent: agent.Sent) -> None:
+        """A job that cannot be launched is RUNNING all the same, so the administrator has to be told."""
+        env, task = self.system.env, sent.task
+        if sent.is_stuck:
+            self._failures.tell("launches", f"{task.node} does not come to job {task.job_id}: its spool may hang")
+        if sent.lacks_blobs and task.job_id in self._cluster().jobs:
+            self._failures.tell("scripts of jobs", f"job {task.job_id}: {sent.error}")
+            digests = blobs_of_job(self._cluster().jobs[task.job_id])
+            self.system.beside(lambda: mend(env.store.blobs, digests, env.blob_exchange), "mends a job's script")
 
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""

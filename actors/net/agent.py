@@ -27,7 +27,8 @@ from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.net import rpc
-from flurm.storage.errors import StorageError
+from flurm.storage.blobs import BlobMissing
+from flurm.storage.errors import CorruptBlob, StorageError
 from flurm.threads import pool
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -94,7 +95,8 @@ class Course:
             sent = Sent(task, self._attempt, reached=False, done=False, error=str(error))
         except (ProtocolError, StorageError) as error:
             log.error("node task failed", task=task.kind.value, node=task.node, job=task.job_id, reason=str(error))
-            sent = Sent(task, self._attempt, reached=True, done=False, error=str(error))
+            lacks_blobs = isinstance(error, BlobMissing | CorruptBlob)
+            sent = Sent(task, self._attempt, reached=True, done=False, error=str(error), lacks_blobs=lacks_blobs)
         except Exception as error:
             log.exception("node agent crashed", task=task.kind.value, node=task.node, job=task.job_id)
             sent = Sent(task, self._attempt, reached=True, done=False, error=repr(error), retry_after_s=10.0)
@@ -206,7 +208,9 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     code = getattr(answer.body, "return_code", 0)
     is_revoked = code == Errno.ESLURMD_CREDENTIAL_REVOKED
     if verdict.retry and not (is_revoked and attempt >= REVOKED_TRIES):
-        return Sent(task, attempt, reached=True, done=False, error=verdict.error or "busy")
+        return Sent(
+            task, attempt, reached=True, done=False, error=verdict.error or "busy", is_stuck=code == answers.TOO_SLOW
+        )
     drained = node.name if verdict.drains else None
     done = c.LaunchDone(now_s=now_s, job_id=job.id, restarts=job.restarts, error=verdict.error, drain_node=drained)
     if verdict.error is not None:

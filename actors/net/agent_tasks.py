@@ -86,6 +86,10 @@ class Sent(msgspec.Struct, frozen=True):
     duration_us: int = 0
     load: Load | None = None
     """What a node has said of it."""
+    lacks_blobs: bool = False
+    """Whether it failed for a script or environment that is missing or damaged on this controller."""
+    is_stuck: bool = False
+    """Whether the node's daemon answers, and does not come to the task."""
 
 
 def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[Task]:

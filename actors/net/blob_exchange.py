@@ -2,11 +2,13 @@
 
 They come with the log otherwise (`SubmitJob.blobs`). Whoever has taken a snapshot over asks the leader, then the
 others, for what the jobs in it need; until that has come, launches of such jobs fail and are tried again.
+What a launch finds damaged or missing is asked for as well.
 """
 
 from __future__ import annotations
 
 import time
+from collections.abc import Set
 from typing import Any
 
 import msgspec
@@ -64,6 +66,13 @@ class BlobExchange:
             self._blobs.sync()
             log.info("scripts and environments brought", count=missing)
 
+    def bring_these(self, digests: Set[str]) -> None:
+        """Ask each other controller once for those that are not here."""
+        for whom in self._whom():
+            copy = BlobCopy(self._blobs, digests)
+            while (wanted := copy.wanted()) and self._ask(whom, wanted, copy) and copy.wanted() != wanted:
+                pass
+
     def _whom(self) -> list[str]:
         leader = self._published.leader
         others = sorted(self._published.members.members - {self._member})
@@ -87,3 +96,13 @@ class BlobExchange:
             answer(_encoder.encode(serve(self._blobs, _wanted.decode(payload))))
         except (StorageError, msgspec.DecodeError) as error:
             answer.fail(str(error))
+
+
+def mend(blobs: BlobStore, digests: Set[str], exchange: BlobExchange | None) -> None:
+    """Forget those that are damaged, so that the next submission or another controller can bring them again."""
+    try:
+        blobs.delete_damaged(digests)
+    except StorageError as error:
+        log.error("scripts and environments not mended", reason=str(error))
+    if exchange is not None:
+        exchange.bring_these(digests)

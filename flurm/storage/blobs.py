@@ -174,6 +174,17 @@ class BlobStore:
         with self._lock:
             self._remove(digest)
 
+    def delete_damaged(self, digests: Iterable[str]) -> None:
+        """Remove those of ``digests`` whose content is not theirs any more."""
+        for digest in digests:
+            try:
+                self.get(digest)
+            except BlobMissing:
+                self.delete(digest)  # or it would still count as durable
+            except CorruptBlob as error:
+                log.warning("a damaged blob is removed", reason=str(error))
+                self.delete(digest)
+
     def garbage(self, keep: Set[str]) -> set[str]:
         """The digests that neither ``keep`` nor the grace time protects."""
         return {digest for digest in self.digests() - keep if not self._is_recent(digest)}

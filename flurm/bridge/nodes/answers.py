@@ -8,7 +8,7 @@ from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["Verdict", "is_already_gone", "verdict_of"]
+__all__ = ["TOO_SLOW", "Verdict", "is_already_gone", "verdict_of"]
 
 _SPOOL_FAILS = {
     int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
@@ -16,9 +16,9 @@ _SPOOL_FAILS = {
 }
 """Refusals that every other job would get there too."""
 _EAGAIN = 11
-_TOO_SLOW = int(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
+TOO_SLOW = int(Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
 """flurmd has not come to it in time, and may yet start the job."""
-_AGAIN = frozenset({_EAGAIN, _TOO_SLOW, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)})
+_AGAIN = frozenset({_EAGAIN, TOO_SLOW, int(Errno.ESLURMD_TOO_MANY_RPCS), int(Errno.ESLURMD_CREDENTIAL_REVOKED)})
 """Refusals that pass: a credential is revoked that is not at least a second younger than the job's last end there."""
 
 
