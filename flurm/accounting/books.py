@@ -39,6 +39,7 @@ class Books:
         self.has_gap = self.is_closed = False
         self._restored = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
+        self._has_failed = False
         self._database: Database | None = None
         self._turn = threading.RLock()
 
@@ -108,8 +109,11 @@ class Books:
             self.has_gap = True
             self.bring(self.database(), after, upto)
 
+        if self._has_failed:
+            self.database().see_to_tables()  # it may have been made anew
+        self._has_failed = True
         take(self.database(), list(stretches), bring, self._put_aside)
-        self.has_gap = False
+        self.has_gap = self._has_failed = False
 
     def _put_aside(self, name: str, content: bytes, reason: str) -> None:
         write_atomically(file := make_directory(self.directory / "refused") / name, [content])

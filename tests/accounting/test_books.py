@@ -143,6 +143,23 @@ def test_migrations_make_the_tables_of_the_schema_and_a_newer_one_is_left_alone(
         Books(tmp_path).database()
 
 
+def test_a_database_that_was_made_anew_gets_its_tables_without_a_restart(tmp_path):
+    books = Books(tmp_path)
+    with books.database().writing() as connection:
+        schema.METADATA.drop_all(connection)
+        connection.exec_driver_sql("drop table flurm_revision")
+    with pytest.raises(Away, match="no such table"):
+        report(books, 1, MARCH_30, MARCH_30 + 100)
+    assert len(contents(books)[schema.jobs.name]) == 1
+
+
+def test_a_damaged_history_is_named_with_what_to_do(tmp_path):
+    (tmp_path / "accounting").mkdir()
+    (tmp_path / "accounting/history.db").write_bytes(b"x" * 4096)
+    with pytest.raises(Away, match=r"accounting/history.db is damaged .* move it away"):
+        Books(tmp_path).database()
+
+
 def test_a_state_directory_may_have_any_name(tmp_path):
     Books(tmp_path / "a b?%20#").database()
     assert (tmp_path / "a b?%20#/accounting/history.db").exists()

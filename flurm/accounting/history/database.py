@@ -65,6 +65,10 @@ class Database:
         self._writer = threading.RLock()
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
+        self.see_to_tables()
+
+    def see_to_tables(self) -> None:
+        """Make those that are missing, and bring old ones up to date."""
         with self.reading() as connection:
             _check_encoding(connection)
             if not _is_current(connection):
@@ -80,7 +84,16 @@ class Database:
         except (sa.exc.DataError, sa.exc.IntegrityError):
             raise
         except _OF_ITS_SURROUNDINGS as error:
-            raise Away(" ".join(str(getattr(error, "orig", error)).split())) from error
+            raise Away(self._in_words(getattr(error, "orig", error))) from error
+
+    def _in_words(self, error: Exception) -> str:
+        said = " ".join(str(error).split())
+        if not getattr(error, "sqlite_errorname", "").startswith(("SQLITE_CORRUPT", "SQLITE_NOTADB")):
+            return said
+        return (
+            f"{self._engine.url.database} is damaged ({said}): stop its daemon and move it away, with its -wal and "
+            "-shm. One of several controllers then copies the history from another; else only a backup has it"
+        )
 
     @contextmanager
     def writing(self) -> Iterator[sa.Connection]:
