@@ -78,7 +78,10 @@ def read_key(path: str, name: str, *, lowest_bytes: int = LOWEST_BYTES, forbidde
             mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
             key = file.read(HIGHEST_BYTES + 1)
     except OSError as error:
-        hint = f"create it (32 random bytes or more), or leave {name} out and FLURM makes its own"
+        hint = (
+            "copy it from another host of the cluster; for a new cluster create it (32 random bytes or more), "
+            f"or leave {name} out and FLURM makes its own"
+        )
         if isinstance(error, PermissionError):
             hint = "run as its owner, or name a key that this user may read"
         raise ConfigError(f"cannot read the key: {error.strerror}; {hint}", key=name, value=path) from error
