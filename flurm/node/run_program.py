@@ -15,7 +15,7 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Mapping, Sequence
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from typing import IO
 
 from flurm.node.programs import NoSuchProgram, matching
@@ -52,11 +52,11 @@ def run_one(argv: Sequence[str], environment: Mapping[str, str], timeout_s: floa
     """Run one program; returns what was wrong with it, None where it ended with 0."""
     with tempfile.TemporaryFile() as output:
         loading = begun("loads a program", lambda: _started(argv, environment, output))
-        try:
-            process = loading.result(timeout_s)
-        except TimeoutError:
+        if not wait([loading], timeout_s).done:
             loading.add_done_callback(_end_late_one)
             return f"{argv[0]} was not loaded within {timeout_s:g} s: its file system hangs"
+        try:
+            process = loading.result()
         except OSError as error:
             return f"{argv[0]} cannot be executed: {error.strerror}"
         try:

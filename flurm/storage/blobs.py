@@ -180,7 +180,7 @@ class BlobStore:
             try:
                 self.get(digest)
             except BlobMissing:
-                self.delete(digest)  # or it would still count as durable
+                self._durable.discard(digest)
             except CorruptBlob as error:
                 log.warning("a damaged blob is removed", reason=str(error))
                 self.delete(digest)
