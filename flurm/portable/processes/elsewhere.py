@@ -9,7 +9,7 @@ from pathlib import Path
 
 import psutil
 
-from flurm.portable.processes import by_number
+import flurm.portable.processes.by_number as by_number
 from flurm.portable.processes.records import Facts, Use
 
 _GONE = (psutil.Error, OSError, ValueError)

@@ -8,9 +8,9 @@ import resource
 from collections.abc import Callable
 from pathlib import Path
 
+import flurm.portable.processes.by_number as by_number
 from flurm.portable import newer_calls
 from flurm.portable.files import content
-from flurm.portable.processes import by_number
 from flurm.portable.processes.records import Facts, Use
 
 _TICKS = os.sysconf("SC_CLK_TCK")
