@@ -49,7 +49,6 @@ def lead_by(cluster, name):
     cluster.await_that(f"{name} leads", lambda: cluster.await_leader() == name)
 
 
-@thorough_only
 def test_all_controllers_switch_together_and_a_failover_changes_nothing(cluster):
     write(cluster, cluster.members, "max_job_count = 4321\nkill_wait = 7\n")
     assert reconfigure(cluster) == (0, "")
