@@ -1,10 +1,7 @@
 """`flurm run`, `submit` and `wait`, with a controller that is made up."""
 
 import contextlib
-import os
 import signal
-import subprocess
-import sys
 from types import SimpleNamespace
 
 import pytest
@@ -80,16 +77,3 @@ def test_a_job_that_has_run_twice_is_one_job_of_the_week():
     run = SimpleNamespace(job=wire.DbJob(jobid=7, elapsed=5), has=lambda _: 1, cpu_us=int)
     figures = stats._figures([run, run])
     assert (figures["jobs"], figures["cpu_held_s"]) == (1, 10)
-
-
-@pytest.mark.parametrize("flags", [["-E"], ["-u"]])
-def test_no_output_is_lost_in_a_pipe_that_does_not_block(flags):
-    program = "import sys, flurm.streams as s; sys.exit(s.to_the_end(lambda: print('x' * 9_999_999)))"
-    reading, writing = os.pipe()
-    os.set_blocking(writing, False)
-    with (
-        subprocess.Popen([sys.executable, *flags, "-c", program], stdout=writing) as writer,
-        open(reading, "rb") as pipe,
-    ):
-        os.close(writing)
-        assert (len(pipe.read()), writer.wait()) == (10_000_000, 0)

@@ -21,6 +21,7 @@ from flurm.config import Config
 from flurm.console.visible import visible
 from flurm.log_levels import LEVELS, NamedLogger, drop_unwanted
 from flurm.storage import trusted_paths
+from flurm.streams import write_all
 
 LAST_LINES_S = 2.0
 """How long a daemon that ends waits for its log."""
@@ -130,9 +131,8 @@ class StandardError:
 
     def write(self, text: str, /) -> None:
         """Write all of it. Where it was closed at the start, its number is some other file's by now."""
-        data = text.encode(errors="replace")
-        while data and sys.stderr is not None:
-            data = data[os.write(2, data) :]
+        if sys.stderr is not None:
+            write_all(2, text.encode(errors="replace"))
 
     def flush(self) -> None:
         """Nothing waits to be written."""

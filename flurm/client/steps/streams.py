@@ -19,6 +19,7 @@ from typing import NamedTuple
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
 from flurm.config import Config
+from flurm.streams import write_all
 from flurm.threads import helper
 from protocol.stdio import ALL_TASKS, Output, PacketType, SrunStreams
 
@@ -112,7 +113,7 @@ class Streams:
                 if (end := self._ends.get(stream)) is None:
                     continue
                 try:
-                    _write(
+                    write_all(
                         end.handle,
                         b"".join(self._shown(each) for each in pieces if end.task in (ALL_TASKS, each.gtaskid)),
                     )
@@ -146,11 +147,3 @@ def _feed(handle: int, takers: Sequence[tuple[End, Streams, set[int]]]) -> None:
             send(data)
         if not data:
             return
-
-
-def _write(handle: int, data: bytes) -> None:
-    while data:
-        try:
-            data = data[os.write(handle, data) :]
-        except BlockingIOError:
-            select.select([], [handle], [])

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 from flurm.client.errors import CommandError
 from flurm.console.visible import visible
+from flurm.streams import write_all
 
 __all__ = ["Voice"]
 
@@ -47,4 +48,4 @@ class Voice(NamedTuple):
         end = "\r\n" if os.isatty(2) else "\n"  # a terminal may be raw
         with contextlib.suppress(OSError):
             for line in (text or "").splitlines():
-                os.write(2, os.fsencode(f"{self.name}: {kind}{visible(line)}{end}"))
+                write_all(2, os.fsencode(f"{self.name}: {kind}{visible(line)}{end}"))
