@@ -134,3 +134,15 @@ def test_a_later_part_that_waits_is_not_cancelled_by_either_of_its_names(name):
     assert [site.states(each) for each in parts] == ["PENDING"] * 2
     site.do(cancel.with_(target=Target(parts[0])))
     assert [site.states(each) for each in parts] == ["CANCELLED"] * 2
+
+
+@pytest.mark.parametrize("name", ["{0}+0", "{0}+1", "{1}"])
+def test_no_part_is_suspended_or_resumed_alone(name):
+    site = Site()
+    parts = submit_parts(site)
+    order = c.SuspendJob(0, parse_target(name.format(*parts)), False, now_s=site.now_s)
+    assert site.do(order).code.name == "NOT_WHOLE_HET_JOB"
+    assert [site.states(each) for each in parts] == ["RUNNING"] * 2
+    site.do(order.with_(target=Target(parts[0])))
+    assert site.do(order.with_(resumes=True)).code.name == "NOT_WHOLE_HET_JOB"
+    assert [site.states(each) for each in parts] == ["SUSPENDED"] * 2

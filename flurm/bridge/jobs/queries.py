@@ -217,7 +217,7 @@ def batch_script(request: wire.JobIdRequest, context: Context) -> Answer:
     records = _records(context.cluster, _job_id(request))
     if not records:
         return _NO_SUCH_JOB
-    job = records[0]
+    job = context.cluster.parts_of(records[0])[0]
     if context.uid != job.spec.user_id and not is_operator(context.cluster, context.uid):
         return number(Errno.ESLURM_USER_ID_MISSING)
     if job.script.digest is None:

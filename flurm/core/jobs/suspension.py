@@ -8,6 +8,7 @@ from flurm.core.commands import PauseTold, SuspendJob, TakeTurns
 from flurm.core.effects import Effect, PauseJob, ScheduleSoon
 from flurm.core.jobs.lifecycle import next_state
 from flurm.core.jobs.on_target import on_target
+from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, is_coordinator, is_operator, rejected
 from flurm.core.places.placement import has_room
 from flurm.core.policy import usage
@@ -26,6 +27,8 @@ def by_hand(cluster: Cluster, command: SuspendJob) -> Outcome:
 def _by_hand(cluster: Cluster, job: Job, command: SuspendJob) -> Outcome:
     if not (is_operator(cluster, command.user_id) or is_coordinator(cluster, command.user_id, job)):
         return rejected(cluster, Refusal.ACCESS_DENIED)
+    if job.parts and command.target != Target(job.parts[0]):
+        return rejected(cluster, Refusal.NOT_WHOLE_HET_JOB)
     if job.state is JobState.PENDING or job.state.is_finished:
         return rejected(cluster, Refusal.ALREADY_DONE if job.state.is_finished else Refusal.JOB_PENDING)
     if command.resumes and job.state is not JobState.SUSPENDED:
