@@ -9,6 +9,7 @@ from protocol.auth.munged import DecodeRequest, EncodeRequest, Opened, Sealed, d
 
 __all__ = ["ask"]
 
+_NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 _LONGEST = 1 << 22
 """More than any munged answers."""
 
@@ -20,7 +21,7 @@ def ask(path: str, request: EncodeRequest | DecodeRequest, timeout_s: float = 5.
     with socket.socket(socket.AF_UNIX) as connection:
         connection.settimeout(timeout_s)
         connection.connect(path)
-        connection.sendall(encode_request(request))
+        connection.sendall(encode_request(request), _NO_SIGNAL)
         while len(answer) < _LONGEST and (data := connection.recv(1 << 16)):
             answer += data
             left_s = deadline_s - time.monotonic()

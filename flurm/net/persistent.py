@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
+from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import FrameSigner
 from protocol.dbd_constants import PersistType
 from protocol.errno import Errno, errno_text
@@ -80,7 +81,7 @@ class Connection:
         """Say so, and hang up; what was not committed is forgotten. Raises nothing."""
         with self._socket, contextlib.suppress(OSError):
             if self._client.state is State.OPEN and self._client.form is Form.ACCOUNTING:
-                self._socket.sendall(self._client.close())
+                self._socket.sendall(self._client.close(), NO_SIGNAL)
 
     def __enter__(self) -> Connection:
         return self
@@ -90,7 +91,7 @@ class Connection:
 
     def _exchange(self, request: bytes) -> Opened | Refused | Answer:
         try:
-            self._socket.sendall(request)
+            self._socket.sendall(request, NO_SIGNAL)
             while (event := self._client.next_event()) is None:
                 if not (data := self._socket.recv(1 << 20)):
                     raise ConnectionResetError("closed without an answer")
