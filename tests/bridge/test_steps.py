@@ -21,7 +21,7 @@ from flurm.core.apply import apply
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.places.asks import asks_of
 from flurm.core.records.cluster import Cluster, Settings
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.tables import put_node
 from protocol import messages as wire
 from protocol.auth import Authority
@@ -282,6 +282,8 @@ def test_files_may_be_sent_to_the_nodes_of_a_job_and_of_a_step(version):
         assert sent.sbcast_cred.expiration == cluster.jobs[job_id].end_s
     assert may_send(7) == may_send(0, job=99) == number(Errno.ESLURM_INVALID_JOB_ID)
     assert may_send(0, uid=BOB) == number(Errno.ESLURM_USER_ID_MISSING)
+    cluster = cluster.with_(jobs=cluster.jobs.set(job_id, cluster.jobs[job_id].with_(state=JobState.SUSPENDED)))
+    assert may_send(NO_VAL)[1].node_list == "n[1-2]"
 
 
 def test_where_jobs_are_contained_each_has_its_extern_step():

@@ -28,7 +28,7 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
         return number(Errno.ESLURM_INVALID_JOB_ID)
     if not may_act_as(cluster, context.uid, job):
         return number(Errno.ESLURM_USER_ID_MISSING)
-    if job.state is not JobState.RUNNING:
+    if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return number(Errno.ESLURM_JOB_PENDING if job.state is JobState.PENDING else Errno.ESLURM_ALREADY_DONE)
     signer = context.authority.launch_signer if context.authority is not None else None
     if signer is None:
