@@ -136,5 +136,6 @@ def test_bad_settings_are_refused_with_what_is_right(tmp_path):
     assert "found 0" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "empty.key"')
     assert "only its owner and group may" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "open.key"')
     assert "cannot read the key" in refusal(tmp_path, 'auth_alt_types = ["jwt"]\njwt_key = "nowhere.key"')
+    assert "copy it from another host" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
     assert "auth_type = slurm" in refusal(tmp_path, 'auth_type = "none"\ncred_type = "slurm"')
     assert "jwks" in refusal(tmp_path, slurm_conf="AuthAltTypes=auth/jwt\nAuthAltParameters=jwks=/etc/jwks.json\n")

@@ -71,6 +71,23 @@ def test_a_reconfiguration_says_that_another_key_takes_a_restart(cluster):
     assert any("takes a restart" in line and "munge_key" in line for line in said.splitlines())
 
 
+@thorough_only
+def test_a_file_that_has_been_emptied_takes_no_daemon_its_controllers(stopped_cluster):
+    cluster = stopped_cluster
+    cluster.name_controllers(cluster.controller)
+    cluster.controllers = []  # on the command line
+    cluster.start()
+    cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
+    cluster.config.write_text("")
+    cluster.process.send_signal(signal.SIGHUP)
+    deadline_s = time.monotonic() + PATIENCE_S
+    while "it is empty" not in (said := cluster.log.read_text()):
+        assert time.monotonic() < deadline_s, said
+        time.sleep(0.02)
+    cluster.launch(7, "true")
+    assert cluster.controller.wait_for(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
+
+
 def test_what_was_not_acknowledged_is_sent_again_after_a_restart(cluster):
     deaf = [True]
 
