@@ -187,6 +187,14 @@ def test_runs_of_one_second_are_records_of_their_own(ledger):
     assert [each.exitcode for each in ledger.sacct()] == [0, 1 << 8, 0]
 
 
+def test_a_run_keeps_its_result_where_the_job_is_requeued_after_its_end(ledger):
+    job = ledger.start(digest="script")
+    ledger.end(job, 1 << 8)
+    ledger.clean(job)
+    ledger.requeue(job)
+    assert [each.state for each in ledger.sacct()] == [JobState.FAILED, JobState.PENDING]
+
+
 def test_a_job_that_gives_a_node_back_pays_for_each_size_once(ledger):
     ledger.add("physics", "ann")
     job = ledger.start(user=ANN, min_nodes=2)
