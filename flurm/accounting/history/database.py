@@ -84,7 +84,10 @@ class Database:
         except (sa.exc.DataError, sa.exc.IntegrityError):
             raise
         except _OF_ITS_SURROUNDINGS as error:
-            raise Away(self._in_words(getattr(error, "orig", error))) from error
+            cause = getattr(error, "orig", error)
+            if getattr(cause, "sqlite_errorname", "").startswith("SQLITE_READONLY"):
+                self._engine.dispose()  # a file that was opened for reading stays so, whatever becomes of its disk
+            raise Away(self._in_words(cause)) from error
 
     def _in_words(self, error: Exception) -> str:
         said = " ".join(str(error).split())
