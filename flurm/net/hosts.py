@@ -4,12 +4,18 @@ from __future__ import annotations
 
 import contextlib
 import socket
+import time
 from collections.abc import Sequence
 
 __all__ = ["LOCALHOST", "addresses_of", "connected", "is_address"]
 
 LOCALHOST = "127.0.0.1"
 """Where `localhost` is listened at and found, also where /etc/hosts has only ::1 for it, or nothing."""
+AWAY_S = 60.0
+"""How long a name service that was away is not asked for that host again: each question may take many seconds."""
+_MOST = 1 << 16
+_last: dict[str, tuple[list[str], float]] = {}
+"""Host -> its addresses as they were last found, and until when nobody looks for others."""
 
 
 def is_address(host: str) -> bool:
@@ -33,6 +39,25 @@ def addresses_of(host: str) -> list[str]:
 
 
 def _looked_up(host: str) -> list[str]:
+    """While the name service is away a host is where it was, or all nodes would be down and their jobs lost."""
+    known, until_s = _last.get(host, ([], 0.0))
+    if known and time.monotonic() < until_s:
+        return known
+    try:
+        found = _asked_for(host)
+    except OSError as error:
+        if not known or error.errno not in (socket.EAI_AGAIN, socket.EAI_FAIL):
+            _last.pop(host, None)
+            raise
+        _last[host] = known, time.monotonic() + AWAY_S
+        return known
+    if len(_last) >= _MOST:  # in a cloud no name comes twice
+        _last.clear()
+    _last[host] = found, 0.0
+    return found
+
+
+def _asked_for(host: str) -> list[str]:
     try:
         found = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
     except UnicodeError as error:
