@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import signal
 import socket
 import subprocess
 import sys
@@ -71,6 +72,7 @@ class ZygoteProcess:
             self._send(request, handles)
 
     def _send(self, request: str, handles: Sequence[int]) -> None:
-        if self._requests is None:
+        if self._requests is None or self._process is None:
             raise OSError("no zygote")
+        self._process.send_signal(signal.SIGCONT)  # one that somebody has stopped would swallow every job
         send_message(self._requests, request.encode(), handles, closes_them=True)

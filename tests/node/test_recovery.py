@@ -176,7 +176,13 @@ def test_a_killed_zygote_is_replaced_and_nothing_is_lost(node):
     assert exit_code(node.wait_for(StepEnded, 1)) == 5
 
 
-def test_launches_that_wait_in_a_killed_zygote_are_asked_for_again(node):
+def test_a_zygote_that_was_stopped_swallows_no_job(node):
+    os.kill(node.launcher.zygote.pid, signal.SIGSTOP)
+    assert exit_code(node.run(1, "exit 9")) == 9
+
+
+def test_launches_that_wait_in_a_killed_zygote_are_asked_for_again(node, monkeypatch):
+    monkeypatch.setattr(node.launcher.zygote._process, "send_signal", lambda number: None)
     os.kill(node.launcher.zygote.pid, signal.SIGSTOP)
     for job_id in (1, 2, 3):
         node.launcher.launch(batch(job_id, "echo ran >> ran; exit 2", node.work))
@@ -386,9 +392,8 @@ def test_a_step_of_which_a_power_cut_left_nothing_but_names_has_failed_and_stops
 def test_a_spool_that_is_deleted_costs_neither_the_result_of_a_job_nor_the_next_one(node):
     go = node.fifo("go")
     node.launcher.launch(batch(1, "cat go; exit 3", node.work))
-    node.wait_for(StepStarted, 1)
-    shutil.rmtree(node.spool)
-    go.write_text("")
+    with go.open("w"):  # by now the shell has read its script
+        shutil.rmtree(node.spool)
     assert node.wait_for(StepEnded, 1).wait_status == 3 << 8
     node.launcher.forget(1)
     assert node.run(2, "true").wait_status == 0
