@@ -29,12 +29,13 @@ from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
 from actors.net.blob_exchange import mend
+from actors.net.doubts import Doubts, is_hearsay
 from actors.net.signal_lines import SignalLines
 from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
-from flurm.core.effects import AskAgain, CallMoreSruns, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
+from flurm.core.effects import AskAgain, CallMoreSruns, Done, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
 from flurm.core.nodes import dynamic
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
@@ -99,6 +100,7 @@ class State(msgspec.Struct):
     timers: dict[str, TimerRef] = msgspec.field(default_factory=dict)
     """Those whose interval is configured, by their message."""
     signals: SignalLines = msgspec.field(default_factory=SignalLines)
+    doubts: Doubts = msgspec.field(default_factory=Doubts)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -122,7 +124,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """Take up what the state says is still to be done, and ask all nodes what they have."""
         cluster = self._cluster()
         state.silences = Silences()  # another controller has watched the nodes until now
-        state.signals = SignalLines()
+        state.signals, state.doubts = SignalLines(), Doubts()
         effects: tuple[Effect, ...] = ()
         with self._failures.of("what is still to be done"):
             effects = outstanding(cluster)
@@ -153,10 +155,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._tell_of_new_configuration(state)
                 self._hasten("heartbeat", self._heartbeat_s(), state)
                 self._hasten("health", health_checks(self.system.env.config).tick_s or HEALTH_TICK_S, state)
+            case m.NodeRequest(c.RegisterNode() as command, reply_to):
+                self._take_registration(command, reply_to, state)
             case m.NodeRequest(command, reply_to):
-                if isinstance(command, c.RegisterNode):
-                    with self._failures.of("registrations of nodes"):
-                        self._registered(command, state)
                 self.cast(CONSENSUS, m.propose(command, reply_to))
             case _:
                 raise NotImplementedError(repr(message))
@@ -201,6 +202,25 @@ class NodeManager(GenServer[ControllerEnvironment]):
         for name, node in self._cluster().nodes.items():
             if node.facts is not None and _is_watched(node):
                 self._send(agent.Task(agent.Kind.RECONFIGURE, name), state)
+
+    def _take_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+        with self._failures.of("registrations of nodes"):
+            node = self._cluster().nodes.get(command.name)
+            if node is not None and self.system.env.published.in_charge and is_hearsay(command, node):
+                state.doubts.check(command)
+                self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
+                if reply_to is not None:
+                    self.reply(reply_to, Done())
+                return
+            if node is not None:
+                self._tell_of(node, state.doubts.registered(command, node))
+            self._registered(command, state)
+        self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False), reply_to))
+
+    def _tell_of(self, node: Node, doubt: str | None) -> None:
+        if doubt is not None:
+            log.warning("node in doubt", node=node.name, reason=doubt)
+            self._failures.tell("nodes", f"{node.name}: {doubt}")
 
     def _registered(self, command: c.RegisterNode, state: State) -> None:
         state.silences.heard(command.name)
@@ -289,6 +309,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             self.system.env.published.loads[name] = sent.load
         for command in sent.commands:
             self.cast(CONSENSUS, m.propose(command))
+        if (node := self._cluster().nodes.get(name)) is not None:
+            self._tell_of(node, state.doubts.sent(sent, node))
         if sent.done:
             return
         self._see_to_obstacle(sent)
@@ -316,7 +338,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _heard(self, name: str, state: State) -> None:
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
         node = self._cluster().nodes.get(name)
-        if state.silences.heard(name) or (node is not None and node.flags & NodeFlag.NO_RESPOND):
+        was_silent = state.silences.heard(name) or (node is not None and node.flags & NodeFlag.NO_RESPOND)
+        if was_silent and not state.doubts.is_overdue(name):
             self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
 
     def _silent(self, name: str, state: State) -> None:
@@ -347,10 +370,14 @@ class NodeManager(GenServer[ControllerEnvironment]):
         asks_all = state.beats % REGISTER_BEATS == 0
         state.beats += 1
         state.silences.beat(cluster.nodes)
+        state.doubts.keep_to(cluster.nodes)
         for name, node in cluster.nodes.items():
             with self._failures.of("heartbeats of nodes"):
+                if (doubt := state.doubts.beat(node, asks=asks_all)) and name not in state.silences.by_node:
+                    self._set_aside(node, doubt)
                 if _is_watched(node):
-                    asks = asks_all or (cluster.machine_version >= 2 and _devices_are_untold(node))
+                    is_untold = cluster.machine_version >= 2 and _devices_are_untold(node)
+                    asks = asks_all or is_untold or name in state.doubts.owing
                     self._send(agent.Task(agent.Kind.REGISTER if asks else agent.Kind.PING, name), state)
             if node.lost and node.is_up:
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
@@ -366,6 +393,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._carry((PauseJob(job_id, job.pause.untold),), state)
             elif job.is_awaited and self.system.env.config.inactive_limit:
                 self._ask_submitter(agent.Kind.LOOK_FOR_SUBMITTER, job_id, state)
+
+    def _set_aside(self, node: Node, doubt: str) -> None:
+        """Mark a node as a silent one is, until it registers."""
+        self._tell_of(node, doubt)
+        if node.is_up and keeps_up(self.system, CONSENSUS):
+            self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(node.name,))))
 
     def _ask_submitter(self, kind: agent.Kind, job_id: int, state: State) -> None:
         """Not one who is silent: his timer counts the attempts, and is lost where it finds a question under way."""

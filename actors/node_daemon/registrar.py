@@ -58,6 +58,8 @@ class State(msgspec.Struct):
     """Partitions that do not have this node though it names them, and why: what was logged last."""
     lacks: bool = False
     """Whether a card was missing at the last heartbeat."""
+    unheard: bool = False
+    """Whether the controllers' silence is the only reason for the next registration."""
 
 
 class Registrar(GenServer[NodeEnvironment]):
@@ -78,12 +80,12 @@ class Registrar(GenServer[NodeEnvironment]):
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         if message == PROLOG_FAILED:
-            state.status = Errno.ESLURMD_PROLOG_FAILED
+            state.status, state.unheard = Errno.ESLURMD_PROLOG_FAILED, False
             self._register(state)
         if message == REGISTER:
             state.settings = self.system.env.settings
             state.hardware = shape(state.settings, inventory.hardware(state.settings.tmp_fs))
-            state.joins = True
+            state.joins, state.unheard = True, False
             self._register(state)
         return NoReply(state)
 
@@ -97,6 +99,7 @@ class Registrar(GenServer[NodeEnvironment]):
                 cards = state.settings.equipment.cards
                 lacked, state.lacks = state.lacks, len(present(cards)) < len(cards)
                 if (silent_s >= state.settings.heartbeat_s * 0.9 or lacked or state.lacks) and state.retry is None:
+                    state.unheard = not (lacked or state.lacks)
                     self._register(state)
                 self.send_after(state.settings.heartbeat_s, HEARTBEAT)
             case "partitions":
@@ -135,6 +138,7 @@ class Registrar(GenServer[NodeEnvironment]):
                     first=not state.registered,
                     joins=state.joins,
                     status=int(state.status),
+                    unheard=state.unheard,
                 )
             )
         except (rpc.Unreachable, ProtocolError, OtpError) as error:

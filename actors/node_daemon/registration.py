@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from actors.node_daemon.settings import Settings, release_text
-from flurm.bridge.nodes.reports import CONFINES, OF_FLURM, PARTITIONS
+from flurm.bridge.nodes.reports import CONFINES, OF_FLURM, PARTITIONS, UNHEARD
 from flurm.config.debug_levels import slurms_level
 from flurm.log_levels import LEVELS
 from flurm.node import inventory
@@ -50,7 +50,7 @@ def shape(settings: Settings, machine: Hardware) -> Hardware:
 
 def registration(
     settings: Settings, hardware: Hardware, steps: Iterable[StepKey], version: int, *, started_s: int, now_s: int,
-    first: bool, joins: bool = False, status: int = 0,
+    first: bool, joins: bool = False, status: int = 0, unheard: bool = False,
 ) -> NodeRegistration:  # fmt: skip
     """MESSAGE_NODE_REGISTRATION_STATUS; `steps` are those that run or whose end no controller has acknowledged.
 
@@ -61,6 +61,7 @@ def registration(
     features = ",".join(settings.features) or None
     line = _node_line(settings, hardware) if joins and settings.joins_with is not None else None
     gres = pack(account_of(settings.equipment.cards, hardware.cpus, version), version)
+    occasion = (_WANTS_RESPONSE if first else 0) | (UNHEARD if unheard else 0)
     return NodeRegistration(
         timestamp=now_s,
         slurmd_start_time=started_s,
@@ -85,7 +86,7 @@ def registration(
         cpu_load=vitals.cpu_load,
         free_mem=vitals.free_memory_mib,
         step_id=[StepId(job_id=key.job_id, step_id=key.step_id, step_het_comp=key.part) for key in steps],
-        flags=OF_FLURM | sum(CONFINES[each] for each in settings.confines) | (_WANTS_RESPONSE if first else 0),
+        flags=OF_FLURM | sum(CONFINES[each] for each in settings.confines) | occasion,
         gres_info_size=len(gres),
         gres_info=gres,
         version=release_text(version),

@@ -56,6 +56,8 @@ OF_FLURM = 0x8000
 """Of a registration's flags: the daemon is FLURM's own."""
 CONFINES = {"devices": 0x4000, "memory": 0x2000}
 """And what it has the kernel keep jobs to."""
+UNHEARD = 0x1000
+"""And that it registers only because no controller has spoken to it for a heartbeat."""
 PARTITIONS = "Partitions"
 """The key with which a node daemon names its partitions when it joins."""
 
@@ -82,6 +84,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             steps=_steps(record) if context.cluster.machine_version >= 2 else (),
             since_s=said_s - context.config.batch_start_timeout,
             startup=bool(record.flags & RegistrationFlag.RESP),
+            unheard=bool(record.flags & OF_FLURM and record.flags & UNHEARD),
             joins=_joins(name, record, context),
             reached_at=_reached_at(name, record, context),
             drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,

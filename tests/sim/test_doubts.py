@@ -1,0 +1,114 @@
+"""Nodes that answer and do not register, or register and do not answer."""
+
+import pytest
+
+from actors.messages import Carry, NodeRequest
+from actors.net import agent
+from flurm.core import commands as c
+from flurm.core.effects import LaunchBatch
+from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.records.nodes import NodeFacts
+from tests.core.world import World
+from tests.sim.test_found import Answering, watching
+
+BEAT_S = 7.001
+
+
+class Site(Answering):
+    """A node manager, and agents that play the flurmd of n1."""
+
+    def __init__(self, *, is_flurm=True):
+        self.core, self.is_flurm = World(nodes=1), is_flurm
+        self.answers = self.registers = self.takes_launches = True
+        self.core.do(self.registration())
+        self.job_id = self.core.start()
+        self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
+
+    def registration(self, start_s=1, **said):
+        facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=self.is_flurm, daemon_start_s=start_s)
+        return c.RegisterNode("n1", facts, now_s=self.core.now_s, since_s=2**31, **{"jobs": self.node.jobs} | said)
+
+    def says(self, **said):
+        self.system.cast("flurm_node_manager", NodeRequest(self.registration(**said), None))
+
+    def start(self, task, attempt, cluster, tell):
+        reached = self.answers and (self.takes_launches or task.kind is not agent.Kind.LAUNCH)
+        asks = task.kind is agent.Kind.REGISTER or (task.kind is agent.Kind.PING and self.node.state is NodeState.DOWN)
+        if reached and asks and self.registers:
+            self.says()
+        tell(agent.Sent(task, attempt, reached=reached, done=reached, error="" if reached else "timed out"))
+
+    @property
+    def node(self):
+        return self.core.cluster.nodes["n1"]
+
+    @property
+    def failing(self):
+        return self.system.env.failures.lasting().get("nodes", "")
+
+    def beats(self, count, **said):
+        """Whether the node was up after each; at each a daemon registers with what is `said`."""
+        seen = []
+        for _ in range(count):
+            if said:
+                self.says(**said)
+            self.system.sleep(BEAT_S)
+            told = self.system.call("flurm_consensus", "told")
+            for command in (each.token.command for each in told[self.committed :]):
+                assert b"unheard" not in c.encode(command), "older controllers could not read it"
+                self.core.do(command)
+            self.committed, self.system.env.published.cluster = len(told), self.core.cluster
+            seen.append(self.node.is_up)
+        return seen
+
+
+def test_a_node_that_cannot_be_reached_is_set_down_though_it_registers():
+    site = Site()
+    site.answers = False
+    assert site.beats(8, unheard=True) == [False] * 8
+    assert (site.node.state, site.failing) == (NodeState.DOWN, "n1: its daemon runs, but cannot be asked (timed out)")
+    site.answers = True
+    site.beats(3, unheard=True)
+    assert not site.node.flags & NodeFlag.NO_RESPOND
+
+
+def test_a_namesake_takes_no_jobs_from_a_node():
+    site = Site()
+    assert all(site.beats(6, unheard=True, start_s=2, jobs=()))
+    job = site.core.cluster.jobs[site.job_id]
+    assert (job.state, job.restarts) == (JobState.RUNNING, 0)
+    assert "a second daemon" in site.failing
+
+
+def test_a_node_that_only_has_a_shorter_heartbeat_is_in_no_doubt():
+    site = Site()
+    assert all(site.beats(45, unheard=True)) and not site.failing
+
+
+@pytest.mark.parametrize(("said", "within"), [({"unheard": True}, 3), ({}, 22)])
+def test_a_node_for_which_another_daemon_answers_gets_no_jobs_until_it_registers(said, within):
+    site = Site()
+    site.registers = False
+    assert site.beats(within + 30, **said) == [True] * within + [False] * 30
+    assert "it does not register" in site.failing
+    assert site.core.cluster.jobs[site.job_id].state is JobState.RUNNING
+    site.registers = True
+    assert all(site.beats(3))
+
+
+def test_slurmd_is_believed_as_slurmctld_believes_it():
+    site = Site(is_flurm=False)
+    site.registers = False
+    assert all(site.beats(30))
+
+
+@pytest.mark.parametrize("answers", [True, False])
+def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
+    site = Site()
+    site.answers, site.takes_launches = answers, False
+    job_id = site.core.submit()
+    site.core.schedule()
+    site.system.env.published.cluster = site.core.cluster
+    site.system.cast("flurm_node_manager", Carry((LaunchBatch(job_id),)))
+    site.beats(3)
+    assert (f"not the launch of job {job_id}" in site.failing) is answers
