@@ -2,9 +2,19 @@
 
 from __future__ import annotations
 
+import errno
 import re
 
-__all__ = ["in_words", "told"]
+__all__ = ["NO_THREAD", "in_words", "is_shortage", "told"]
+
+NO_THREAD = "can't start new thread"
+"""Python's words."""
+_SHORTAGES = (errno.EAGAIN, errno.EMFILE, errno.ENFILE, errno.ENOMEM)
+
+
+def is_shortage(error: BaseException) -> bool:
+    """Whether the system has no further process, thread or open file to give, which passes."""
+    return error.errno in _SHORTAGES if isinstance(error, OSError) else str(error) == NO_THREAD
 
 
 def told(error: OSError) -> str:

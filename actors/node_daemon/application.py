@@ -7,6 +7,7 @@ finds again.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 import time
@@ -37,7 +38,8 @@ from flurm.log_levels import LEVELS
 from flurm.node import predecessor
 from flurm.node.daemon import SpoolLock, check_scripts_run, port_refused
 from flurm.node.spank.around import Resident
-from flurm.otp import OtpError, RuntimeEvent, System
+from flurm.os_errors import in_words, is_shortage
+from flurm.otp import Crash, OtpError, RuntimeEvent, System
 from flurm.threads import helper, take_name
 from protocol.auth import Authority, MungeKey, Signer
 from protocol.messages import ConfigResponse
@@ -48,7 +50,9 @@ CONNECTIONS = 512
 1024. It is not raised, as jobs would inherit that."""
 PATIENCE_S = 5.0
 """How long the way down waits for requests that further nodes still work on."""
-POOL = "flurmd_handler_pool"
+SHORTAGE_S = 5.0
+"""How long a tree rests that has given up for want of threads or open files."""
+ROOT, POOL = "flurmd_sup", "flurmd_handler_pool"
 
 log = structlog.get_logger(__name__)
 
@@ -75,6 +79,9 @@ class NodeDaemon:
         self._take_files = take_files
         self._stop = threading.Event()
         self._plugins = Resident()
+        self._shortage: tuple[float, str] | None = None
+        """When a process last ended for one, and what was short."""
+        self._lacks_handlers = False
         self.system: System[NodeEnvironment] | None = None
         self.listener: Listener | None = None
         self.munge: MungeService | None = None
@@ -102,17 +109,33 @@ class NodeDaemon:
             self.munge.start()
         self.system = System(self._environment(settings, authority, self.listener))
         self.system.observers.append(self._observe)
-        self.system.start("supervisors.flurmd_sup:SPEC", "flurmd_sup")
+        self.system.start("supervisors.flurmd_sup:SPEC", ROOT)
         self.listener.open()
         log.info("node daemon ready", node=settings.node_name, port=self.listener.address[1], pid=os.getpid())
 
     def wait(self) -> bool:
-        """Wait until somebody stops the daemon; False where its tree gives up instead."""
+        """Wait until somebody stops the daemon; False where its tree gives up instead, but for a shortage."""
         take_name("waits for the end")
         while not self._stop.wait(0.5):
-            if self.system is not None and self.system.whereis("flurmd_sup") is None:
+            if self.system is None:
+                continue
+            if self.system.whereis(ROOT) is None and not self._outlast_shortage(self.system):
                 log.error("the root supervisor gave up")
                 return False
+            if self._lacks_handlers:
+                self._fill_pool()
+        return True
+
+    def _outlast_shortage(self, system: System[NodeEnvironment]) -> bool:
+        """Try a new tree in a while where the last one had no room: jobs end, and have to be reported."""
+        shortage, self._shortage = self._shortage, None
+        if shortage is None or time.monotonic() - shortage[0] > 4 * SHORTAGE_S:
+            return False
+        log.error("out of processes or open files, serves nobody meanwhile", reason=shortage[1], retry_s=SHORTAGE_S)
+        if not self._stop.wait(SHORTAGE_S):
+            with contextlib.suppress(OtpError, RuntimeError):  # the observer has seen why
+                system.start("supervisors.flurmd_sup:SPEC", ROOT)
+                log.info("node daemon serves again")
         return True
 
     def request_stop(self) -> None:
@@ -197,14 +220,21 @@ class NodeDaemon:
     def _observe(self, event: RuntimeEvent) -> None:
         """Fill the pool of handlers whenever it starts: its children are not declared, so a restart begins empty."""
         if event.kind == "started" and event.name == POOL:
-            helper("starts the handlers", self._fill_pool).start()
+            try:
+                helper("starts the handlers", self._fill_pool).start()
+            except RuntimeError:
+                self._lacks_handlers = True
+        if isinstance(event.reason, Crash) and is_shortage(event.reason.exception):
+            self._shortage = time.monotonic(), in_words(event.reason.exception)
 
     def _fill_pool(self) -> None:
         assert self.system is not None
+        self._lacks_handlers = False
         try:
-            for _ in range(HANDLERS):
+            for _ in range(HANDLERS - len(self.system.which_children(POOL))):
                 self.system.start_child(POOL, {})
         except OtpError as error:
+            self._lacks_handlers = True
             if not self._stop.is_set():
                 log.warning("no request handler", reason=str(error))
 

@@ -57,7 +57,11 @@ class Lingering:
             if not has_room(self._under_way, uid, self.trusted_uids, *self._most):
                 return False
             self._under_way[uid] += 1
-        helper("an exchange that lasts", lambda: self._run(uid, work)).start()
+        try:
+            helper("an exchange that lasts", lambda: self._run(uid, work)).start()
+        except RuntimeError:  # the machine has no thread for it
+            self._end(uid)
+            return False
         return True
 
     def connections_for(self, uid: int) -> threading.Semaphore:
@@ -75,8 +79,11 @@ class Lingering:
         try:
             work()
         finally:
-            with self._changed:
-                self._under_way[uid] -= 1
-                if not self._under_way[uid]:
-                    del self._under_way[uid]
-                self._changed.notify_all()
+            self._end(uid)
+
+    def _end(self, uid: int) -> None:
+        with self._changed:
+            self._under_way[uid] -= 1
+            if not self._under_way[uid]:
+                del self._under_way[uid]
+            self._changed.notify_all()

@@ -70,7 +70,12 @@ def launch_failed(job_id: int, restart_count: int, *, holds: bool, done: object 
 
 def kill_failed(job_id: int, node_name: str) -> m.Report:
     """REQUEST_UPDATE_NODE: processes of a job cannot be killed, so that this node shall get no further jobs."""
-    record = NodeUpdate(node_names=node_name, node_state=int(NodeStateFlag.DRAIN), reason="Kill task failed")
+    return drain(job_id, node_name, "Kill task failed")
+
+
+def drain(job_id: int, node_name: str, reason: str) -> m.Report:
+    """REQUEST_UPDATE_NODE: further jobs would fare here as this one has."""
+    record = NodeUpdate(node_names=node_name, node_state=int(NodeStateFlag.DRAIN), reason=reason)
     return m.Report(job_id, "drain", MessageType.REQUEST_UPDATE_NODE, record)
 
 

@@ -13,8 +13,10 @@ from actors.node_daemon.around import PrologRan
 from actors.node_daemon.jobs import Job, Process, State, configured
 from actors.node_daemon.registrar import PROLOG_FAILED
 from actors.node_daemon.settings import Settings
+from flurm.bridge.nodes.answers import NODE_FAILS
 from flurm.node.plan import LaunchRefusedError, StepPrograms
 from flurm.node.spec import EXTERN_STEP, StepKey
+from flurm.os_errors import is_shortage
 from protocol.errno import Errno
 
 log = structlog.get_logger(__name__)
@@ -43,8 +45,7 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
         return error.slurm_rc
     except OSError as error:
         log.error("launch failed", job=spec.job_id, reason=str(error))
-        full = error.errno in (errno.ENOSPC, errno.EDQUOT)
-        return Errno.ESLURMD_CREATE_BATCH_DIR_ERROR if full else Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR
+        return _failed(steps, spec.key, error, state)
     if not fresh:
         log.info("launch repeated", job=spec.job_id)
         return repeated
@@ -57,6 +58,18 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
         await_prolog(spec.key, prolog, job, state)
     log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
     return 0
+
+
+def _failed(steps: Process, key: StepKey, error: OSError, state: State) -> int:
+    """The answer to a launch that the system has refused. A controller drains the node when it hears of a bad spool;
+    of srun's launches it hears nothing."""
+    if is_shortage(error):
+        return Errno.ESLURMD_FORK_FAILED
+    full = error.errno in (errno.ENOSPC, errno.EDQUOT)
+    number = Errno.ESLURMD_CREATE_BATCH_DIR_ERROR if full else Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR
+    if key.is_sruns and (full or error.errno in (errno.EROFS, errno.EIO)):
+        steps.cast(m.REPORTER, reports.drain(key.job_id, state.settings.node_name, NODE_FAILS[number]))
+    return number
 
 
 def prepare(steps: Process, request: m.Prepare, state: State) -> int:

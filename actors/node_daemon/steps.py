@@ -62,13 +62,17 @@ class Steps(GenServer[NodeEnvironment]):
             settings.node_name,
             lambda event: None if isinstance(event, StepStarted) else system.info(pid, event),
         )
-        launcher.start()
         around = Around(lambda: system.env.settings.programs, lambda event: system.info(pid, event))
         untold = Untold(settings.spool_dir, self.cast, self.reply)
         state = State(launcher, around, settings, untold)
-        self._recover(state)
-        step_ends.resend(self, state)
-        self.send_after(SWEEP_S, "sweep")
+        try:
+            launcher.start()
+            self._recover(state)
+            step_ends.resend(self, state)
+            self.send_after(SWEEP_S, "sweep")
+        except BaseException:  # nobody calls `terminate`, and a zygote would stay behind at each attempt
+            launcher.stop()
+            raise
         return Ok(state)
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:

@@ -9,11 +9,11 @@ from collections.abc import Iterable
 
 import click
 
+from flurm.os_errors import NO_THREAD
+
 __all__ = ["fault_in_words", "tell_of_fault", "with_suggestion"]
 
 _UNKNOWN = re.compile(r"No such command '(.*?)'\.", re.S)
-_NO_THREAD = "can't start new thread"
-"""Python's words."""
 _ELSEWHERE = {"ls": "queue", "ps": "queue", "jobs": "queue", "kill": "cancel", "rm": "cancel", "log": "logs"}
 """What other programs call it."""
 
@@ -56,7 +56,7 @@ def tell_of_fault(error: Exception) -> None:
 
 def fault_in_words(message: str, report: str) -> str:
     """One line, of what an exception says and how to report it."""
-    if message.endswith(_NO_THREAD):
+    if message.endswith(NO_THREAD):
         return "no further thread can be started: raise `ulimit -u` or `ulimit -v`, or the container's limit of pids"
     what = " ".join(message.split())[:300]
     return f"a fault in FLURM itself{f' ({what})' if what else ''}. {report}"

@@ -122,8 +122,9 @@ class Launcher:
         self._selector.register(self._wakeup, selectors.EVENT_READ, None)
         with self._lock:
             self.zygote.start()
-        self._thread = helper("listens to step managers", self._listen)
-        self._thread.start()
+        thread = helper("listens to step managers", self._listen)
+        thread.start()
+        self._thread = thread
 
     def stop(self) -> None:
         """Lets go of everything; steps run on under their managers, for the next `recover`."""
@@ -172,7 +173,11 @@ class Launcher:
             if not spool.create(self.spool_dir, key.name, plan, spec.script, spec.uid, spec.gid, prolog):
                 return False
             if prolog is None:
-                self._request_manager(key, spec.uid)
+                try:
+                    self._request_manager(key, spec.uid)
+                except OSError:  # or a later daemon would begin what was refused, and may run elsewhere by then
+                    spool.remove(self.spool_dir, key.name)
+                    raise
             if key.is_batch:
                 outputs.note(self.spool_dir, plan)
         return True

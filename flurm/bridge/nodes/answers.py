@@ -8,11 +8,12 @@ from protocol import messages as wire
 from protocol.errno import Errno
 from protocol.schema import Record
 
-__all__ = ["TOO_SLOW", "Verdict", "is_already_gone", "verdict_of"]
+__all__ = ["NODE_FAILS", "TOO_SLOW", "Verdict", "is_already_gone", "verdict_of"]
 
-_SPOOL_FAILS = {
+NODE_FAILS = {
     int(Errno.ESLURMD_CREATE_BATCH_DIR_ERROR): "SlurmdSpoolDir is full",
     int(Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR): "SlurmdSpoolDir cannot be written",
+    int(Errno.ESLURMD_FORK_FAILED): "Out of processes or open files",
 }
 """Refusals that every other job would get there too."""
 _EAGAIN = 11
@@ -40,8 +41,8 @@ def verdict_of(msg_type: int, body: Record | None) -> Verdict:
         return Verdict(None)
     if code in _AGAIN:
         return Verdict(_describe(code), retry=True)
-    if code in _SPOOL_FAILS:
-        return Verdict(_SPOOL_FAILS[code], drains=True)
+    if code in NODE_FAILS:
+        return Verdict(NODE_FAILS[code], drains=True)
     return Verdict(_describe(code))
 
 

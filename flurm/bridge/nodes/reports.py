@@ -204,7 +204,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Mapped:
         node=record.node_name or "",
         exit_status=_status(record),
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
-        drain_reason=_drain_reason(record.slurm_rc),
+        drain_reason=_drain_reason(record.slurm_rc, context.cluster.nodes.get(record.node_name or "")),
         used=measured.from_wire(record.jobacct),
         nothing_left=record.user_id == NOTHING_LEFT and ends_at_once(context.cluster, record.node_name or ""),
     )
@@ -217,10 +217,12 @@ def ends_at_once(cluster: Cluster, name: str) -> bool:
     return cluster.machine_version >= 2 and node is not None and node.facts is not None and node.facts.is_flurm
 
 
-def _drain_reason(slurm_rc: int) -> str | None:
+def _drain_reason(slurm_rc: int, node: Node | None) -> str | None:
     """What is wrong with a node that could not run a job, where the next job would fare no better."""
     if slurm_rc not in _NODE_FAULTS - _NO_FAULT_OF_ITS_OWN:
         return None
+    if slurm_rc == Errno.ESLURMD_FORK_FAILED and node is not None and node.facts is not None and node.facts.is_flurm:
+        return "No job can begin: out of processes, or SlurmdSpoolDir is full or damaged"
     return _PROLOG_ERROR if slurm_rc == Errno.ESLURMD_PROLOG_FAILED else "batch job complete failure"
 
 

@@ -15,6 +15,7 @@ import structlog
 
 from flurm.otp.errors import (
     CallTimeout,
+    Crash,
     NoProcess,
     NotRunning,
     OtpError,
@@ -251,7 +252,11 @@ class SystemCore(Administration, Births, Relations, Groups, Generic[E]):
         process = None
         while process is None:
             process = self._create(start, args or {}, name, parent)
-        process.run()
+        try:
+            process.run()
+        except RuntimeError as error:  # no thread: its name would be taken for ever
+            process.finish(Crash.of(error), tell_parent=False)
+            raise
         outcome = process.started.wait(timeout_s)
         if outcome is None:
             caller = self.current()

@@ -51,8 +51,9 @@ class Timers:
                 return ref
             heapq.heappush(self._heap, ref)
             if self._thread is None:
-                self._thread = helper("sends messages when they are due", self._run, owner=APPLICATION)
-                self._thread.start()
+                thread = helper("sends messages when they are due", self._run, owner=APPLICATION)
+                thread.start()
+                self._thread = thread
             elif self._heap[0] is ref:
                 self._changed.notify()
         return ref
