@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
+import multiprocessing
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from importlib.util import find_spec
@@ -20,6 +21,7 @@ from flurm.extras import lacking
 
 HASH_SEED = "0"
 MOST_MINUTES = 1e6
+RUNS_PER_PROCESS = 50
 
 
 @click.command(name="simulate")
@@ -109,11 +111,15 @@ def _reports(todo: list[Any], jobs: int, trace: Path | None) -> Iterator[Any]:
     if trace is not None:
         trace.mkdir(parents=True, exist_ok=True)
     run = partial(_run, trace=trace)
-    if jobs == 1:
-        yield from map(run, todo)
-        return
-    with ProcessPoolExecutor(jobs, max_tasks_per_child=50) as pool:
-        yield from pool.map(run, todo)
+    return map(run, todo) if jobs == 1 else _in_processes(run, todo, jobs)
+
+
+def _in_processes(run: Callable[[Any], Any], todo: list[Any], jobs: int) -> Iterator[Any]:
+    """Fresh ones now and then. A pool with `max_tasks_per_child` would start no more when its first have ended."""
+    most = jobs * RUNS_PER_PROCESS
+    for first in range(0, len(todo), most):
+        with ProcessPoolExecutor(jobs, multiprocessing.get_context("spawn")) as pool:
+            yield from pool.map(run, todo[first : first + most])
 
 
 def _run(plan: Any, trace: Path | None) -> Any:

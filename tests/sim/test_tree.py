@@ -5,6 +5,7 @@ import sys
 
 import pytest
 
+from flurm.cli import simulate
 from flurm.simulation.tree import plan, world
 from flurm.simulation.tree.plan import Fault, Plan
 from tests.thorough import THOROUGH
@@ -20,6 +21,11 @@ def test_what_must_hold_holds_whatever_goes_wrong(first):
     done = subprocess.run([sys.executable, "-m", "flurm.cli.main", *wanted], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert f"{SEEDS} runs, 0 failed" in done.stdout
+
+
+def test_seeds_go_on_when_the_first_processes_have_had_their_share(monkeypatch):
+    monkeypatch.setattr(simulate, "RUNS_PER_PROCESS", 2)
+    assert list(simulate._in_processes(abs, list(range(0, -9, -1)), 2)) == list(range(9))
 
 
 def test_five_controllers_go_on_with_two_of_them_away():
