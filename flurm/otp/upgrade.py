@@ -229,6 +229,7 @@ class Upgrader:
             )
         former = self.generations[1]
         held = self._modules_with_processes()
+        _look_where_parents_do(self._loader.modules())
         sources = {**self._imported_since(), **former.sources}
         steps = tuple(Instruction(UPDATE if module in held else LOAD, module) for module in sources)
         self._carry_out(steps, sources, down=True, move=lambda: _prefer_no_longer(self.current))
@@ -291,8 +292,9 @@ class Upgrader:
             package = sys.modules.get(name.rpartition(".")[0])
             if package is None or not _is_from(module.__file__, self.current.directory):
                 continue
+            own = name.rpartition(".")[2]
             for each in package.__path__:
-                path = Path(each) / f"{name.rpartition('.')[2]}.py"
+                path = Path(each, own, "__init__.py") if _is_package(module) else Path(each, f"{own}.py")
                 if not _is_from(each, self.current.directory) and path.is_file():
                     found[name] = (path, path.read_text())
                     break
@@ -489,6 +491,15 @@ def _prefer(release: Release) -> None:
         path = release.path(name)
         if package is not None and path.name == "__init__.py" and hasattr(package, "__path__"):
             package.__path__ = [str(path.parent), *(each for each in package.__path__ if each != str(path.parent))]
+
+
+def _look_where_parents_do(modules: dict[str, Any]) -> None:
+    """A package that was first imported after an upgrade knows that release's directory alone."""
+    for name, package in sorted(modules.items()):
+        parent, _, own = name.rpartition(".")
+        if _is_package(package) and parent in modules:
+            places = (Path(each, own) for each in modules[parent].__path__)
+            package.__path__ = [*dict.fromkeys([*package.__path__, *(str(each) for each in places if each.is_dir())])]
 
 
 def _prefer_no_longer(generation: Generation) -> None:

@@ -446,6 +446,18 @@ def test_a_module_first_imported_after_the_upgrade_goes_back_with_the_others(wor
     assert importlib.import_module(f"{world.name}.late").WORD == "old"
 
 
+def test_a_package_first_imported_after_the_upgrade_goes_back_and_still_finds_its_modules(world):
+    for where, word in ((world.installed, "old"), (world.directory / "2", "new")):
+        (where / world.name / "outer/inner").mkdir(parents=True)
+        for file in ("__init__", "inner/__init__", "inner/early", "inner/late"):
+            (where / world.name / "outer" / f"{file}.py").write_text(f"WORD = {word!r}\n")
+    world.upgrader.upgrade(world.release("2"))
+    assert importlib.import_module(f"{world.name}.outer.inner.early").WORD == "new"
+    world.upgrader.rollback()
+    for name in ("outer.inner.late", "outer.inner.early", "outer.inner", "outer"):
+        assert importlib.import_module(f"{world.name}.{name}").WORD == "old"
+
+
 def test_a_process_that_is_just_being_started_has_no_state_to_ask_for_its_modules(world):
     asking = COUNTER + "\n    def runs_code_of(self, state):\n        return (type(state.count).__module__,)\n"
     world.write(
