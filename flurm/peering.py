@@ -14,7 +14,7 @@ import structlog
 from actors.accounting import embedded
 from actors.environment import ControllerSystem
 from actors.names import CONSENSUS
-from actors.net import blob_exchange, configurations, forwarding, introductions, members, proposals
+from actors.net import blob_exchange, configurations, foreign_log, forwarding, introductions, members, proposals
 from actors.net.configurations import Configurations
 from actors.net.forwarding import ForwardedConnection
 from actors.net.gate import Gate
@@ -120,6 +120,8 @@ class Peering:
                 self._system.env.blob_exchange.give(payload, answer)
             case introductions.CALL:
                 introductions.serve(self._system.env.published, answer)
+            case foreign_log.CALL:
+                foreign_log.serve(self._system.env, Members(self._system).status, answer)
             case members.CALL:
                 Members(self._system).serve(payload, answer)
             case proposals.CALL:

@@ -14,6 +14,7 @@ import msgspec
 import structlog
 
 from actors.names import CONSENSUS
+from actors.net import foreign_log
 from actors.net.peers import PeerError
 from actors.surroundings import Surroundings
 from flurm.otp import OtpError, SystemPort
@@ -222,6 +223,8 @@ class Members:
                     f"{self._member} has started without a certificate, and so talks to no other controller: give it "
                     "one (`flurm cert bootstrap`), name it alone in its `controllers`, and restart it"
                 )
+            self._check_log_of(wish.member, wish.address)
+            now = self._published.members  # that may have taken seconds
             voters = (*now.voters, wish.member)
             return ChangeMembership(voters, now.learners, {**self._addresses(now), wish.member: wish.address})
         if wish.member not in now.members:
@@ -231,6 +234,15 @@ class Members:
             check_those_left(voters, self.status(), self._system.env.config.raft_election_timeout[1])
         learners = tuple(name for name in now.learners if name != wish.member)
         return ChangeMembership(voters, learners, {n: a for n, a in now.addresses.items() if n != wish.member})
+
+    def _check_log_of(self, member: str, address: str) -> None:
+        if foreign_log.is_foreign(self._system.env, self.status, member, address):
+            raise Refused(
+                f"{member} has a state that is not this cluster's: it was left as it was when a backup was restored, "
+                "or has founded a cluster of its own. Where this one has the jobs that are to stay, stop "
+                f"{member}, delete raft, snapshots and blobs in its state directory, start it with "
+                "`raft_bootstrap = false`, and add it again"
+            )
 
     def _addresses(self, now: Configuration) -> dict[str, str]:
         """One that is alone is where its file says: it may have moved, and nobody could remove and add it for that."""

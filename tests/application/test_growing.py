@@ -1,14 +1,19 @@
 """One controller that is to become several."""
 
+import shutil
+
 import pytest
 
 from actors.names import CONSENSUS
 from actors.net.members import Members, Refused
 from flurm.application import Application
+from flurm.cli.common import alone as cluster_of_one
 from flurm.config import load
+from flurm.console.backups import Backups
 from flurm.console.consensus import Consensus
 from flurm.otp import CallTimeout
 from flurm.raft.events import ChangeMembership
+from flurm.storage import backup
 from tests.application.controllers import running, until
 from tests.application.three import Three
 from tests.thorough import thorough_only
@@ -76,3 +81,30 @@ def test_one_whose_addition_was_interrupted_is_not_said_to_be_removed_while_it_i
         monkeypatch.setattr("actors.net.members.PATIENCE_S", 0.5)
         with pytest.raises(Refused, match="another change"):
             Members(system).remove("c4")
+
+
+@thorough_only
+@pytest.mark.parametrize("jobs_since", [0, 20])
+def test_one_that_has_kept_its_state_is_not_added_to_a_restored_cluster(tmp_path, jobs_since):
+    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
+        first = three.controllers["c1"]
+        Backups(first.system).create(str(tmp_path / "backup"))
+        for _ in range(5):
+            three.client("c1").submit("forgotten", priority=0)
+        for each in three.controllers.values():
+            each.stop()
+        backup.restore(tmp_path / "backup", tmp_path / "c1/state", True, cluster_of_one(first.config))
+        three.start_again("c1")
+        three.start_again("c2")
+        three.controllers["c1"].await_service()
+        jobs = {three.client("c1").submit("true", priority=0) for _ in range(jobs_since)}
+        members = Members(three.controllers["c1"].system)
+        with pytest.raises(Refused, match="c2 has a state that is not this cluster's"):
+            members.add("c2", three.raft_address("c2"))
+        three.controllers["c2"].stop()
+        for part in ("raft", "snapshots", "blobs"):
+            shutil.rmtree(tmp_path / "c2/state" / part)
+        three.start_again("c2")
+        members.add("c2", three.raft_address("c2"))
+        until(lambda: three.applied("c2") >= three.applied("c1"))
+        assert set(three.controllers["c2"].system.env.published.cluster.jobs) == jobs

@@ -142,6 +142,18 @@ class Peers:
             raise PeerGone(f"{to} is not a member", sent=False)
         return peer.links[Lane.CALL].call(kind, payload, timeout_s, longer)
 
+    def call_at(self, to: str, address: str, kind: str, payload: bytes, timeout_s: float) -> bytes:
+        """Ask a controller that need not be a member. Raises as `call` does."""
+        if (peer := self._peers.get(to)) is not None and peer.address == address:
+            return self.call(to, kind, payload, timeout_s)  # it lets in one connection of ours on each lane
+        link = Link(self._own, to, address, Lane.CALL, Counters())
+        link.start()
+        try:
+            return link.call(kind, payload, timeout_s)
+        finally:
+            link.close()
+            link.join(JOIN_S)
+
     @property
     def certificate_until_s(self) -> int:
         """Until when this controller's own certificate is valid, in seconds since 1970."""

@@ -1,0 +1,72 @@
+"""Whether a controller that is to be added has the log of another cluster.
+
+Raft takes entries with the same index and term for the same entries, which holds within one cluster only. One that was
+restored from a backup counts on where its former self did, and any two that were founded apart begin alike: a member
+of the one would keep its own jobs in the other, and acknowledge entries that it has never stored. So a newcomer shows
+the end of its log first. A log that ends before the leader's begins cannot be compared, and need not be: a snapshot
+replaces it.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import zlib
+from collections.abc import Callable
+from pathlib import Path
+
+import msgspec
+
+from actors.net.peers import PeerError
+from actors.surroundings import Surroundings
+from flurm.raft.records import Status
+from flurm.storage import dump
+from flurm.storage.errors import StorageError
+from flurm.threads import helper
+
+CALL = "end of log"
+"""The kind of these calls on the peers' wire."""
+ASK_S = 5.0
+COMPARED = 16
+"""So many entries: those that open a term are the same in every cluster."""
+
+
+class End(msgspec.Struct, frozen=True):
+    """Where a log ends, and term and checksum of its last entries by their index."""
+
+    last_index: int
+    marks: dict[int, tuple[int, int]]
+
+
+_encoder = msgspec.msgpack.Encoder()
+_ends = msgspec.msgpack.Decoder(End)
+
+
+def serve(env: Surroundings, status: Callable[[], Status], answer: Callable[[bytes], None]) -> None:
+    """Show a leader the end of this controller's log; from a thread of its own."""
+
+    def show() -> None:
+        last_index = status().last_index
+        answer(_encoder.encode(End(last_index, _marks(env, last_index))))
+
+    helper("shows the end of its log", show).start()
+
+
+def is_foreign(env: Surroundings, status: Callable[[], Status], member: str, address: str) -> bool:
+    """Whether that controller has entries which this one, the leader, has not. False where it does not say."""
+    assert env.peers is not None
+    try:
+        theirs = _ends.decode(env.peers.call_at(member, address, CALL, b"", ASK_S))
+    except PeerError:
+        return False  # it is not up yet, knows other members only, or is of a release that does not tell
+    if theirs.last_index > status().last_index:
+        return True
+    ours = _marks(env, theirs.last_index)
+    return any(ours.get(index, mark) != mark for index, mark in theirs.marks.items())
+
+
+def _marks(env: Surroundings, last_index: int) -> dict[int, tuple[int, int]]:
+    found = {}
+    with contextlib.suppress(StorageError, OSError):  # the log is written and cut while it is read
+        for entry in dump.entries(Path(env.config.state_dir), last_index - COMPARED + 1, last_index):
+            found[entry.index] = entry.term, zlib.crc32(entry.payload)
+    return found
