@@ -40,7 +40,7 @@ from flurm.storage.files import make_directory, replacing, write_atomically
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged
+from flurm.storage.placing import RESTORED_HISTORY, check_empty, keeper_of, staged
 from flurm.storage.snapshots import SnapshotStore
 from flurm.storage.state import State, blobs_of, read_back, replay
 
@@ -204,8 +204,8 @@ def restore(
 def _replaced(directory: Path) -> Cluster | None:
     """The state there, as far as that can be read; nothing is changed."""
     try:
-        newest = reading.newest_snapshot(directory)
-        return replay(newest, _until_damage(directory, newest.index if newest else 0), len).cluster
+        newest = reading.newest_snapshot(keeper_of(directory, "snapshots"))
+        return replay(newest, _until_damage(keeper_of(directory, "raft"), newest.index if newest else 0), len).cluster
     except (StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError):
         return None
 

@@ -1,7 +1,8 @@
 """Putting a whole new state into a state directory, at once or not at all.
 
 It is built in a directory beside the state. The parts are then renamed into place; between the first and the last of
-them a marker has everybody refuse to open the directory. What was there is moved to `replaced-<time>`.
+them a marker has everybody refuse to open the directory. What was there is moved to `replaced-<time>`, which the
+marker names for whoever begins again.
 """
 
 from __future__ import annotations
@@ -18,8 +19,9 @@ from flurm.storage import trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import make_directory, sync_directory, write_atomically
 from flurm.storage.layout import RESTORING
+from flurm.uninterrupted import uninterrupted
 
-__all__ = ["PARTS", "RESTORED_HISTORY", "NotEmpty", "check_empty", "staged"]
+__all__ = ["PARTS", "RESTORED_HISTORY", "NotEmpty", "check_empty", "keeper_of", "staged"]
 
 RESTORED_HISTORY = "restored-history"
 """Pages from a backup, until accounting's database has taken them; it goes when the history agrees with the state."""
@@ -39,6 +41,14 @@ def check_empty(directory: Path, advice: str) -> None:
         raise NotEmpty(directory, advice)
 
 
+def keeper_of(directory: Path, part: str) -> Path:
+    """The directory with that part of the state which is being replaced: an earlier try may have moved it aside.
+
+    Raises OSError.
+    """
+    return next((each for each in _cut_short(directory) if (each / part).is_dir()), directory)
+
+
 @contextlib.contextmanager
 def staged(directory: Path, name: str) -> Iterator[Path]:
     """A directory ``name`` in ``directory``, to build the parts of a state in; they are put in place at the end.
@@ -56,7 +66,8 @@ def staged(directory: Path, name: str) -> Iterator[Path]:
         building = staging if is_ours else Path(f"/proc/self/fd/{handle}")  # wherever its owner moves it
         yield building
         _give_to_owner_of(directory, handle)
-        _put_in_place(directory, building)
+        with uninterrupted():
+            _put_in_place(directory, building)
     finally:
         os.close(handle)
         shutil.rmtree(staging, ignore_errors=True)
@@ -78,8 +89,8 @@ def _give_to_owner_of(directory: Path, staging: int) -> None:
 
 
 def _put_in_place(directory: Path, staging: Path) -> None:
-    write_atomically(directory / RESTORING, [])
     aside = directory / f"replaced-{datetime.now(UTC):%Y%m%dT%H%M%S.%f}"
+    write_atomically(directory / RESTORING, [f"{each.name}\n".encode() for each in (*_cut_short(directory), aside)])
     for part in _parts(directory):
         if part.exists():
             make_directory(aside)
@@ -91,6 +102,13 @@ def _put_in_place(directory: Path, staging: Path) -> None:
     sync_directory(directory)
     (directory / RESTORING).unlink()
     sync_directory(directory)
+
+
+def _cut_short(directory: Path) -> list[Path]:
+    """Where tries that did not come to their end have moved parts to, the first one first."""
+    marker = directory / RESTORING
+    names = marker.read_text(errors="replace").split() if marker.is_file() else []
+    return sorted(each for each in directory.glob("replaced-*") if each.name in names)
 
 
 def _parts(directory: Path) -> list[Path]:

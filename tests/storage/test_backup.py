@@ -1,11 +1,14 @@
 """Backups: what is in them, what is found out about damaged ones, and when one may be restored."""
 
+import contextlib
 import errno
 import gzip
 import hashlib
 import io
 import json
 import os
+import signal
+import sys
 import tarfile
 import zlib
 from pathlib import Path
@@ -299,6 +302,35 @@ def test_a_restore_that_was_cut_short_leaves_a_directory_that_does_not_open_unti
     store = Store(source)
     assert len(read_back(store).cluster.jobs) == 6
     store.close()
+
+
+@pytest.mark.parametrize("tries", [(1,), (2,), (4,), (0, 2), (1, 3)])
+def test_job_ids_do_not_come_again_after_restores_that_were_cut_short(tmp_path, world, file, tries, monkeypatch):
+    for _ in range(3):
+        world.submit(hold=True, digest=hashlib.sha256(SCRIPTS[0]).hexdigest())
+    later, rename = state_directory(tmp_path / "later", world, snapshot_at=len(world.log) - 1), Path.rename
+    for renames in tries:
+        steps = iter([rename] * renames)
+        with monkeypatch.context() as patch, pytest.raises(SystemExit):
+            patch.setattr(Path, "rename", lambda *paths, steps=steps: next(steps, lambda *_: sys.exit())(*paths))
+            backup.restore(file, later, force=True)
+    backup.restore(file, later, force=True)
+    with contextlib.closing(Store(later)) as store:
+        assert read_back(store).cluster.next_job_id == world.cluster.next_job_id
+
+
+def test_ctrl_c_leaves_no_state_half_replaced(source, file, monkeypatch):
+    rename, keys = Path.rename, [signal.SIGINT]
+
+    def interrupted(path, target):
+        if keys:
+            signal.raise_signal(keys.pop())
+        return rename(path, target)
+
+    monkeypatch.setattr(Path, "rename", interrupted)
+    with pytest.raises(KeyboardInterrupt):
+        backup.restore(file, source, force=True)
+    Store(source).close()
 
 
 def test_a_directory_without_state_cannot_be_backed_up(tmp_path):
