@@ -5,10 +5,12 @@ Exit status: 0 the state is written, whatever had to be noted; 1 nothing is; 2 w
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import time
 from collections import Counter
+from collections.abc import Iterator
 from pathlib import Path
 
 import click
@@ -32,6 +34,7 @@ from flurm.importing import spool
 from flurm.importing.asking import Asking, CannotImport, tres_ids
 from flurm.storage import founding
 from flurm.storage.errors import StorageError
+from flurm.uninterrupted import uninterrupted
 from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
@@ -40,6 +43,7 @@ NEVER_TOLD = (
     "is not in the script, and what SPANK plugins asked for"
 )
 """What no answer of slurmctld says of a job, only its file `job_state`; what is not known counts as not given."""
+_ENDED_IN_VAIN = "\nslurmctld has ended, and nothing is imported: start it again, it goes on where it was."
 
 
 @click.command("import", help="Take a running slurmctld's jobs, node states and changes over into a fresh state.")
@@ -84,7 +88,7 @@ def command(
         raise click.UsageError("give --from, or else --accounting with no more than -f, --dry-run and --json")
     if shutdown and dry_run:
         raise click.UsageError("--dry-run ends nothing: leave --shutdown out")
-    try:
+    with _in_words():
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
         check_texts(config)
         _check_user(config)
@@ -99,22 +103,32 @@ def command(
         known_tres = tres_ids(config, asking.signer)
         answers = msgspec.structs.replace(asking.all(kept_in), tres_ids=known_tres)
         _check_cluster(answers, config, source)
-        if shutdown:
-            asking.shut_down()
-        if kept_in is not None:
-            answers = msgspec.structs.replace(answers, saved=saved.read(spool.job_state(kept_in)))
-        imported = _translated(answers, config)
-        if not dry_run:
-            keep_files_from_others()
-            founding.found(directory, imported.cluster, imported.blobs, force, alone(config))
+    # Once slurmctld has ended the site has no controller, and a second try nobody to ask.
+    with uninterrupted() if shutdown else contextlib.nullcontext():
+        with _in_words():
+            if shutdown:
+                asking.shut_down()
+        with _in_words(_ENDED_IN_VAIN if shutdown else ""):
+            if kept_in is not None:
+                answers = msgspec.structs.replace(answers, saved=saved.read(spool.job_state(kept_in)))
+            imported = _translated(answers, config)
+            if not dry_run:
+                keep_files_from_others()
+                founding.found(directory, imported.cluster, imported.blobs, force, alone(config))
+        show = _show_json if as_json else _show
+        show(asking.where, answers, imported, None if dry_run else directory)
+        if not as_json:
+            click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
+
+
+@contextlib.contextmanager
+def _in_words(then: str = "") -> Iterator[None]:
+    try:
+        yield
     except ConfigError as error:
-        raise click.ClickException("\n".join(str(each) for each in error.all)) from error
+        raise click.ClickException("\n".join(str(each) for each in error.all) + then) from error
     except (CannotImport, NotSetUp, ProtocolError, StorageError) as error:
-        raise click.ClickException(str(error)) from error
-    show = _show_json if as_json else _show
-    show(asking.where, answers, imported, None if dry_run else directory)
-    if not as_json:
-        click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
+        raise click.ClickException(f"{error}{then}") from error
 
 
 def _check_user(config: Config) -> None:

@@ -3,10 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
 import socket
+from unittest import mock
 
 import pytest
 
+from flurm.bridge.importing.cluster import Imported
+from flurm.cli import import_
 from flurm.cli.main import main as flurm
 from flurm.config.machine import this_machine
 from flurm.core.records.cluster import Cluster
@@ -110,3 +114,28 @@ def test_what_makes_no_sense_is_wrong_usage(conf, words):
 def test_a_missing_slurm_conf_is_named(conf, capsys, tmp_path):
     assert flurm(["import", "--from", "a", "-f", str(tmp_path / "none.conf")]) == 1
     assert "none.conf" in capsys.readouterr().err
+
+
+@pytest.fixture
+def slurmctld(monkeypatch):
+    """One whose answers come to an empty cluster."""
+    asking = mock.Mock()
+    asking.all.return_value = mock.Mock(cluster_name="site")
+    monkeypatch.setattr(import_, "Asking", lambda *_: asking)
+    monkeypatch.setattr(import_, "msgspec", mock.Mock(**{"structs.replace": lambda answers, **_: answers}))
+    monkeypatch.setattr(import_, "_translated", lambda *_: mock.Mock(Imported, cluster=Cluster(), blobs={}))
+    monkeypatch.setattr(import_, "_show", lambda *_: None)
+    monkeypatch.setattr(import_, "keep_files_from_others", lambda: None)
+    return asking
+
+
+def test_ctrl_c_after_the_end_of_slurmctld_waits_until_the_state_is_written(conf, slurmctld, capsys):
+    slurmctld.shut_down = lambda: signal.raise_signal(signal.SIGINT)
+    assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 130
+    assert "Written to" in capsys.readouterr().out
+
+
+def test_a_failure_after_the_end_of_slurmctld_says_to_start_that_again(conf, slurmctld, capsys, tmp_path):
+    slurmctld.shut_down = (tmp_path / "state").touch
+    assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
+    assert "slurmctld has ended, and nothing is imported: start it again" in capsys.readouterr().err
