@@ -62,8 +62,8 @@ class Rolling:
     def check(self, where: str) -> None:
         """Whether every member could go to the release. Raises RollingFailed."""
         try:
-            status = self._cluster.status()
-            found = {name: self._cluster.run(name, "check", where) for name in _names(status)}
+            found = {name: self._cluster.run(name, "check", where) for name in _names(self._cluster.status())}
+            status = self._cluster.status()  # checks take seconds, in which an interrupted upgrade may end its step
         except MemberFailed as error:
             raise RollingFailed(f"nothing was changed: {error}") from error
         if len(set(found.values())) > 1:
@@ -107,6 +107,13 @@ class Rolling:
                 self._await_caught_up(member)
         except MemberFailed as error:
             raise RollingFailed(self._give_up(what, str(error))) from error
+        except KeyboardInterrupt:
+            back = ", or go back with `flurm upgrade --cluster --rollback`" * (what in BACK)
+            self._say(
+                "interrupted: the controllers may run different releases now, see `flurm cluster status`. "
+                f"Give the command again{back}"
+            )
+            raise
 
     def _next(self) -> str | None:
         """The member whose turn it is; leadership is moved away from it where it leads. None: all are done."""

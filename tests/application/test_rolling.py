@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+
 import pytest
 
 from flurm.cli.rolling import MemberFailed, Rolling, RollingFailed
@@ -143,3 +145,23 @@ def test_none_goes_back_where_one_was_restarted_on_the_new_release():
     with pytest.raises(RollingFailed, match=r"c3 \(runs 2.0\) cannot go back .* Install 1.0 there and restart it"):
         rolling(cluster)[0].rollback()
     assert cluster.did == []
+
+
+def test_ctrl_c_says_how_to_go_on_and_a_second_try_heeds_the_step_that_ended_meanwhile():
+    class Interrupted(Fake):
+        def run(self, member, what, where=""):
+            if (member, what) == ("c3", "upgrade"):
+                raise KeyboardInterrupt
+            if what == "check" and self.did:
+                self.releases["c3"] = "2.0"
+            return super().run(member, what, where)
+
+    cluster = Interrupted()
+    run, said = rolling(cluster)
+    with pytest.raises(KeyboardInterrupt):
+        run.upgrade("2.0")
+    assert "Give the command again, or go back" in said[-1]
+    run, said = rolling(cluster)
+    with contextlib.suppress(KeyboardInterrupt):
+        run.upgrade("2.0")
+    assert set(cluster.releases.values()) == {"2.0"}
