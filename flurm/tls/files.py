@@ -1,9 +1,9 @@
 """Where certificates lie and how they are written.
 
 An authority is a directory with `ca.pem` (everybody's) and `ca.key` (the administrator's alone); a controller's
-directory has `ca.pem`, `cert.pem` and `key.pem`. A file is whole or not there: it is written beside its place and moved
-there; a key is never readable for anybody else, not even for a moment. What exists is not overwritten unless asked; a
-controller's files that root replaces keep their owner, who has to go on reading them.
+directory has `ca.pem`, `cert.pem` and `key.pem`. They are of use only together, so all are written beside their places
+before the first is moved there; a key is never readable for anybody else, not even for a moment. What exists is not
+overwritten unless asked; a controller's files that root replaces keep their owner, who has to go on reading them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from flurm.tls.making import Authority, Description, Issued
+from flurm.uninterrupted import uninterrupted
 
 CA, CA_KEY, CERTIFICATE, KEY = "ca.pem", "ca.key", "cert.pem", "key.pem"
 KEY_FILES = frozenset({CA_KEY, KEY})
@@ -51,31 +52,33 @@ def write(directory: Path, bundle: Bundle, *, force: bool = False) -> list[Path]
     taken = [path for path in paths if path.exists()]
     if taken and not force:
         raise CertificateError(f"{taken[0]} exists already; --force overwrites it")
+    drafts = {path: path.with_name(f".{path.name}.{os.getpid()}") for path in paths}
     try:
         directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         for path, content in paths.items():
-            _place(path, content, 0o600 if path.name in KEY_FILES else 0o644)
+            _draft(drafts[path], path, content)
+        with uninterrupted():
+            for path, draft in drafts.items():
+                draft.rename(path)
     except OSError as error:
         raise CertificateError(f"cannot write to {directory}: {error.strerror}") from error
+    finally:
+        for draft in drafts.values():
+            with contextlib.suppress(OSError):
+                draft.unlink()
     return list(paths)
 
 
-def _place(path: Path, content: bytes, mode: int) -> None:
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
-    try:
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
-            if os.geteuid() == 0 and path.name != CA_KEY:
-                with contextlib.suppress(FileNotFoundError):
-                    old = path.lstat()
-                    os.fchown(file.fileno(), old.st_uid, old.st_gid)
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
-        draft.rename(path)
-    except BaseException:
-        with contextlib.suppress(OSError):
-            draft.unlink()
-        raise
+def _draft(draft: Path, path: Path, content: bytes) -> None:
+    mode = 0o600 if path.name in KEY_FILES else 0o644
+    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        if os.geteuid() == 0 and path.name != CA_KEY:
+            with contextlib.suppress(FileNotFoundError):
+                old = path.lstat()
+                os.fchown(file.fileno(), old.st_uid, old.st_gid)
+        file.write(content)
+        file.flush()
+        os.fsync(file.fileno())
 
 
 def read_authority(directory: Path) -> Authority:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import json
 import os
 import stat
@@ -210,3 +211,18 @@ def _authority(place, cluster="blue", days=100):
 
 def _contents(place):
     return {path: path.read_bytes() for path in place.rglob("*") if path.is_file()}
+
+
+@pytest.mark.parametrize("trouble", [KeyboardInterrupt(), OSError(errno.ENOSPC, "No space left on device")])
+def test_a_renewal_that_is_cut_short_leaves_the_certificate_with_its_key(bootstrapped, monkeypatch, trouble):
+    place, synced = bootstrapped / "ctl1", []
+    before = {each: each.read_bytes() for each in place.iterdir()}
+
+    def sync_one(fd):
+        if synced:
+            raise trouble
+        synced.append(fd)
+
+    monkeypatch.setattr(os, "fsync", sync_one)
+    assert flurm_cert("renew", "--ca", bootstrapped, place)[0] == 1
+    assert {each: each.read_bytes() for each in place.iterdir()} == before
