@@ -41,6 +41,8 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
     The controller goes on meanwhile. Where none is running the state directory is read instead. Accounts are in it, and
     their history unless that is in a database of its own; configuration and keys are not.
     """
+    if str(file) == "-":
+        raise click.UsageError("a backup does not go to the standard output: name a file, and pass that on")
     config, target = read_config(config_path), file.absolute()
     try:
         backup.check_replaceable(target)

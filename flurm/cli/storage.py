@@ -15,6 +15,7 @@ from flurm.cli.common import read_config
 from flurm.cli.main import config_option
 from flurm.storage import check, dump
 from flurm.storage.errors import StateDirHeld, StorageError
+from flurm.storage.layout import check_holds_state
 from flurm.storage.lock import StateDirLock
 
 directory_argument = click.argument("directory", required=False, type=click.Path(file_okay=False, path_type=Path))
@@ -91,8 +92,7 @@ def dump_command(
 def _held(directory: Path, running: bool) -> Iterator[None]:
     """The directory to itself, unless it may be ``running``; what goes wrong becomes a message."""
     try:
-        if not (directory / "raft").is_dir():
-            raise StorageError(f"{directory} holds no state of a cluster")
+        check_holds_state(directory)
         with contextlib.nullcontext() if running else StateDirLock(directory):
             yield
     except StateDirHeld as error:

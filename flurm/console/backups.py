@@ -3,12 +3,17 @@
 from __future__ import annotations
 
 import os
+import time
 from pathlib import Path
 
 from actors.environment import ControllerSystem
+from actors.net.members import Members
 from flurm.storage import backup
 
 __all__ = ["Backups"]
+
+CATCH_UP_S = 8.0
+POLL_S = 0.05
 
 
 class Refused(Exception):
@@ -31,10 +36,28 @@ class Backups:
             raise Refused(
                 f"{file} is relative: give an absolute path, the controller has a working directory of its own"
             )
+        self._await_whole_state()
         config, store, published = self._system.env.config, self._system.env.store, self._system.env.published
         history = self._system.env.accounts.books.pages() if self._system.env.accounts else ()
         manifest = backup.create(store, path, config.cluster_name, lambda: published.state, history)
         return {"file": file, **manifest.summary()}
+
+    def _await_whole_state(self) -> None:
+        """A controller that starts has only its last snapshot until a leader says how much of the log counts, and one
+        that is no member hears nothing new. Raises Refused."""
+        published, member = self._system.env.published, self._system.env.config.member_name
+        instead = "take the backup on another, or stop this one (`flurm stop`) and take it again, from all of its log"
+        if not published.has_vote(member):
+            raise Refused(f"{member} is no member of the cluster, and does not have its present state: {instead}")
+        members, deadline_s = Members(self._system), time.monotonic() + CATCH_UP_S
+        stored = members.status().durable_index
+        while (applied := published.cluster_index) < max(min(stored, members.status().durable_index), 1):
+            if time.monotonic() > deadline_s:
+                raise Refused(
+                    f"{member} has applied {applied} of the {stored} entries of its log, and needs a majority of the "
+                    f"controllers for more: {instead}"
+                )
+            time.sleep(POLL_S)
 
     def writes_to(self, directory: str, device: int, inode: int) -> bool:
         """Whether the controller may write to DIRECTORY, and finds under that name the one with these numbers."""

@@ -38,7 +38,7 @@ from flurm.storage.blobs import BlobMissing, BlobStore
 from flurm.storage.errors import CorruptBlob, CorruptFile, StorageError, from_os_error
 from flurm.storage.files import make_directory, replacing, write_atomically
 from flurm.storage.hard_state import HardStateFile
-from flurm.storage.layout import Store
+from flurm.storage.layout import Store, check_holds_state
 from flurm.storage.lock import StateDirLock
 from flurm.storage.placing import RESTORED_HISTORY, check_empty, keeper_of, staged
 from flurm.storage.snapshots import SnapshotStore
@@ -148,11 +148,13 @@ def _begins_as_a_backup(file: Path) -> bool:
 
 def create_from(directory: Path, file: Path, cluster_name: str, history: Iterable[bytes] = ()) -> Manifest:
     """Back up the state directory of a stopped controller. Raises StateDirHeld, CorruptFile, StorageError."""
-    if not (directory / "raft").is_dir():
-        raise StorageError(f"{directory} holds no state of a cluster")
+    check_holds_state(directory)
     store = Store(directory)
     try:
-        return create(store, file, cluster_name, lambda: read_back(store), history)
+        state = read_back(store)
+        if not state.index:
+            raise StorageError(f"{directory} holds no state of a cluster yet: take the backup on another controller")
+        return create(store, file, cluster_name, lambda: state, history)
     finally:
         store.close()
 
@@ -239,7 +241,7 @@ def _files(file: Path) -> Generator[tuple[str, bytes], None, None]:
     """Name and content of each file in a backup, the manifest first; each has been checked against it."""
     expected: dict[str, str] | None = None
     try:
-        with gzip.open(file, "rb") as stream:
+        with file.open("rb") as raw, _uncompressed(raw) as stream:
             with tarfile.open(fileobj=stream, mode="r|") as tar:
                 for member in tar:
                     content = _content(file, tar, member)
@@ -257,6 +259,11 @@ def _files(file: Path) -> Generator[tuple[str, bytes], None, None]:
     if expected is None or expected:
         problem = f"{min(expected)} is missing" if expected else "there is no manifest"
         raise DamagedBackup(file, problem)
+
+
+def _uncompressed(raw: io.BufferedReader) -> io.BufferedIOBase:
+    """Browsers, and programs that deduplicate, hand a backup on as a plain tar."""
+    return raw if raw.peek().startswith(f"{_MANIFEST}\0".encode()) else gzip.GzipFile(fileobj=raw)
 
 
 def _content(file: Path, tar: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:

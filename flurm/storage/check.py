@@ -19,7 +19,7 @@ from flurm.storage import hard_state, reading
 from flurm.storage.blobs import BlobMissing, BlobStore
 from flurm.storage.errors import CorruptFile, StorageError
 from flurm.storage.files import TEMPORARY
-from flurm.storage.layout import RESTORING
+from flurm.storage.layout import RESTORING, check_holds_state
 from flurm.storage.snapshots import SnapshotInfo, SnapshotStore
 from flurm.storage.state import State, blobs_of, blobs_of_job, replay
 
@@ -62,8 +62,7 @@ def check(directory: Path, running: bool = False) -> Report:
 
     The caller holds its lock, or says that somebody else may be ``running`` on it.
     """
-    if not (directory / "raft").is_dir():
-        raise StorageError(f"{directory} holds no state of a cluster")
+    check_holds_state(directory)
     return _Check(directory, running).run()
 
 
@@ -80,6 +79,7 @@ class _Check:
             self._damage(
                 self._directory / RESTORING, 0, problem, "Do it again with `flurm backup restore --force FILE`."
             )
+            return self._report
         self._check_log()
         snapshots = self._check_snapshots()
         self._check_hard_state()

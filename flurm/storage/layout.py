@@ -189,3 +189,9 @@ class Store:
         tail = self.segments.torn
         if tail is not None:
             log.warning("torn tail cut off", file=tail.path, offset=tail.offset, bytes=tail.length, why=tail.problem)
+
+
+def check_holds_state(directory: Path) -> None:
+    """Raises StorageError where ``directory`` has neither a state nor one that a restore has left half replaced."""
+    if not ((directory / "raft").is_dir() or (directory / RESTORING).exists()):
+        raise StorageError(f"{directory} holds no state of a cluster")

@@ -338,6 +338,32 @@ def test_a_directory_without_state_cannot_be_backed_up(tmp_path):
         backup.create_from(tmp_path, tmp_path / "b.tar.gz", "linux")
 
 
+def test_a_controller_that_has_never_had_an_entry_replaces_no_backup(tmp_path, file):
+    Store(tmp_path / "newcomer").close()
+    with pytest.raises(StorageError, match="no state of a cluster yet"):
+        backup.create_from(tmp_path / "newcomer", file, "linux")
+    assert backup.check(file).jobs == 6
+
+
+def test_a_restore_that_was_cut_short_is_named_also_where_it_has_taken_the_log_away(tmp_path, source, capsys):
+    (source / "raft").rename(tmp_path / "aside")
+    (source / "restoring").touch()
+    assert flurm(["storage", "check", str(source)]) == 1
+    assert "cut short" in capsys.readouterr().out
+    with pytest.raises(StorageError, match="cut short"):
+        backup.create_from(source, tmp_path / "b.tar.gz", "linux")
+
+
+def test_a_backup_that_was_uncompressed_on_its_way_is_restored(tmp_path, file):
+    (plain := tmp_path / "b.tar").write_bytes(gzip.decompress(file.read_bytes()))
+    assert backup.restore(plain, tmp_path / "elsewhere") == backup.check(file)
+
+
+def test_a_dash_is_not_taken_for_the_name_of_a_file(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    assert flurm(["backup", "create", "-"]) == 2
+
+
 def test_a_file_that_is_no_backup_is_told_so(tmp_path):
     (tmp_path / "other.tar.gz").write_bytes(gzip.compress(b"hello"))
     with pytest.raises(backup.DamagedBackup):
