@@ -38,9 +38,9 @@ log = structlog.get_logger(__name__)
 
 
 class HealthChecker(GenServer[ControllerEnvironment]):
-    """Healthy: every needed process is there and this controller knows a leader. One that is overloaded is named, as is
-    the failure of the log, a snapshot, a checkpoint or a scheduler plugin, and other work that is left out because it
-    fails time and again: no reason to take the controller for ill, it answers.
+    """Healthy: every needed process is there and this controller is a member and knows a leader. One that is
+    overloaded is named, as is the failure of the log, a snapshot, a checkpoint or a scheduler plugin, and other work
+    that is left out because it fails time and again: no reason to take the controller for ill, it answers.
     """
 
     vsn = 1
@@ -63,7 +63,8 @@ class HealthChecker(GenServer[ControllerEnvironment]):
         missing = [name for name in NEEDED if self.system.whereis(name) is None]
         consensus = self.system.env.published.consensus
         role = consensus.role.value if consensus is not None else "unknown"
-        serves = role != "leader" or self.system.env.published.in_charge
+        is_member = self.system.env.published.has_vote(self.system.env.config.member_name)
+        serves = is_member and (role != "leader" or self.system.env.published.in_charge)
         healthy = not missing and consensus is not None and consensus.leader is not None and serves
         state: dict[str, Any] = {"status": "healthy" if healthy else "unhealthy", "consensus": role}
         state |= NO_FIGURES

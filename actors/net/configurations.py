@@ -55,6 +55,8 @@ class Configurations:
         return {name: self._compared(name, wanted) for name in members}
 
     def _compared(self, name: str, wanted: str) -> str:
+        if not wanted:
+            return "unknown"  # this controller has no state yet
         if name == self._member:
             found = self._own()
         elif self._peers is None:
@@ -64,6 +66,8 @@ class Configurations:
                 found = self._peers.call(name, FINGERPRINT_CALL, b"", ASK_S).decode()
             except PeerError:
                 return "unknown"
+        if not found:
+            return "unknown"
         return {True: "same", False: "DIFFERS", None: "other release"}[configure.is_same(found, wanted)]
 
     def _own(self) -> str:

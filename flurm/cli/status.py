@@ -14,7 +14,7 @@ import click
 
 from flurm.cli.common import ask, read_config
 from flurm.cli.main import config_option
-from flurm.cli.waiting import what_for
+from flurm.cli.waiting import of_certificate, what_for
 from flurm.config import Config
 
 INSTEAD = {"memory": "it is watched, and CPUs are bound by affinity", "devices": "only the environment hides GPUs"}
@@ -61,6 +61,8 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
         yield "page", where
     if awaited := what_for(status, config):
         yield "waits", awaited
+    if ending := of_certificate(status):
+        yield "certificate", ending
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
     yield from (("failing", f"{work}: {why}") for work, why in status.get("failing", {}).items())
 

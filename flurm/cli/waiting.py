@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
+import time
 from typing import Any
 
 from flurm.config import Config
+
+SOON_DAYS, DAY_S = 30, 86400
+_RENEW = "`flurm cert renew --ca DIR`, which needs no restart; look at those of the other controllers too"
 
 
 def what_for(status: dict[str, Any], config: Config) -> str:
     """What `status` (of `/api/status`) says it waits for, and what to do about it; empty where it waits for nothing."""
     match status.get("waits_for"):
+        case "to be added" | "a majority" if _days_left(status) < 0:
+            return f"for a certificate, as its own has expired: {_RENEW}"
         case "to be added":
             return f"to be added: have a controller of the cluster run\n{_addition(config)}"
         case "a majority":
@@ -20,6 +26,21 @@ def what_for(status: dict[str, Any], config: Config) -> str:
                 f"belong to yet, have one of them run\n{_addition(config)}"
             )
     return ""
+
+
+def of_certificate(status: dict[str, Any]) -> str:
+    """What to know of the controller's certificate before it has to wait for one; empty where that is far off."""
+    if (days := _days_left(status)) >= SOON_DAYS or (days < 0 and status.get("waits_for")):
+        return ""
+    ends = (
+        "has expired, and no connection to the others can be made anew" if days < 0 else f"expires in {int(days)} days"
+    )
+    return f"{ends}: {_RENEW}"
+
+
+def _days_left(status: dict[str, Any]) -> float:
+    until_s: float = status.get("certificate_until_s") or float("inf")
+    return (until_s - time.time()) / DAY_S
 
 
 def _addition(config: Config) -> str:

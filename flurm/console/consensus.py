@@ -40,13 +40,13 @@ class Consensus:
         files = Configurations(self._system.env)
         configured = files.of(names)
         differing = [name for name, found in configured.items() if found == "DIFFERS"]
-        strangers = files.with_other_keys(tuple(name for name in names if configured[name] != "unknown"))
-        configured |= dict.fromkeys(strangers, "OTHER KEY")
-        warnings = [
-            text.format(", ".join(who)) for text, who in ((_OTHER_KEY, strangers), (_DIFFERING, differing)) if who
-        ]
-        cluster = self._system.env.published.known_cluster
         about = self._fleet.about_all(names)
+        strangers = files.with_other_keys(tuple(name for name in names if about[name] is not None))
+        outside = sorted({*self._system.env.config.members(), status.member} - set(names))
+        configured |= dict.fromkeys(strangers, "OTHER KEY")
+        troubles = (_OTHER_KEY, strangers), (_DIFFERING, differing), (_OUTSIDE, outside)
+        warnings = [text.format(", ".join(who)) for text, who in troubles if who]
+        cluster = self._system.env.published.known_cluster
         return {
             "leader": status.leader or "none",
             "term": status.term,
@@ -57,7 +57,7 @@ class Consensus:
             "members": [
                 _member_row(name, status) | _about(about[name]) | {"configuration": configured[name]} for name in names
             ],
-            **({} if leads else {"note": "only the leader knows how far the others are: ask it"}),
+            **({} if leads or not status.leader else {"note": "only the leader knows how far the others are: ask it"}),
         }
 
     def transfer_leadership(self, to: str | None = None) -> str:
@@ -99,6 +99,10 @@ class Consensus:
 _OTHER_KEY = (
     "the key of {} is not this controller's, and nodes and clients refuse a leader that has not theirs: give all the "
     "same, and restart those that had another"
+)
+_OUTSIDE = (
+    "in `controllers` and no member: {}. Add each, or stop it and take it out there; one that has run on through a "
+    "restore is a second cluster on the same nodes"
 )
 _DIFFERING = (
     "the configuration files of {} are not what the cluster runs: make them what the others have, then "

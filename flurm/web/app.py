@@ -72,6 +72,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "closed": cluster.closed if cluster is not None else None,
             "serves": system.env.listener.is_open,
             "awaits_own_node": _is_awaited(cluster, config.embedded_node_name),
+            "certificate_until_s": system.env.peers.certificate_until_s if system.env.peers else None,
             "waits_for": system.env.published.waits_for(config.member_name),
         }
         return {

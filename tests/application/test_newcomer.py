@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import time
+
 import msgspec
 import pytest
 from click.testing import CliRunner
 
 from actors.net.members import Members, Refused
+from flurm import tls
 from flurm.cli import start
 from flurm.cli.main import group
+from flurm.console import backups
 from flurm.otp import debug
 from tests.application.controllers import is_refused, until
 from tests.application.three import Three
@@ -129,3 +133,42 @@ def test_whoever_starts_a_controller_hears_whether_it_serves(cluster):
     newcomer = cluster.newcomer("c4", "127.0.0.4")
     newcomer.start()
     assert newcomer.await_service() == "to be added"
+
+
+@thorough_only
+def test_one_that_is_no_member_says_so_and_takes_no_backup(cluster, tmp_path):
+    cluster.newcomer("c4", "127.0.0.4").start()
+    Members(cluster.controllers["c1"].system).remove("c2")
+    until(lambda: refuses(cluster, "c2"))
+    for name in ("c2", "c4"):
+        path = cluster.controllers[name].config_path
+        assert "(unhealthy)" in flurm("status", path).output
+        assert "other release" not in flurm("cluster status", path).output
+        assert f"{name} is no member" in flurm(f"backup create {tmp_path}/b.tar.gz", path).output
+    assert "and no member: c2." in flurm("cluster status", cluster.controllers["c1"].config_path).output
+
+
+@thorough_only
+def test_the_last_one_left_takes_no_backup_without_the_jobs_of_its_log(cluster, tmp_path, monkeypatch):
+    monkeypatch.setattr(backups, "CATCH_UP_S", 0.1)
+    cluster.client("c1").submit("true", priority=0)
+    for each in cluster.controllers.values():
+        each.stop()
+    cluster.start_again("c1")
+    words, path = f"backup create {tmp_path}/b.tar.gz", cluster.controllers["c1"].config_path
+    refused = flurm(words, path)
+    assert refused.exit_code == 1 and "stop this one" in refused.output
+    cluster.controllers["c1"].stop()
+    assert "holds     1 jobs" in flurm(words, path).output
+
+
+@thorough_only
+def test_a_certificate_that_ends_is_told_of_and_is_what_a_controller_waits_for(cluster):
+    authority, path = tls.read_authority(cluster.place / "ca"), cluster.controllers["c2"].config_path
+    assert "certificate expires in 8 days" in flurm("status", path).output
+    expired = tls.issue(authority, "c2", now_s=time.time() - 2 * 86400, days=1)
+    tls.write(cluster.place / "c2/state/tls", tls.Bundle.of_controller(authority, expired), force=True)
+    assert "certificate has expired" in flurm("status", path).output
+    cluster.controllers["c2"].stop()
+    cluster.start_again("c2")
+    assert "waits       for a certificate" in flurm("status", path).output
