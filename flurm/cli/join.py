@@ -9,6 +9,7 @@ from pathlib import Path
 from actors.net.joining.asking import JoinFailed, fetch_key
 from actors.net.joining.tokens import BadToken, Claims, read
 from flurm.storage import trusted_paths
+from flurm.uninterrupted import uninterrupted
 
 _FIRST_BEHIND_NAME, _ARG_START, _ARG_END = 3, 48, 49
 """Fields of /proc/PID/stat, as proc(5) counts them."""
@@ -41,13 +42,19 @@ def ensure_key(claims: Claims, token: str, path: Path, node: str) -> bool:
     """
     if path.exists():
         return False
-    key = fetch_key(claims, token, node)
     os.close(trusted_paths.make_directory(path.parent))
     draft = path.with_name(f".{path.name}.{os.getpid()}")
     draft.unlink(missing_ok=True)
-    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(key)
-        file.flush()
-        os.fsync(file.fileno())
-    draft.rename(path)
+    try:
+        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(b"\0")  # asking uses the token up: first see that there is room for the answer
+            file.flush()
+            file.seek(0)
+            with uninterrupted():
+                file.write(fetch_key(claims, token, node))
+                file.flush()
+                os.fsync(file.fileno())
+                draft.rename(path)
+    finally:
+        draft.unlink(missing_ok=True)
     return True

@@ -24,6 +24,7 @@ from actors.net.joining.tokens import read
 from actors.net.members import Members
 from flurm import tls
 from flurm.cli.flurmd import _reader
+from flurm.cli.join import ensure_key
 from flurm.config import munge_key_path
 from flurm.console.join_tokens import JoinTokens
 from flurm.console.refused import Refused
@@ -82,6 +83,15 @@ def test_a_node_with_a_token_joins_and_needs_it_only_once(controller, tmp_path):
     with flurmd(tmp_path / "a", token, "guest1") as again:
         until(lambda: "registered" in (tmp_path / "a" / "out").read_text(), 30)
         assert again.poll() is None
+
+
+def test_a_node_that_cannot_keep_the_key_does_not_use_its_token_up(controller, tmp_path):
+    token = JoinTokens(controller.system).create(uses=1)
+    (tmp_path / "no directory").touch()
+    with pytest.raises(OSError, match="directory"):
+        ensure_key(read(token), token, tmp_path / "no directory" / "key", "guest")
+    assert ensure_key(read(token), token, tmp_path / "key", "guest")
+    assert (tmp_path / "key").read_bytes() == Path(munge_key_path(controller.config)).read_bytes()
 
 
 def test_the_controllers_of_the_configuration_count_before_those_of_the_token(controller, tmp_path):
