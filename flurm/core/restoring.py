@@ -29,7 +29,10 @@ def restored(cluster: Cluster, replaced: Cluster | None = None) -> Cluster:
             cluster = put_node(cluster, node.with_(state=NodeState.UNKNOWN))
     if cluster.settings.power is not None:
         cluster = _to_be_switched_off(cluster, cluster.settings.power)
-    return cluster if replaced is None else _behind_the_ids_of(replaced, cluster)
+    if replaced is None:
+        return cluster
+    # A token gets its bearer the cluster's key: one that was revoked or used up since has to stay so.
+    return _behind_the_ids_of(replaced, cluster).with_(join_tokens=replaced.join_tokens)
 
 
 def all_held(cluster: Cluster) -> Cluster:

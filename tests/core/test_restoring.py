@@ -3,6 +3,7 @@
 from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch, PauseJob, TerminateJob
 from flurm.core.jobs.targets import Target
+from flurm.core.records.cluster import Cluster, JoinToken
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Account, Association, Qos, Site, Tres, User, WcKey
@@ -94,3 +95,10 @@ def test_a_replaced_state_that_began_anew_brings_no_id_that_the_backup_has_given
     )
     registry = restored(backup, with_accounts(empty, *theirs, last_id=4)).own_registry
     assert list(registry.rows_since(backup.own_registry)) == [Site("here", last_id=4)]
+
+
+def test_a_token_that_was_revoked_since_the_backup_stays_so():
+    now = Cluster()
+    then = now.with_(join_tokens=now.join_tokens.set("leaked", JoinToken("leaked", 0, 1000, 5)))
+    assert not restored(then, now).join_tokens
+    assert "leaked" in restored(then).join_tokens
