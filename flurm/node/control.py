@@ -57,6 +57,10 @@ class Control:
         for follower in list(self._followers):
             follower.tell(event)
 
+    def tell_started(self, pid: int) -> None:
+        """Tells that the step runs, as which process, and under which."""
+        self.tell({"event": "started", "pid": pid, "manager": os.getpid()})
+
     def close(self, kept: socket.socket | None) -> bool:
         """Closes all connections but one; whether that is open, with no half of a line on it in either direction."""
         self._listener.close()

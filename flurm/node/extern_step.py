@@ -75,7 +75,7 @@ class ExternStep(StepManager):
             **self._folders(),
             Ask.DISPLAY: self._display(),
         }
-        self.control.tell({"event": "started", "pid": 0})
+        self.control.tell_started(0)
 
     def _folders(self) -> dict[int, Served]:
         """Enters the job's private folders, so that there is a namespace for logins to join."""

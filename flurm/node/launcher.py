@@ -31,7 +31,7 @@ from flurm.node import cgroups, ends, outputs, private_dirs, spool
 from flurm.node.environment import USUAL_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
-from flurm.node.resting import Resting
+from flurm.node.resting import Resting, wake
 from flurm.node.spec import (
     BATCH_STEP,
     Event,
@@ -80,7 +80,7 @@ class _Step:
         self.channel = channel
         self.received = b""
         self.unsent = bytearray()
-        self.script_pid = 0
+        self.script_pid = self.manager_pid = 0
         self.announced = self.rests = False
         self.status: dict[str, Any] | None = None
         self.attempts = attempts
@@ -373,6 +373,7 @@ class Launcher:
                 events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
                 self._selector.modify(step.channel, events, step)
                 self._look_anew()
+            wake(step.manager_pid)
             return True
 
     def _listen(self) -> None:
@@ -403,7 +404,7 @@ class Launcher:
         step.has_left = True
         self._selector.unregister(step.channel)
         if step.status and step.uid is not None and not (step.received or step.unsent or self._stopping):
-            self._resting.add(step.uid, step.channel, step.key.name, rests=step.rests)
+            self._resting.add(step.uid, step.channel, step.key.name, rests=step.rests, pid=step.manager_pid)
         else:
             step.channel.close()
 
@@ -417,6 +418,7 @@ class Launcher:
             event = json.loads(line)
             if event["event"] == "started" and not step.announced:
                 step.script_pid, step.announced = event["pid"], True
+                step.manager_pid = event.get("manager", 0)
                 self._announce(StepStarted(step.key, event["pid"]))
             elif event["event"] == "tasks":
                 self._announce(ends.tasks_told(step.key, event))

@@ -2,16 +2,26 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
+import os
+import signal
 import socket
 
 import msgspec
 
 from flurm.portable.sockets import NO_SIGNAL
 
-__all__ = ["Resting"]
+__all__ = ["Resting", "wake"]
 
 MOST = 64
+
+
+def wake(pid: int) -> None:
+    """Has a manager go on who has been sent an order: one that somebody has stopped would swallow it. 0: not known."""
+    with contextlib.suppress(OSError):
+        if pid:
+            os.kill(pid, signal.SIGCONT)
 
 
 class _Manager(msgspec.Struct, eq=False):
@@ -20,6 +30,7 @@ class _Manager(msgspec.Struct, eq=False):
     rests: bool
     last: str
     """Its last step, as long as the spool has that: it would sync its end before it begins another."""
+    pid: int
 
 
 class Resting:
@@ -28,9 +39,9 @@ class Resting:
     def __init__(self) -> None:
         self._managers: list[_Manager] = []
 
-    def add(self, uid: int, channel: socket.socket, last: str, *, rests: bool) -> None:
+    def add(self, uid: int, channel: socket.socket, last: str, *, rests: bool, pid: int = 0) -> None:
         """Keeps one, who has said already that it `rests`, or may yet. One whose connection is closed ends."""
-        self._managers.append(_Manager(uid, channel, rests, last))
+        self._managers.append(_Manager(uid, channel, rests, last, pid))
         if len(self._managers) > MOST:
             self._managers.pop(0).channel.close()
 
@@ -58,6 +69,7 @@ class Resting:
                 self._managers.remove(manager)
             else:
                 self._managers.remove(manager)
+                wake(manager.pid)
                 return manager.channel
         return None
 

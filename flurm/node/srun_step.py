@@ -156,7 +156,7 @@ class SrunStep(StepManager):
             return
         with contextlib.suppress(OSError):
             self._record_started()
-        self.control.tell({"event": "started", "pid": self.tasks[0].pid})
+        self.control.tell_started(self.tasks[0].pid)
         for child in self.tasks:
             child.let_go()
 

@@ -8,7 +8,8 @@ may die at any time, and a daemon that comes back connects to `control` in the s
     from the daemon   {"do": "signal", "signum": 10, "target": "script"|"children"|"all"}
                       {"do": "terminate", "grace_s": 30, "reason": "DUE TO TIME LIMIT"}   CONT, TERM, later KILL
                       {"do": "suspend"}   {"do": "resume"}   {"do": "notify", "text": "said in the job's error output"}
-    to the daemon     {"event": "started", "pid": 4711}    {"event": "ended", "status": {what `status` holds}}
+    to the daemon     {"event": "started", "pid": 4711, "manager": 4710}
+                      {"event": "ended", "status": {what `status` holds}}
 
 Single-threaded; standard library only.
 """
@@ -169,7 +170,7 @@ class StepManager:
                 self._start_anew(child)
 
     def _has_started(self, child: Child) -> None:
-        self.control.tell({"event": "started", "pid": child.pid})
+        self.control.tell_started(child.pid)
 
     def _has_ended(self, child: Child) -> None:
         """Nobody is told of a script: its end is that of the step."""

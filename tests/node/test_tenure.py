@@ -59,17 +59,38 @@ def test_the_job_of_another_user_gets_another_manager(node):
     assert rested(node, 3) == first
 
 
-def test_a_job_that_is_given_to_a_manager_who_dies_before_he_begins_it_runs_once(node):
-    manager = rested(node, 1)
+def stop(manager):
     os.kill(manager, signal.SIGSTOP)
     wait_until(lambda: ") T " in Path(f"/proc/{manager}/stat").read_text())
+
+
+def test_a_manager_that_somebody_has_stopped_takes_the_next_job_and_ends_it(node):
+    manager = rested(node, 1)
+    stop(manager)
+    node.launcher.launch(batch(2, "exec sleep 1000", node.work))
+    node.wait_for(StepStarted, 2)
+    assert manager_of(node, 2) == manager
+    stop(manager)
+    node.launcher.terminate(2)
+    assert node.wait_for(StepEnded, 2).wait_status == signal.SIGTERM
+
+
+@pytest.fixture
+def asleep(monkeypatch):
+    """A resting manager that is stopped stays so."""
+    monkeypatch.setattr("flurm.node.resting.wake", lambda pid: None)
+
+
+def test_a_job_that_is_given_to_a_manager_who_dies_before_he_begins_it_runs_once(node, asleep):
+    manager = rested(node, 1)
+    stop(manager)
     node.launcher.launch(batch(2, "echo ran >> ran", node.work))
     os.kill(manager, signal.SIGKILL)
     assert node.wait_for(StepEnded, 2).wait_status == 0
     assert (node.work / "ran").read_text() == "ran\n"
 
 
-def test_an_order_that_came_too_late_for_a_job_does_not_reach_the_next_and_an_early_one_is_not_lost(node):
+def test_an_order_that_came_too_late_for_a_job_does_not_reach_the_next_and_an_early_one_is_not_lost(node, asleep):
     manager = rested(node, 1)
     node.launcher._resting._managers[-1].channel.sendall(b'{"do": "terminate", "grace_s": 0, "reason": ""}\n')
     os.kill(manager, signal.SIGSTOP)
