@@ -44,7 +44,7 @@ def test_a_snapshot_that_fails_is_told_and_tried_again_until_it_succeeds(wrong, 
     store = Store(wrong)
     writer = SimpleNamespace(counters=SimpleNamespace(syncs=0, entries=0))
     published = {"members": Configuration(voters=("c1",)), "log_writer": writer}
-    system = Simulation(surroundings(published, config=SimpleNamespace(), store=store))
+    system = Simulation(surroundings(published, config=SimpleNamespace(member_name="c1"), store=store))
     system.spawn(Consensus, name="flurm_consensus")
     system.spawn(StateManager, name="flurm_state_manager")
     system.spawn(HealthChecker, name="flurm_health_checker")
