@@ -16,12 +16,13 @@ import socket
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
 from flurm.bridge.readable import as_given, readable
 from flurm.config.addresses import is_loopback
-from flurm.threads import APPLICATION, helper, waiting
+from flurm.threads import APPLICATION, begun, helper, waiting
 from protocol.messages.common import UserIdentity
 
 __all__ = [
@@ -32,6 +33,7 @@ __all__ = [
     "groups_of",
     "has_group",
     "host_of",
+    "host_soon",
     "identity_of",
     "ids_of",
     "is_at_hand",
@@ -45,6 +47,8 @@ SLOW_FACTOR = 30
 """That there is nobody is kept so many times as long as it took to find out, where that is longer."""
 RENEWALS = 16
 """At a time."""
+SOON_S = 2.0
+"""Well within the ten seconds after which a client gives up."""
 _MOST = 10_000
 _LONGEST_NAME = 256
 """LOGIN_NAME_MAX of limits.h: what is longer is nobody's name, and is not remembered either."""
@@ -60,6 +64,8 @@ class _Kept:
 
 
 _kept: dict[tuple[Any, ...], _Kept] = {}
+_sought: dict[str, tuple[Future[str], float]] = {}
+"""Address -> the search for its name that is under way, and until when it is waited for."""
 _renewals = threading.Semaphore(RENEWALS)
 _lock = threading.Lock()
 
@@ -147,6 +153,22 @@ def host_of(address: str) -> str:
     return _remembered(("host", address), lambda: _host_name(address))
 
 
+def host_soon(address: str) -> str:
+    """`host_of` for what is only shown: while the name service is silent, the host counts as one without a name."""
+    now_s, known = time.monotonic(), _kept.get(("host", address))
+    if known is not None and known.until_s > now_s:
+        return host_of(address)
+    with _lock:
+        if address not in _sought:
+            _sought[address] = begun("looks up the name of a host", lambda: _seek(address)), now_s + SOON_S
+        search, until_s = _sought[address]
+    try:
+        with waiting():
+            return search.result(max(until_s - now_s, 0))
+    except TimeoutError:
+        return _nameless(address)
+
+
 def forget() -> None:
     """Have everything looked up anew."""
     with _lock:
@@ -191,7 +213,19 @@ def _host_name(address: str) -> str:
     try:
         return socket.gethostbyaddr(address)[0].partition(".")[0]
     except OSError:
-        return socket.gethostname().partition(".")[0] if is_loopback(address) else address
+        return _nameless(address)
+
+
+def _nameless(address: str) -> str:
+    return socket.gethostname().partition(".")[0] if is_loopback(address) else address
+
+
+def _seek(address: str) -> str:
+    try:
+        return host_of(address)
+    finally:
+        with _lock:
+            del _sought[address]
 
 
 def _or_none(look_up: Callable[[Any], T], key: Any) -> T | None:

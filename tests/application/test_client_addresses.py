@@ -1,6 +1,7 @@
 """A client on a controller's own host comes over the loopback, which is another host to every other controller."""
 
 import socket
+import threading
 import time
 from dataclasses import replace
 from types import SimpleNamespace
@@ -17,6 +18,7 @@ from flurm.net import rpc
 from protocol.auth import Authority, MungeKey, Signer
 from protocol.constants import MessageType
 from protocol.versions import NEWEST
+from tests.application.controllers import until
 from tests.application.three import KEY
 from tests.bridge.sent import ALICE, ask, context, description
 from tests.bridge.test_admission import with_closed
@@ -67,3 +69,40 @@ def test_alloc_nodes_knows_the_host_of_a_controller_by_name_and_as_localhost(all
     asking = replace(context(ALICE, state=state), config=second_of(("ctl1", "ctl2")), peer=(client, 4000))
     record = description(partition="long", user_id=ALICE, group_id=ALICE)
     assert isinstance(ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, asking), Rejected) is not is_taken
+
+
+@pytest.fixture
+def silent_name_service(monkeypatch):
+    """What it was asked, and the event that makes it answer: every host is login1."""
+    asked, answers = [], threading.Event()
+
+    def name_of(address):
+        asked.append(address)
+        answers.wait(20)
+        return "login1.example", [], [address]
+
+    monkeypatch.setattr(socket, "gethostbyaddr", name_of)
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(users, "SOON_S", 0.05)
+    yield asked, answers
+    answers.set()
+
+
+def submitted_from(client, **closed):
+    state, _ = with_closed(closed)
+    record = description(partition="long", user_id=ALICE, group_id=ALICE)
+    asking = replace(context(ALICE, state=state), peer=(client, 4000))
+    return ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record, asking).command.spec.submit_host
+
+
+def test_a_silent_name_service_keeps_no_submission_waiting(silent_name_service):
+    asked, answers = silent_name_service
+    assert [submitted_from("192.0.2.31") for _ in range(3)] == ["192.0.2.31"] * 3
+    answers.set()
+    until(lambda: submitted_from("192.0.2.31") == "login1")
+    assert asked.count("192.0.2.31") == 1
+
+
+def test_alloc_nodes_waits_for_the_name_that_it_decides_by(silent_name_service):
+    threading.Timer(0.2, silent_name_service[1].set).start()
+    assert submitted_from("192.0.2.32", allow_alloc_nodes="login1") == "login1"

@@ -14,13 +14,19 @@ from flurm.core.records.nodes import Partition
 from flurm.sched.admission import closed_to
 from protocol.hostlist import HostlistError, expand
 
-__all__ = ["host_of_client", "keep_open_partitions"]
+__all__ = ["host_of_client", "keep_open_partitions", "shown_host_of_client"]
 
 
 def host_of_client(context: Context) -> str | None:
     """The host that a request came from, as this controller calls it; not what the client says."""
     address = context.peer[0]
     return users.host_of(address) if address else context.submit_host
+
+
+def shown_host_of_client(context: Context) -> str | None:
+    """The same where nothing is decided by it, so that a silent name service need not be waited for."""
+    address = context.peer[0]
+    return users.host_soon(address) if address else context.submit_host
 
 
 def keep_open_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:

@@ -14,7 +14,7 @@ from flurm.bridge.buffers import directives
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs import privileges
-from flurm.bridge.jobs.admission import host_of_client, keep_open_partitions
+from flurm.bridge.jobs.admission import keep_open_partitions, shown_host_of_client
 from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
 from flurm.bridge.jobs.owner import owner_of
@@ -154,7 +154,7 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         group_id=owner.gid,
         group_proven=True,
         user_name=users.user_name(owner.uid),
-        submit_host=host_of_client(context) or record.alloc_node,
+        submit_host=shown_host_of_client(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
         spank_environment=tuple(item for item in record.spank_job_env if item is not None),
         bit_flags=_bit_flags(record, context),
