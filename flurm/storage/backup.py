@@ -204,10 +204,11 @@ def restore(
 
 
 def _replaced(directory: Path) -> Cluster | None:
-    """The state there, as far as that can be read; nothing is changed."""
+    """The state there, as far as that can be read; None where there is none. Nothing is changed."""
     try:
         newest = reading.newest_snapshot(keeper_of(directory, "snapshots"))
-        return replay(newest, _until_damage(keeper_of(directory, "raft"), newest.index if newest else 0), len).cluster
+        state = replay(newest, _until_damage(keeper_of(directory, "raft"), newest.index if newest else 0), len)
+        return state.cluster if state.index else None
     except (StorageError, OSError, msgspec.DecodeError, UnicodeDecodeError):
         return None
 

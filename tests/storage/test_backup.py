@@ -19,7 +19,7 @@ from flurm.cli.main import main as flurm
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.apply import apply
-from flurm.core.records.cluster import Cluster
+from flurm.core.records.cluster import Cluster, JoinToken
 from flurm.core.restoring import restored
 from flurm.raft.records import Entry, EntryKind, HardState
 from flurm.storage import backup, placing
@@ -409,3 +409,12 @@ def test_the_backup_of_another_cluster_is_restored_with_a_warning(tmp_path, sour
         config.write_text(f'[flurm]\ncluster_name = "{name}"\nstate_dir = "{source}"\n')
         assert flurm(["backup", "restore", "--force", "--config", str(config), str(file)]) == 0
         assert ("is a backup of linux" in capsys.readouterr().err) == is_warned
+
+
+def test_tokens_for_nodes_come_back_where_no_state_is_replaced(tmp_path, source):
+    tokens = Cluster().join_tokens.set("cloud", JoinToken("cloud", 0, 1000, 5))
+    with contextlib.closing(Store(source)) as store:
+        backup.create(store, tmp_path / "b.tar.gz", "linux", lambda: State(Cluster(join_tokens=tokens), 7, 3))
+    backup.restore(tmp_path / "b.tar.gz", tmp_path / "new disk")
+    with contextlib.closing(Store(tmp_path / "new disk")) as store:
+        assert read_back(store).cluster.join_tokens == tokens
