@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shutil
-import uuid
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -48,6 +47,8 @@ def create(config_path: Path | None, as_json: bool, file: Path) -> None:
         backup.check_replaceable(target)
     except StorageError as error:
         raise click.ClickException(str(error)) from error
+    for directory in (target.parent, Path(config.state_dir)):
+        backup.remove_abandoned(directory)
     if _runs(config):
         write = _written_by_controller if _is_in_reach(config, target.parent) else _fetched
         _show(write(config, target), "written", as_json)
@@ -120,7 +121,7 @@ def _written_by_controller(config: Config, target: Path) -> dict[str, object]:
 
 def _fetched(config: Config, target: Path) -> dict[str, object]:
     """The controller writes it into its state directory, from where this process takes it."""
-    on_the_way = Path(config.state_dir) / f"backup-{uuid.uuid4().hex}.tar.gz"
+    on_the_way = backup.on_its_way(Path(config.state_dir))
     try:
         with replacing(target) as copy:
             facts = _written_by_controller(config, on_the_way)

@@ -17,9 +17,11 @@ import gzip
 import hashlib
 import io
 import json
+import re
 import tarfile
 import tempfile
 import time
+import uuid
 import zlib
 from collections.abc import Callable, Generator, Iterable, Iterator
 from datetime import UTC, datetime
@@ -51,6 +53,9 @@ _STAGING = "restoring.tmp"
 _MEMBER_MAX = 4 * 1024**3
 _BATCH_BYTES = 8 * 1024 * 1024
 _ATTEMPTS = 3
+_ON_ITS_WAY = re.compile(r".+\.\d+-\d+\.tmp|backup-[0-9a-f]{32}\.tar\.gz")
+"""Names of `replacing`, and of `on_its_way`."""
+_ABANDONED_S = 3600
 _ADVICE = "Take another backup; nothing was restored from this one."
 
 
@@ -133,11 +138,32 @@ def create(
 def check_replaceable(file: Path) -> None:
     """Raises StorageError where ``file`` is there and is neither empty nor a backup, whole or damaged."""
     try:
-        if not file.exists() or (file.is_file() and (not file.stat().st_size or _begins_as_a_backup(file))):
+        if not file.exists() or _is_empty_or_a_backup(file):
             return
     except OSError as error:
         raise from_os_error("reading", file, error) from error
     raise StorageError(f"{file} is there and is no backup: name another file, or remove it")
+
+
+def on_its_way(directory: Path) -> Path:
+    """A name for a backup that passes through the state directory ``directory``."""
+    return directory / f"backup-{uuid.uuid4().hex}.tar.gz"
+
+
+def remove_abandoned(directory: Path) -> None:
+    """Delete what backups have left in ``directory`` whose writers were killed; where that fails, it stays.
+
+    They are told by their age: a folder for backups may be written to from several hosts.
+    """
+    with contextlib.suppress(OSError):
+        for file in [each for each in directory.iterdir() if _ON_ITS_WAY.fullmatch(each.name)]:
+            with contextlib.suppress(OSError):
+                if time.time() - file.stat().st_mtime > _ABANDONED_S and _is_empty_or_a_backup(file):
+                    file.unlink()
+
+
+def _is_empty_or_a_backup(file: Path) -> bool:
+    return file.is_file() and (not file.stat().st_size or _begins_as_a_backup(file))
 
 
 def _begins_as_a_backup(file: Path) -> bool:

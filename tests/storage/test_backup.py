@@ -418,3 +418,16 @@ def test_tokens_for_nodes_come_back_where_no_state_is_replaced(tmp_path, source)
     backup.restore(tmp_path / "b.tar.gz", tmp_path / "new disk")
     with contextlib.closing(Store(tmp_path / "new disk")) as store:
         assert read_back(store).cluster.join_tokens == tokens
+
+
+def test_a_backup_clears_away_what_killed_ones_have_left_and_nothing_else(tmp_path, source, file):
+    (config := tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{source}"\n')
+    whole, under_way = file.read_bytes(), tmp_path / "today.tar.gz.9-0.tmp"
+    left = {tmp_path / "monday.tar.gz.71-3.tmp": whole[:-200], backup.on_its_way(source): whole}
+    others = {tmp_path / "notes.71-3.tmp": b"mine", source / "backup-20240115.tar.gz": whole}
+    for path, content in (left | others).items():
+        path.write_bytes(content)
+        os.utime(path, (0, 0))
+    under_way.touch()
+    assert flurm(["backup", "create", "--config", str(config), str(file)]) == 0
+    assert [path for path in (*left, *others, under_way) if path.exists()] == [*others, under_way]
