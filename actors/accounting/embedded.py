@@ -52,6 +52,8 @@ class Embedded(Keeper):
         self.own_cluster = self.config.cluster_name.lower()
         super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
         self.books.bring = self._bring
+        if self._env.peers and self._env.store.snapshot is None and not self._env.store.segments.last_index:
+            self.books.expect_another_log()
 
     @property
     def config(self) -> Config:
@@ -101,7 +103,7 @@ class Embedded(Keeper):
         return b""
 
     def go_on(self) -> bool:
-        if self.leads:
+        if self.leads or (self.has_copies and self._env.listener.is_open):  # then it has the cluster's present state
             self.books.settle_restore(self._take_census)
         return super().go_on()
 

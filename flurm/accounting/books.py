@@ -93,6 +93,11 @@ class Books:
                 self.outbox.taken(number)
             return max(lot, default=0)
 
+    def expect_another_log(self) -> None:
+        """The log is gone, and the one that comes may be of a restored backup. Raises StorageError."""
+        if self.directory.is_dir():
+            make_directory(self._restored)
+
     def settle_restore(self, take_census: Callable[[Database], None]) -> None:
         """Once after a backup was restored: the history may have jobs that the cluster will never report the end of."""
         if self._may_be_restored and self._restored.is_dir():

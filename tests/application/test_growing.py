@@ -6,6 +6,7 @@ import pytest
 
 from actors.names import CONSENSUS
 from actors.net.members import Members, Refused
+from flurm.accounting.history import schema
 from flurm.application import Application
 from flurm.cli.common import alone as cluster_of_one
 from flurm.config import load
@@ -108,3 +109,26 @@ def test_one_that_has_kept_its_state_is_not_added_to_a_restored_cluster(tmp_path
         members.add("c2", three.raft_address("c2"))
         until(lambda: three.applied("c2") >= three.applied("c1"))
         assert set(three.controllers["c2"].system.env.published.cluster.jobs) == jobs
+
+
+@thorough_only
+def test_one_that_is_added_again_after_a_restore_ends_in_its_history_the_jobs_that_are_lost(tmp_path):
+    def unfinished(name):
+        with three.controllers[name].system.env.accounts.books.current().reading() as connection:
+            return {row.jobid for row in connection.execute(schema.jobs.select()) if row.end == schema.NEVER}
+
+    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
+        first, kept = three.controllers["c1"], three.client("c1").submit("true", priority=0)
+        Backups(first.system).create(str(tmp_path / "backup"))
+        lost = three.client("c1").submit("true", priority=0)
+        until(lambda: unfinished("c2") == {kept, lost})
+        for each in three.controllers.values():
+            each.stop()
+        backup.restore(tmp_path / "backup", tmp_path / "c1/state", True, cluster_of_one(first.config))
+        for part in ("raft", "snapshots", "blobs"):
+            shutil.rmtree(tmp_path / "c2/state" / part)
+        three.start_again("c1")
+        three.start_again("c2")
+        three.controllers["c1"].await_service()
+        Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
+        until(lambda: unfinished("c1") == unfinished("c2") == {kept})
