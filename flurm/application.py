@@ -216,10 +216,22 @@ class Application:
         assert self.system is not None
         reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
+            self._check_is_all_of_the_cluster()
             raise StartFailed(f"the configuration could not be stored: {reply.detail or reply.reason.value}")
         if isinstance(reply, Rejected):
             raise StartFailed(f"the configuration was refused: {reply.text or reply.code.value}")
         return reply
+
+    def _check_is_all_of_the_cluster(self) -> None:
+        """One without a certificate can neither be elected by others nor be added. Raises StartFailed."""
+        assert self.system is not None
+        own, voters = self.config.member_name, self.system.env.published.members.voters
+        if self.peering is None and voters and voters != (own,):
+            raise StartFailed(
+                f"this is {own}, alone, and its state is of a cluster of {', '.join(sorted(voters))}. Give it back the "
+                "name, `controllers` and certificate that it had; or, to go on alone as it is and with no other "
+                "controller running, `flurm backup create FILE` and `flurm backup restore --force FILE`"
+            )
 
     def _configure_live(self, reading: configure.Reading) -> Reply:
         now_s = int(time.time())

@@ -7,7 +7,7 @@ import pytest
 from actors.names import CONSENSUS
 from actors.net.members import Members, Refused
 from flurm.accounting.history import schema
-from flurm.application import Application
+from flurm.application import Application, StartFailed
 from flurm.cli.common import alone as cluster_of_one
 from flurm.config import load
 from flurm.console.backups import Backups
@@ -132,3 +132,22 @@ def test_one_that_is_added_again_after_a_restore_ends_in_its_history_the_jobs_th
         three.controllers["c1"].await_service()
         Members(three.controllers["c1"].system).add("c2", three.raft_address("c2"))
         until(lambda: unfinished("c1") == unfinished("c2") == {kept})
+
+
+@thorough_only
+def test_one_of_three_that_is_started_as_the_only_one_says_how_to_go_on_alone(tmp_path):
+    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
+        job = three.client("c1").submit("true", priority=0)
+        Members(three.controllers["c1"].system).remove("c3")
+    path, state = three.controllers["c1"].config_path, tmp_path / "c1/state"
+    path.write_text(path.read_text().partition("controllers =")[0])
+    shutil.rmtree(state / "tls")
+    with pytest.raises(StartFailed, match=r"a cluster of c1, c2\..*flurm backup restore"):
+        Application(load(path), path).start()
+    backup.create_from(state, tmp_path / "backup", "three")
+    backup.restore(tmp_path / "backup", state, True, cluster_of_one(load(path)))
+    three.start_again("c1")
+    try:
+        assert job in three.controllers["c1"].system.env.published.cluster.jobs
+    finally:
+        three.controllers["c1"].stop()
