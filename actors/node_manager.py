@@ -207,8 +207,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
         with self._failures.of("registrations of nodes"):
             node = self._cluster().nodes.get(command.name)
             if node is not None and self.system.env.published.in_charge and is_hearsay(command, node):
-                state.doubts.check(command)
-                self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
+                if _is_watched(node):
+                    state.doubts.check(command)
+                    self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
                 if reply_to is not None:
                     self.reply(reply_to, Done())
                 return

@@ -29,7 +29,9 @@ _AWAY = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.REBOOT_ISSUED
 
 
 def is_hearsay(command: RegisterNode, node: Node) -> bool:
-    """Whether a registration comes from a daemon that would have been spoken to, if it were the node's."""
+    """Whether a registration comes from a daemon that would have been spoken to, if it were a wanted node's."""
+    if node.state is NodeState.FUTURE:  # nobody speaks to it, and that must not bring it back
+        return command.unheard and not command.startup
     has_moved = command.reached_at is not None and command.reached_at[0] != node.address
     return command.unheard and _is_awake_flurmd(node) and not has_moved
 

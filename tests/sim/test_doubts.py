@@ -8,6 +8,7 @@ from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.tables import put_node
 from tests.core.world import World
 from tests.sim.test_found import Answering, watching
 
@@ -112,3 +113,12 @@ def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
     site.system.cast("flurm_node_manager", Carry((LaunchBatch(job_id),)))
     site.beats(3)
     assert (f"not the launch of job {job_id}" in site.failing) is answers
+
+
+def test_a_hidden_node_comes_back_when_its_daemon_starts_and_not_because_that_hears_nothing():
+    site = Site()
+    site.core.cluster = put_node(site.core.cluster, site.node.with_(state=NodeState.FUTURE))
+    site.system.env.published.cluster = site.core.cluster
+    site.beats(5, unheard=True)
+    assert (site.node.state, site.failing) == (NodeState.FUTURE, "")
+    assert site.beats(1, unheard=True, startup=True) == [True]
