@@ -5,6 +5,8 @@ restored from a backup counts on where its former self did, and any two that wer
 of the one would keep its own jobs in the other, and acknowledge entries that it has never stored. So a newcomer shows
 the end of its log first. A log that ends before the leader's begins cannot be compared, and need not be: a snapshot
 replaces it.
+
+A former member may end otherwise too: what was under way when its leader fell has never counted, and Raft cuts it off.
 """
 
 from __future__ import annotations
@@ -26,8 +28,8 @@ from flurm.threads import helper
 CALL = "end of log"
 """The kind of these calls on the peers' wire."""
 ASK_S = 5.0
-COMPARED = 16
-"""So many entries: those that open a term are the same in every cluster."""
+COMPARED = 256
+"""So many entries: those that open a term are the same in every cluster, and many may have been under way."""
 
 
 class End(msgspec.Struct, frozen=True):
@@ -35,6 +37,7 @@ class End(msgspec.Struct, frozen=True):
 
     last_index: int
     marks: dict[int, tuple[int, int]]
+    commit_index: int | None = None
 
 
 _encoder = msgspec.msgpack.Encoder()
@@ -45,8 +48,8 @@ def serve(env: Surroundings, status: Callable[[], Status], answer: Callable[[byt
     """Show a leader the end of this controller's log; from a thread of its own."""
 
     def show() -> None:
-        last_index = status().last_index
-        answer(_encoder.encode(End(last_index, _marks(env, last_index))))
+        now = status()
+        answer(_encoder.encode(End(now.last_index, _marks(env, now.last_index), now.commit_index)))
 
     helper("shows the end of its log", show).start()
 
@@ -58,10 +61,18 @@ def is_foreign(env: Surroundings, status: Callable[[], Status], member: str, add
         theirs = _ends.decode(env.peers.call_at(member, address, CALL, b"", ASK_S))
     except PeerError:
         return False  # it is not up yet, knows other members only, or is of a release that does not tell
-    if theirs.last_index > status().last_index:
-        return True
-    ours = _marks(env, theirs.last_index)
-    return any(ours.get(index, mark) != mark for index, mark in theirs.marks.items())
+    return differs(theirs, End(status().last_index, _marks(env, theirs.last_index)))
+
+
+def differs(theirs: End, ours: End) -> bool:
+    """Whether a log is another than ours, whose marks are those of the same indexes, in more than a void end."""
+    first = min((index for index, mark in theirs.marks.items() if ours.marks.get(index, mark) != mark), default=None)
+    if first is None:
+        return theirs.last_index > ours.last_index
+    has_our_past = first - 1 in theirs.marks and first - 1 in ours.marks
+    is_unused = theirs.commit_index is not None and theirs.commit_index < first
+    is_overruled = max(term for term, _ in theirs.marks.values()) < ours.marks[first][0]
+    return not (has_our_past and is_unused and is_overruled)
 
 
 def _marks(env: Surroundings, last_index: int) -> dict[int, tuple[int, int]]:

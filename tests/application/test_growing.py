@@ -5,6 +5,7 @@ import shutil
 import pytest
 
 from actors.names import CONSENSUS
+from actors.net.foreign_log import End, differs
 from actors.net.members import Members, Refused
 from flurm.accounting.history import schema
 from flurm.application import Application, StartFailed
@@ -151,3 +152,19 @@ def test_one_of_three_that_is_started_as_the_only_one_says_how_to_go_on_alone(tm
         assert job in three.controllers["c1"].system.env.published.cluster.jobs
     finally:
         three.controllers["c1"].stop()
+
+
+@pytest.mark.parametrize(
+    ("theirs", "is_foreign"),
+    [
+        pytest.param(End(6, {5: (1, 50), 6: (1, 60)}, 0), False, id="is behind"),
+        pytest.param(End(7, {6: (1, 60), 7: (1, 1)}, 0), False, id="fell with an entry under way"),
+        pytest.param(End(9, {6: (1, 60), 7: (1, 1), 8: (1, 2), 9: (1, 3)}, 6), False, id="and with many"),
+        pytest.param(End(7, {6: (1, 60), 7: (1, 1)}, 7), True, id="has gone by that entry"),
+        pytest.param(End(7, {6: (1, 60), 7: (2, 1)}, 0), True, id="has another entry of the same term"),
+        pytest.param(End(7, {4: (1, 40), 5: (1, 1), 6: (1, 2), 7: (1, 3)}, 0), True, id="has no entry in common"),
+        pytest.param(End(9, {8: (2, 80), 9: (2, 1)}, 0), True, id="is ahead of the leader"),
+    ],
+)
+def test_a_log_is_not_foreign_for_an_end_that_has_never_counted(theirs, is_foreign):
+    assert differs(theirs, End(8, {5: (1, 50), 6: (1, 60), 7: (2, 70), 8: (2, 80)})) == is_foreign
