@@ -138,7 +138,10 @@ def _history(config: Config) -> Iterator[bytes]:
     """That of a controller which is stopped. Its files are read and made as their owner."""
 
     def bring(*_: object) -> None:
-        raise Away("this controller misses a part of the history: start it, or take the backup on another")
+        raise Away(
+            "this controller misses a part of the history: start it, or take the backup on another. Where the others "
+            f"are lost, move {books.directory} away for the backup, and back before you restore that here"
+        )
 
     owner = User(str(Path(config.state_dir).stat().st_uid), "the state's owner")
     with owner.at_work():
