@@ -138,7 +138,7 @@ def create(
 def check_replaceable(file: Path) -> None:
     """Raises StorageError where ``file`` is there and is neither empty nor a backup, whole or damaged."""
     try:
-        if not file.exists() or _is_empty_or_a_backup(file):
+        if not file.exists() or (file.is_file() and (not file.stat().st_size or _begins_as_a_backup(file))):
             return
     except OSError as error:
         raise from_os_error("reading", file, error) from error
@@ -158,12 +158,8 @@ def remove_abandoned(directory: Path) -> None:
     with contextlib.suppress(OSError):
         for file in [each for each in directory.iterdir() if _ON_ITS_WAY.fullmatch(each.name)]:
             with contextlib.suppress(OSError):
-                if time.time() - file.stat().st_mtime > _ABANDONED_S and _is_empty_or_a_backup(file):
+                if time.time() - file.stat().st_mtime > _ABANDONED_S and file.is_file() and _begins_as_a_backup(file):
                     file.unlink()
-
-
-def _is_empty_or_a_backup(file: Path) -> bool:
-    return file.is_file() and (not file.stat().st_size or _begins_as_a_backup(file))
 
 
 def _begins_as_a_backup(file: Path) -> bool:

@@ -424,10 +424,14 @@ def test_a_backup_clears_away_what_killed_ones_have_left_and_nothing_else(tmp_pa
     (config := tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{source}"\n')
     whole, under_way = file.read_bytes(), tmp_path / "today.tar.gz.9-0.tmp"
     left = {tmp_path / "monday.tar.gz.71-3.tmp": whole[:-200], backup.on_its_way(source): whole}
-    others = {tmp_path / "notes.71-3.tmp": b"mine", source / "backup-20240115.tar.gz": whole}
+    others = {
+        tmp_path / "notes.71-3.tmp": b"mine",
+        tmp_path / "lock.1-2.tmp": b"",
+        source / "backup-20240115.tar.gz": whole,
+    }
     for path, content in (left | others).items():
         path.write_bytes(content)
         os.utime(path, (0, 0))
-    under_way.touch()
+    under_way.write_bytes(whole)
     assert flurm(["backup", "create", "--config", str(config), str(file)]) == 0
     assert [path for path in (*left, *others, under_way) if path.exists()] == [*others, under_way]
