@@ -13,7 +13,15 @@ from flurm.client.scontrol.update_node import node_change
 from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.field_constants import UpdateMode
-from protocol.messages import Allocation, JobInfo, JobInfoResponse, NodeInfo, SuspendExcUpdate
+from protocol.messages import (
+    Allocation,
+    JobArrayError,
+    JobArrayErrors,
+    JobInfo,
+    JobInfoResponse,
+    NodeInfo,
+    SuspendExcUpdate,
+)
 
 
 def answering(answer):
@@ -130,3 +138,11 @@ def test_a_reason_loses_the_quotes_that_no_shell_has_taken_off(typed, sent):
 def test_a_node_shows_what_it_will_be_after_its_reboot(state, shown):
     node = NodeInfo(name="n1", node_state=NodeState.IDLE | NodeStateFlag.REBOOT_REQUESTED, next_state=state)
     assert [word for word in node_text(node, (), one_line=True).split() if "Next" in word] == shown
+
+
+@pytest.mark.parametrize("words", ["hold 7", "release 7", "requeue 7", "suspend 7", "update JobId=7 Nice=3"])
+def test_an_array_with_a_finished_task_does_not_seem_to_be_refused_as_a_whole(capsys, words):
+    tasks = [JobArrayError(error_code=Errno.ESLURM_JOB_FINISHED, job_array_id="7_1")]
+    answer = JobArrayErrors(job_array=[*tasks, JobArrayError(error_code=0, job_array_id="7_2-5")])
+    assert run(words.split(), lambda: SimpleNamespace(ask=lambda *_: answer)) == 1
+    assert capsys.readouterr().err == "7_1: Job has already finished\n7_2-5: No error\n"

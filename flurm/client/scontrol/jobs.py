@@ -120,7 +120,8 @@ def _ask(msg_type: MessageType, record: Record, job: str, controller: Controller
 
 
 def _try(msg_type: MessageType, record: Record, job: str, controller: Controller) -> tuple[int, str]:
-    """The last error number of a request about a job (0 for none) and its text; each is told on stderr."""
+    """The last error number of a request about a job (0 for none), and its text where the whole request was refused;
+    each is told on stderr."""
     if not _JOB.fullmatch(job):
         number = int(Errno.ESLURM_INVALID_JOB_ID)
         print(f"{errno_text(number)} for job {job}", file=sys.stderr)
@@ -135,14 +136,17 @@ def _send(msg_type: MessageType, record: Record, job: str, controller: Controlle
         text = error.message or str(error)
         print(f"{text} for job {job}", file=sys.stderr)
         return error.number, str(error)
-    last = 0
-    if isinstance(answer, JobArrayErrors):
-        for each in answer.job_array:
-            if each.error_code:
-                last = each.error_code
-                text = each.err_msg or errno_text(last)
-                print(f"{each.job_array_id}: {text}", file=sys.stderr)
-    return last, errno_text(last) if last else ""
+    return _tell_tasks(answer) if isinstance(answer, JobArrayErrors) else 0, ""
+
+
+def _tell_tasks(answer: JobArrayErrors) -> int:
+    """The last error number. Where some tasks are refused the others are named too, or all would seem to be."""
+    refused = [each.error_code for each in answer.job_array if each.error_code]
+    if not refused:
+        return 0
+    for each in answer.job_array:
+        print(f"{each.job_array_id}: {each.err_msg or errno_text(each.error_code)}", file=sys.stderr)
+    return refused[-1]
 
 
 def _ids(words: list[str], controller: Controller) -> list[str]:
@@ -191,9 +195,9 @@ def _held(**fields: int) -> Callable[[list[str], Controller], int]:
         for job in _ids(words, controller):
             record = msgspec.structs.replace(empty_job_change(job), **fields)
             number, text = _try(MessageType.REQUEST_UPDATE_JOB, record, job, controller)
-            if number:
+            if text:
                 print(f"slurm_suspend error: {text}", file=sys.stderr)
-                status = 1
+            status |= int(number != 0)
         return status
 
     return command
