@@ -10,6 +10,7 @@ from flurm.client.scontrol.command import run
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.show_cluster import node_text
 from flurm.client.scontrol.update_node import node_change
+from flurm.config.records import Config, NodeConfig
 from protocol.constants import INFINITE, NO_VAL, JobState, JobStateFlag, MessageType, NodeState, NodeStateFlag
 from protocol.errno import Errno
 from protocol.field_constants import UpdateMode
@@ -146,3 +147,24 @@ def test_an_array_with_a_finished_task_does_not_seem_to_be_refused_as_a_whole(ca
     answer = JobArrayErrors(job_array=[*tasks, JobArrayError(error_code=0, job_array_id="7_2-5")])
     assert run(words.split(), lambda: SimpleNamespace(ask=lambda *_: answer)) == 1
     assert capsys.readouterr().err == "7_1: Job has already finished\n7_2-5: No error\n"
+
+
+@pytest.mark.parametrize(
+    ("host", "words", "printed"),
+    [
+        ("rack1", "aliases", "n1 n2\n"),
+        ("login", "aliases", ""),
+        ("login", "aliases rack1", "n1 n2\n"),
+        ("login", "aliases head", "head\n"),
+        ("rack1", "aliases n1", ""),
+        ("head", "daemons", "slurmctld slurmd\n"),
+        ("rack1", "daemons", "slurmd\n"),
+        ("login", "daemons", "\n"),
+    ],
+)
+def test_a_script_learns_what_its_host_is_in_the_cluster(capsys, monkeypatch, host, words, printed):
+    monkeypatch.setattr("socket.gethostname", lambda: f"{host}.example.org")
+    monkeypatch.setattr("socket.gethostbyname_ex", lambda name: (name, [], []))
+    nodes = (*(NodeConfig(name=name, hostname="rack1") for name in ("n1", "n2")), NodeConfig(name="head"))
+    assert run(["show", *words.split()], lambda: SimpleNamespace(names=["head"], config=Config(nodes=nodes))) == 0
+    assert capsys.readouterr().out == printed

@@ -1,4 +1,7 @@
-"""What runs on this machine: `listpids`, `listjobs` and `liststeps` look into the spool, `pidinfo` asks the daemon."""
+"""What runs on this machine: `listpids`, `listjobs` and `liststeps` look into the spool, `pidinfo` asks the daemon.
+
+`show aliases` and `show daemons` go by the configuration alone, so that scripts can ask before any daemon runs.
+"""
 
 from __future__ import annotations
 
@@ -23,7 +26,7 @@ from protocol.constants import NO_VAL, MessageType
 from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SrunTimeout
 from protocol.step_socket import step_named
 
-__all__ = ["Process", "Step", "jobs", "listed", "pidinfo", "processes", "steps"]
+__all__ = ["Process", "Step", "aliases", "daemons", "jobs", "listed", "pidinfo", "processes", "steps"]
 
 
 class Step(NamedTuple):
@@ -118,6 +121,22 @@ def pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError(f"Failed to get job end time: {error}") from error
     print(f"Slurm JobId={answer.job_id} ends at {clock(end.timeout)}")
     print(f"Job remaining time is {max(0, end.timeout - int(time.time()))} seconds")
+    return 0
+
+
+def aliases(host: str | None, config: Config) -> int:
+    """Print the names of the nodes on a host, by default this one; the exit status."""
+    on_host = [each.name for each in config.nodes if host == (each.hostname or each.name)]
+    if found := on_host if host else nodes_here(config.nodes, _host()):
+        print(*found)
+    return 0
+
+
+def daemons(controller: Controller) -> int:
+    """Print which of the cluster's daemons belong on this host; the exit status."""
+    is_controller = any(name.partition(".")[0] in (_host(), "localhost") for name in controller.names)
+    is_node = bool(nodes_here(controller.config.nodes, _host()))
+    print(*["slurmctld"] * is_controller, *["slurmd"] * is_node)
     return 0
 
 

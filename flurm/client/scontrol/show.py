@@ -15,7 +15,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.nodes import load_nodes
-from flurm.client.scontrol import reservations, show_buffers, show_features
+from flurm.client.scontrol import local, reservations, show_buffers, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
 from flurm.client.scontrol.show_config import config_lines
 from flurm.client.scontrol.show_job import job_text, step_text, threads_per_core
@@ -270,16 +270,6 @@ def _hostlist(*, in_order: bool) -> Callable[[str | None], int]:
     return command
 
 
-def _daemons(which: str | None) -> int:
-    print("slurmctld slurmd")
-    return 0
-
-
-def _aliases(which: str | None) -> int:
-    print(which or os.uname().nodename.partition(".")[0])
-    return 0
-
-
 def _licenses(which: str | None, settings: Settings, controller: Ask) -> int:
     return show_features.licenses(which, controller(), one_line=settings.one_line)
 
@@ -297,14 +287,14 @@ def _reservations(which: str | None, settings: Settings, controller: Ask) -> int
 
 
 _HERE: dict[str, Callable[[str | None], int]] = {
-    "a[liases]": _aliases,
-    "d[aemons]": _daemons,
     "hostlist": _hostlist(in_order=False),
     "hostlists[orted]": _hostlist(in_order=True),
     "hostn[ames]": _hostnames,
 }
 """What needs no controller."""
 _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
+    "a[liases]": lambda which, settings, controller: local.aliases(which, controller().config),
+    "d[aemons]": lambda which, settings, controller: local.daemons(controller()),
     "j[obs] jobid": _jobs,
     "st[eps]": _steps,
     "n[odes] nodename": _nodes,
