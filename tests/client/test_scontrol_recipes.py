@@ -21,6 +21,7 @@ from protocol.messages import (
     JobInfo,
     JobInfoResponse,
     NodeInfo,
+    SlurmdStatus,
     SuspendExcUpdate,
 )
 
@@ -168,3 +169,19 @@ def test_a_script_learns_what_its_host_is_in_the_cluster(capsys, monkeypatch, ho
     nodes = (*(NodeConfig(name=name, hostname="rack1") for name in ("n1", "n2")), NodeConfig(name="head"))
     assert run(["show", *words.split()], lambda: SimpleNamespace(names=["head"], config=Config(nodes=nodes))) == 0
     assert capsys.readouterr().out == printed
+
+
+def test_a_health_check_hears_from_the_daemon_of_its_node_or_fails(capsys, monkeypatch):
+    def ask(_, address):
+        if address != ("10.0.0.1", 7001):
+            raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+        return SlurmdStatus(step_list="NONE", actual_real_mem=1000)
+
+    nodes = tuple(NodeConfig(name=f"n{n}", address=f"10.0.0.{n}", port=7000 + n) for n in (1, 2))
+    controller = SimpleNamespace(config=Config(nodes=nodes), ask=ask)
+    monkeypatch.setenv("SLURMD_NODENAME", "n1")
+    assert run(["show", "slurmd"], lambda: controller) == 0
+    assert "Actual real memory       = 1000 MB\n" in capsys.readouterr().out
+    monkeypatch.setenv("SLURMD_NODENAME", "n2")
+    with pytest.raises(CommandError, match=r"10\.0\.0\.2:7002"):
+        run(["show", "slurmd"], lambda: controller)

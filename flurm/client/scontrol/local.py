@@ -1,6 +1,7 @@
-"""What runs on this machine: `listpids`, `listjobs` and `liststeps` look into the spool, `pidinfo` asks the daemon.
+"""What runs on this machine: `listpids`, `listjobs` and `liststeps` look into the spool.
 
-`show aliases` and `show daemons` go by the configuration alone, so that scripts can ask before any daemon runs.
+`pidinfo` and `show slurmd` ask the node's daemon. `show aliases` and `show daemons` go by the configuration alone, so
+that scripts can ask before any daemon runs.
 """
 
 from __future__ import annotations
@@ -16,17 +17,17 @@ from typing import NamedTuple
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.texts import clock
+from flurm.client.texts import clock, moment, or_null
 from flurm.config import Config
 from flurm.config.own_names import nodes_here
 from flurm.net import step_socket
 from flurm.node.daemon import port_of
 from flurm.node.spec import StepKey
 from protocol.constants import NO_VAL, MessageType
-from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SrunTimeout
+from protocol.messages import AllocationInfoRequest, JobOfPidRequest, JobOfPidResponse, SlurmdStatus, SrunTimeout
 from protocol.step_socket import step_named
 
-__all__ = ["Process", "Step", "aliases", "daemons", "jobs", "listed", "pidinfo", "processes", "steps"]
+__all__ = ["Process", "Step", "aliases", "daemons", "jobs", "listed", "pidinfo", "processes", "slurmd", "steps"]
 
 
 class Step(NamedTuple):
@@ -106,11 +107,9 @@ def pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError("missing argument for keyword:pidinfo")
     _at_most(1, words, "pidinfo")
     cluster = controller()
-    name = _this_node(cluster.config)
-    node, asked = cluster.config.node(name), JobOfPidRequest(int(words[0]) if words[0].isdecimal() else 0)
-    address = ((node and node.address) or "localhost", port_of(cluster.config, name))
+    asked = JobOfPidRequest(int(words[0]) if words[0].isdecimal() else 0)
     try:
-        answer = cluster.ask(MessageType.REQUEST_JOB_ID, asked, address=address)
+        answer = cluster.ask(MessageType.REQUEST_JOB_ID, asked, address=_daemon_address(cluster.config))
     except Refused:
         answer = None
     if not isinstance(answer, JobOfPidResponse):
@@ -121,6 +120,37 @@ def pidinfo(words: list[str], controller: Callable[[], Controller]) -> int:
         raise CommandError(f"Failed to get job end time: {error}") from error
     print(f"Slurm JobId={answer.job_id} ends at {clock(end.timeout)}")
     print(f"Job remaining time is {max(0, end.timeout - int(time.time()))} seconds")
+    return 0
+
+
+def slurmd(controller: Controller) -> int:
+    """Print what this node's daemon says of itself; the exit status."""
+    host, port = _daemon_address(controller.config)
+    try:
+        status = controller.ask(MessageType.REQUEST_DAEMON_STATUS, address=(host, port))
+    except Refused:
+        status = None
+    if not isinstance(status, SlurmdStatus):
+        raise CommandError(f"scontrol: error: no node daemon tells its status at {host}:{port}")
+    lines = {
+        "Active Steps": or_null(status.step_list),
+        "Actual CPUs": status.actual_cpus,
+        "Actual Boards": status.actual_boards,
+        "Actual sockets": status.actual_sockets,
+        "Actual cores": status.actual_cores,
+        "Actual threads per core": status.actual_threads,
+        "Actual real memory": f"{status.actual_real_mem} MB",
+        "Actual temp disk space": f"{status.actual_tmp_disk} MB",
+        "Boot time": moment(status.booted),
+        "Hostname": or_null(status.hostname),
+        "Last slurmctld msg time": moment(status.last_slurmctld_msg, "NONE"),
+        "Slurmd PID": status.pid,
+        "Slurmd Debug": status.slurmd_debug,
+        "Slurmd Logfile": or_null(status.slurmd_logfile),
+        "Version": or_null(status.version),
+    }
+    for name, value in lines.items():
+        print(f"{name:24} = {value}")
     return 0
 
 
@@ -172,6 +202,12 @@ def _at_most(count: int, words: list[str], keyword: str) -> None:
 
 def _host() -> str:
     return socket.gethostname().partition(".")[0]
+
+
+def _daemon_address(config: Config) -> tuple[str, int]:
+    name = _this_node(config)
+    node = config.node(name)
+    return (node and node.address) or "localhost", port_of(config, name)
 
 
 def _this_node(config: Config) -> str:

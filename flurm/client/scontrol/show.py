@@ -296,6 +296,7 @@ _ENTITIES: dict[str, Callable[[str | None, Settings, Ask], int]] = {
     "a[liases]": lambda which, settings, controller: local.aliases(which, controller().config),
     "d[aemons]": lambda which, settings, controller: local.daemons(controller()),
     "j[obs] jobid": _jobs,
+    "sl[urmd]": lambda which, settings, controller: local.slurmd(controller()),
     "st[eps]": _steps,
     "n[odes] nodename": _nodes,
     "p[artitions] partitionname": _partitions,
