@@ -185,3 +185,8 @@ def test_a_health_check_hears_from_the_daemon_of_its_node_or_fails(capsys, monke
     monkeypatch.setenv("SLURMD_NODENAME", "n2")
     with pytest.raises(CommandError, match=r"10\.0\.0\.2:7002"):
         run(["show", "slurmd"], lambda: controller)
+
+
+def test_write_config_is_refused_as_missing_and_not_as_a_slip():
+    with pytest.raises(CommandError, match="scontrol show config"):
+        run(["write", "config"], SimpleNamespace)

@@ -285,6 +285,8 @@ def _wait_job(words: list[str], controller: Controller) -> int:
 
 
 def _write(words: list[str], controller: Controller) -> int:
+    if words[0].lower() == "config":
+        raise CommandError("FLURM writes no slurm.conf: see `scontrol show config` and `flurm client-config`")
     if words[0].lower() not in ("batch_script", "batch"):
         raise CommandError(f"invalid write keyword: {words[0]}")
     if len(words) < 2:
