@@ -11,8 +11,9 @@ from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import JobEnded
+from flurm.core.jobs import accounts
 from flurm.core.jobs.targets import Target
-from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.steps import StepSpec, id_of
 from flurm.core.records.used import Gauge, Used
@@ -250,6 +251,7 @@ def test_a_job_waits_in_a_partition_that_is_closed_to_an_account_above_its_own(t
     job = ledger.submit(user=ANN)
     ledger.do(c.UpdatePartition(0, "debug", changes={"deny_accounts": "science"}, now_s=1000))
     assert admitted(ledger.cluster, (job,), frozenset)[1:] == ((), (c.Outlook(job, Reason.ACCOUNT_NOT_ALLOWED),))
+    assert accounts.refusal(ledger.cluster, ledger.cluster.jobs[job].spec) is Refusal.INVALID_ACCOUNT  # of a new one
 
 
 def test_sshare_ranks_who_has_used_least_first_and_counts_running_jobs(ledger):
