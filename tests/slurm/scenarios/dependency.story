@@ -89,7 +89,8 @@ wait $A COMPLETED
 B = alice: sbatch -d afterok:$A --wrap true
 wait $B COMPLETED
 alice: sbatch -H -d afterok:99999 -J nodep --wrap true
-alice: squeue -h -t all -n nodep -o '%T|%r|%E'
+# Without %E: slurmctld 22.05 drops that dependency when it next looks at its queue.
+alice: squeue -h -t all -n nodep -o '%T|%r'
 alice: sbatch -d nonsense:5 --wrap true
 alice: sbatch -d afterok:abc --wrap true
 alice: sbatch -d afterok --wrap true
