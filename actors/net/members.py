@@ -181,6 +181,8 @@ class Members:
 
     def _try(self, wish: Wish) -> Outcome:
         """Ask this controller's own consensus."""
+        if wish.what != "transfer" and self._published.members.outgoing:  # it may be this wish, from another leader
+            return Outcome("another change of membership is under way", again=True)
         try:
             answer = self._system.call(CONSENSUS, self._event(wish), wish.patience_s)
         except (OtpError, Refused) as error:
@@ -225,8 +227,9 @@ class Members:
                 )
             self._check_log_of(wish.member, wish.address)
             now = self._published.members  # that may have taken seconds
-            voters = (*now.voters, wish.member)
-            return ChangeMembership(voters, now.learners, {**self._addresses(now), wish.member: wish.address})
+            learners = tuple(name for name in now.learners if name != wish.member)  # an earlier try may have left it so
+            addresses = {**self._addresses(now), wish.member: wish.address}
+            return ChangeMembership((*now.voters, wish.member), learners, addresses)
         if wish.member not in now.members:
             raise Refused(f"{wish.member} is no member; there are {', '.join(sorted(now.members))}")
         voters = tuple(name for name in now.voters if name != wish.member)

@@ -14,6 +14,7 @@ from flurm.cli import start
 from flurm.cli.main import group
 from flurm.console import backups
 from flurm.otp import debug
+from flurm.raft.events import ChangeMembership
 from tests.application.controllers import is_refused, until
 from tests.application.three import Three
 from tests.thorough import thorough_only
@@ -36,6 +37,15 @@ def test_a_newcomer_refuses_clients_until_it_is_a_member_and_has_what_the_others
     Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
     until(lambda: not refuses(cluster, "c4"))
     assert cluster.client("c4").jobs().keys() == jobs
+
+
+def test_one_whose_addition_has_ended_with_its_leader_is_added_at_the_next_try(cluster):
+    cluster.newcomer("c4", "127.0.0.4").start()
+    system, address = cluster.controllers["c1"].system, cluster.raft_address("c4")
+    system.call("flurm_consensus", ChangeMembership(("c1", "c2", "c3"), ("c4",), {"c4": address}), 10)
+    until(lambda: system.env.published.members.learners == ("c4",))
+    Members(system).add("c4", address)
+    until(lambda: "c4" in system.env.published.members.voters and not system.env.published.members.learners)
 
 
 def test_a_controller_that_was_removed_refuses_clients_at_once(cluster):
