@@ -45,6 +45,12 @@ def crowded():
 
 @pytest.fixture
 def unaffected(cluster):
+    with beside_somebody(cluster):
+        yield
+
+
+@contextlib.contextmanager
+def beside_somebody(cluster):
     """Somebody whose request is half sent while others misbehave; it is served, and the controller's tree is whole."""
     request = ping(cluster)
     with connect(cluster) as bystander:
@@ -314,14 +320,16 @@ def test_an_absurd_count_allocates_nothing(cluster, figures):
     figures.expect(undecodable=1)
 
 
-def test_frames_with_changed_bytes_crash_nothing(cluster, unaffected):
+def test_frames_with_changed_bytes_crash_nothing(cluster):
     """The header is not covered by the credential, so anybody on the way may change it."""
     random = Random(7)
-    for _ in range(300):
-        frame = bytearray(make_request(PING, None, random.choice(VERSIONS), cluster.signer, time.time()))
-        for _ in range(random.randint(1, 3)):
-            frame[random.randrange(4, min(len(frame), 40))] = random.randrange(256)
-        send_only(cluster, bytes(frame))
+    for _ in range(10):  # nobody may wait with half a request for as long as all of them take
+        with beside_somebody(cluster):
+            for _ in range(30):
+                frame = bytearray(make_request(PING, None, random.choice(VERSIONS), cluster.signer, time.time()))
+                for _ in range(random.randint(1, 3)):
+                    frame[random.randrange(4, min(len(frame), 40))] = random.randrange(256)
+                send_only(cluster, bytes(frame))
 
 
 def test_another_user_may_not_speak_for_root(cluster, figures):
