@@ -25,6 +25,7 @@ from flurm.raft.records import Entry, EntryKind, HardState
 from flurm.storage import backup, placing
 from flurm.storage.blobs import BlobStore
 from flurm.storage.errors import StateDirHeld, StorageError
+from flurm.storage.files import replacing
 from flurm.storage.layout import Store
 from flurm.storage.lock import StateDirLock
 from flurm.storage.snapshots import SnapshotStore
@@ -423,7 +424,9 @@ def test_tokens_for_nodes_come_back_where_no_state_is_replaced(tmp_path, source)
 def test_a_backup_clears_away_what_killed_ones_have_left_and_nothing_else(tmp_path, source, file):
     (config := tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{source}"\n')
     whole, under_way = file.read_bytes(), tmp_path / "today.tar.gz.9-0.tmp"
-    left = {tmp_path / "monday.tar.gz.71-3.tmp": whole[:-200], backup.on_its_way(source): whole}
+    with replacing(tmp_path / "monday.tar.gz"):
+        (cut_short,) = tmp_path.glob("monday.tar.gz?*")
+    left = {cut_short: whole[:-200], backup.on_its_way(source): whole}
     others = {
         tmp_path / "notes.71-3.tmp": b"mine",
         tmp_path / "lock.1-2.tmp": b"",
