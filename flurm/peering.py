@@ -122,6 +122,8 @@ class Peering:
                 introductions.serve(self._system.env.published, answer)
             case foreign_log.CALL:
                 foreign_log.serve(self._system.env, Members(self._system).status, answer)
+            case foreign_log.RELAY:
+                foreign_log.relay(self.peers, payload, answer)
             case members.CALL:
                 Members(self._system).serve(payload, answer)
             case proposals.CALL:

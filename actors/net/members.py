@@ -26,8 +26,8 @@ from flurm.threads import helper
 CALL = "consensus"
 """The kind of these calls on the peers' wire."""
 PATIENCE_S = 30.0
-ADD_S = 65.0
-"""A new member has a minute to get the log."""
+ADD_S = foreign_log.START_S + foreign_log.ASK_S + 65.0
+"""A new member that has answered has a minute to get the log."""
 ELECTION_S = 10.0
 CAMPAIGN_S = 1.0
 """After so long without success it campaigns again: whose log lacks what the leader has just written is not elected."""
@@ -187,6 +187,8 @@ class Members:
             answer = self._system.call(CONSENSUS, self._event(wish), wish.patience_s)
         except (OtpError, Refused) as error:
             return Outcome(str(error))
+        except foreign_log.Silent:
+            return Outcome(self._silent(wish))
         match answer:
             case Reject(reason=RejectReason.NOT_LEADER | RejectReason.LEADERSHIP_LOST):
                 return Outcome(again=True)

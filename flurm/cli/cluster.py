@@ -11,7 +11,7 @@ from flurm.cli.common import columns, json_option, read_config, show_result
 from flurm.cli.main import config_option
 
 CHANGE_S = 40.0
-ADD_S = 75.0
+ADD_S = 100.0
 
 
 def _named(ctx: click.Context, param: click.Parameter, name: str | None) -> str | None:

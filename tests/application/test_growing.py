@@ -1,6 +1,7 @@
 """One controller that is to become several."""
 
 import shutil
+import threading
 
 import pytest
 
@@ -110,6 +111,32 @@ def test_one_that_has_kept_its_state_is_not_added_to_a_restored_cluster(tmp_path
         members.add("c2", three.raft_address("c2"))
         until(lambda: three.applied("c2") >= three.applied("c1"))
         assert set(three.controllers["c2"].system.env.published.cluster.jobs) == jobs
+
+
+@thorough_only
+@pytest.mark.parametrize("leader", ["c1", "c4"], ids=["it knows the leader", "it knows another member"])
+def test_nor_is_one_that_is_started_after_it_was_asked_for(tmp_path, leader):
+    with Three(tmp_path, raft_election_timeout=[500, 1000], raft_heartbeat_interval=100) as three:
+        first = three.controllers["c1"]
+        Backups(first.system).create(str(tmp_path / "backup"))
+        for _ in range(20):
+            three.client("c1").submit("forgotten", priority=0)
+        for each in three.controllers.values():
+            each.stop()
+        backup.restore(tmp_path / "backup", tmp_path / "c1/state", True, cluster_of_one(first.config))
+        three.start_again("c1")
+        three.controllers["c1"].await_service()
+        three.newcomer("c4", "127.0.0.4", known=["c1"]).start()
+        members = Members(three.controllers["c1"].system)
+        members.add("c4", three.raft_address("c4"))
+        members.transfer(leader)
+        starting = threading.Timer(1, three.start_again, ["c2"])
+        starting.start()
+        try:
+            with pytest.raises(Refused, match="c2 has a state that is not this cluster's"):
+                members.add("c2", three.raft_address("c2"))
+        finally:
+            starting.join()
 
 
 @thorough_only

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+import threading
 import time
 
-import msgspec
 import pytest
 from click.testing import CliRunner
 
@@ -13,7 +13,6 @@ from flurm import tls
 from flurm.cli import start
 from flurm.cli.main import group
 from flurm.console import backups
-from flurm.otp import debug
 from flurm.raft.events import ChangeMembership
 from tests.application.controllers import is_refused, until
 from tests.application.three import Three
@@ -65,14 +64,23 @@ def test_a_newcomer_is_added_whichever_member_it_knows(cluster):
     assert cluster.client("c5").submit("true", priority=0)
 
 
-def test_why_a_newcomer_that_knows_no_member_is_not_added_is_said_on_every_controller(cluster):
-    server = debug.get_state(cluster.controllers["c1"].system, "flurm_consensus").server
-    server.timing = msgspec.structs.replace(server.timing, answer_ms=500)
+def test_why_a_newcomer_that_knows_no_member_is_not_added_is_said_on_every_controller(cluster, monkeypatch):
+    monkeypatch.setattr("actors.net.foreign_log.START_S", 0.5)
     cluster.hosts["c9"] = "127.0.0.9"
     cluster.newcomer("c4", "127.0.0.4", known=["c9"]).start()
     with pytest.raises(Refused, match=r"its `controllers` have to name a member that is up \(c1, c2, c3\)"):
         Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4"))
     until(lambda: "c4" not in cluster.controllers["c2"].system.env.published.members.members)
+
+
+@thorough_only
+def test_a_newcomer_may_be_started_a_little_after_it_is_asked_for(cluster):
+    starting = threading.Timer(1, cluster.newcomer("c4", "127.0.0.4").start)
+    starting.start()
+    try:
+        assert Members(cluster.controllers["c2"].system).add("c4", cluster.raft_address("c4")) == "c4"
+    finally:
+        starting.join()
 
 
 @thorough_only
