@@ -84,7 +84,7 @@ def memory(given: Given) -> Iterator[Figure]:
     """What each further job costs a controller that has opened its database and filled its buffers."""
     with Flurm(given.directory, given.load, given.code) as side:
         measures.warm([side], WARMING)
-        queued = measures.fill([side], measures.FULL.jobs, 1)[side.name]
+        queued = measures.fill([side], measures.FULL.jobs, measures.FULL.repeats)[side.name]
         yield Figure(f"memory per pending job, beyond {WARMING:,}", "KiB", queued.kib_per_job)
 
 

@@ -127,16 +127,20 @@ def warm(sides: list[Side], jobs: int) -> None:
 
 
 def fill(sides: list[Side], jobs: int, parts: int) -> dict[str, Queued]:
-    """Submit `jobs` held jobs to each side, in `parts` that alternate between the sides."""
-    before = {side.name: side.resident_kib() for side in sides}
+    """Submit `jobs` held jobs to each side, in `parts` that alternate between the sides.
+
+    Memory is that of the median part: a snapshot that is being written takes more than thousands of jobs do.
+    """
     rates: dict[str, list[float]] = {side.name: [] for side in sides}
+    grown_kib: dict[str, list[float]] = {side.name: [] for side in sides}
+    resident_kib = {side.name: side.resident_kib() for side in sides}
     for part in range(parts):
         size = jobs * (part + 1) // parts - jobs * part // parts
         for side in sides:
             rates[side.name].append(submissions(side, size, SUBMIT_THREADS))
-    return {
-        side.name: Queued(tuple(rates[side.name]), (side.resident_kib() - before[side.name]) / jobs) for side in sides
-    }
+            before_kib, resident_kib[side.name] = resident_kib[side.name], side.resident_kib()
+            grown_kib[side.name].append((resident_kib[side.name] - before_kib) / size)
+    return {name: Queued(tuple(rates[name]), statistics.median(grown_kib[name])) for name in rates}
 
 
 def listing(side: Side, at_least: int) -> float:

@@ -5,11 +5,12 @@ from __future__ import annotations
 import importlib.util
 import json
 import os
+from types import SimpleNamespace
 
 import pytest
 
 from bench import __main__ as bench
-from bench import clib, hyperqueue, load, profile, wire
+from bench import clib, hyperqueue, load, measures, profile, wire
 from bench.checkout import HERE
 from bench.differences import Difference, Differences
 from bench.report import AHEAD, HALF, NO_MORE, Report, Row, at_most, times
@@ -209,3 +210,10 @@ def test_the_table_beside_hyperqueue_says_who_is_ahead():
 def test_a_short_run_measures_hyperqueue_beside_map_and_array():
     rows = hyperqueue.measured(4, 1)
     assert len(rows) == 5 and all(took.clock_s > 0 for (took,) in rows.values())
+
+
+def test_a_snapshot_that_is_being_written_is_not_counted_as_memory_of_jobs(monkeypatch):
+    monkeypatch.setattr(measures, "submissions", lambda *_: 1.0)
+    resident_kib = iter([1000, 1200, 1400, 1600, 1800, 9000])
+    side = SimpleNamespace(name="flurm", resident_kib=lambda: next(resident_kib))
+    assert measures.fill([side], 500, 5)["flurm"].kib_per_job == 2
