@@ -146,3 +146,14 @@ def test_no_part_is_suspended_or_resumed_alone(name):
     site.do(order.with_(target=Target(parts[0])))
     assert site.do(order.with_(resumes=True)).code.name == "NOT_WHOLE_HET_JOB"
     assert [site.states(each) for each in parts] == ["SUSPENDED"] * 2
+
+
+@pytest.mark.parametrize("name", ["{0}+1", "{1}"])
+def test_a_job_is_not_requeued_by_the_name_of_a_further_part(name):
+    site = Site()
+    parts = submit_parts(site)
+    order = c.RequeueJob(0, parse_target(name.format(*parts)), now_s=site.now_s)
+    assert site.do(order).code.name == "NOT_HET_JOB_LEADER"
+    assert site.states(*parts) == "RUNNING RUNNING"
+    site.do(order.with_(target=Target(parts[0])))
+    assert site.states(*parts) == "PENDING PENDING"

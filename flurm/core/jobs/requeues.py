@@ -3,6 +3,7 @@
 from flurm.core.commands import RequeueJob
 from flurm.core.jobs import lifecycle
 from flurm.core.jobs.on_target import on_target
+from flurm.core.jobs.targets import Target
 from flurm.core.outcome import Outcome, may_touch, rejected
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason, Refusal
@@ -17,6 +18,8 @@ def requeue(cluster: Cluster, command: RequeueJob) -> Outcome:
 def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
     if not may_touch(cluster, job, command.user_id):
         return rejected(cluster, Refusal.ACCESS_DENIED)
+    if job.is_follower and command.target != Target(job.parts[0]) and not command.launch_failed:
+        return rejected(cluster, Refusal.NOT_HET_JOB_LEADER)  # the work of all parts would be lost
     if not job.may_begin_anew:
         return rejected(cluster, Refusal.BATCH_ONLY if job.is_awaited else Refusal.DISABLED)
     if command.incomplete and job.state.is_finished:
