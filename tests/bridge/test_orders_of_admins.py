@@ -169,8 +169,9 @@ def test_features_that_a_reconfiguration_gives_back_are_active():
 
 def test_licenses_that_are_in_use_elsewhere_are_not_given_out():
     site, tool = Site(), SharedResource("tool@db", 1, count=10, flags=1, allowed={"here": 8})
-    site.rows(tool.with_(last_consumed=7))
+    site.rows(tool.with_(last_consumed=7, updated_s=99))
     (shown,) = licenses.response(site.cluster, 0).lic
+    assert shown.lic_array_last_update == 99
     assert (shown.lic_array_total, shown.lic_array_last_consumed, shown.lic_array_last_deficit) == (8, 7, 5)
     first, second = site.run(licenses="tool@db:3"), site.run(licenses="tool@db:1")
     site.rows(tool.with_(last_consumed=10))

@@ -73,7 +73,7 @@ def _of_all_clusters(source: Source) -> Iterator[r.Row]:
             f"{each['name']}@{each['server']}".lower(), each["id"], each["description"] or "", each["manager"] or "",
             each["count"], each.get("last_consumed") or 0, each["flags"],
             {p["cluster"]: p.get("allowed") or p.get("percent_allowed", 0) for p in parts if p["res_id"] == each["id"]},
-            deleted=bool(each["deleted"]),
+            each.get("mod_time") or 0, deleted=bool(each["deleted"]),
         )  # fmt: skip
 
 

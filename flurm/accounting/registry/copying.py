@@ -69,7 +69,8 @@ def rows_of(
     for each in ask(Dbd.DBD_GET_RES, wire.DbResCond(cluster_list=[cluster], with_clusters=1)).items or ():
         allowed = {part.cluster: part.allowed or part.percent_allowed for part in each.clus_res_list or ()}
         consumed = 0 if each.last_consumed == NO_VAL else each.last_consumed
-        yield SharedResource(f"{each.name}@{each.server}", each.id, "", "", each.count, consumed, each.flags, allowed)
+        name = f"{each.name}@{each.server}"
+        yield SharedResource(name, each.id, "", "", each.count, consumed, each.flags, allowed, each.last_update)
 
 
 def _readable(ask: Callable[[int, Any], Any], number: int, cond: Any) -> Any:

@@ -50,7 +50,7 @@ def _update(action: int, row: SharedResource, record: wire.DbRes, allowed: dict[
         raise TurnedDown(Errno.ESLURM_OVER_ALLOCATE)
     draft.change(
         action,
-        row,
+        row.with_(updated_s=draft.now_s),
         count=count,
         flags=flags,
         description=record.description or row.description,

@@ -163,6 +163,7 @@ def resource(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:
         percent_used=min(sum(row.allowed.values()), 100),
         allocated=sum(row.allowed.values()),
         last_consumed=row.last_consumed,
+        last_update=row.updated_s,
         server=server,
         type=ResourceType.LICENSE,
     )

@@ -15,15 +15,16 @@ def response(cluster: Cluster, now_s: int) -> LicenseInfoResponse:
     reserved = licenses.wanted(
         ",".join(each.licenses or "" for each in cluster.reservations.values() if each.has_begun)
     )
-    consumed = {name: cluster.registry.resources[name].last_consumed for name in licenses.remote(cluster)}
+    remote = {name: cluster.registry.resources[name] for name in licenses.remote(cluster)}
     shown = [
         LicenseInfo(
             name,
             total,
             held.count(name),
             reserved.count(name),
-            int(name in consumed),
-            lic_array_last_consumed=consumed.get(name, 0),
+            int(name in remote),
+            lic_array_last_consumed=remote[name].last_consumed if name in remote else 0,
+            lic_array_last_update=remote[name].updated_s if name in remote else 0,
             lic_array_last_deficit=cluster.license_deficits.get(name, 0),
         )
         for name, total in sorted(licenses.parse(licenses.configured(cluster)).items())

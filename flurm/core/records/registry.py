@@ -111,6 +111,7 @@ class SharedResource(_Named, frozen=True):
     last_consumed: int = 0
     flags: int = 0
     allowed: dict[str, int] = {}
+    updated_s: int = 0
 
 
 class Association(_Row, frozen=True):
