@@ -11,7 +11,7 @@ from flurm.client.accounting.asking import Accounts, accounts
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
-from flurm.client.sacctmgr import books, configuration, listing
+from flurm.client.sacctmgr import books, configuration, listing, usage
 from flurm.client.sacctmgr.changes import InVain, change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
@@ -59,6 +59,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             dump(words[1:], asked, controller().config.slurm_user)
             return 0
         try:
+            if verb == "modify" and usage.is_meant(words):
+                return _wipe(usage.wipes(words[1:], asked), options, controller())
             done = load(words[1:], asked) if verb == "load" else change(verb, words[1:], asked)
         except InVain as nothing:
             print(nothing)
@@ -90,6 +92,17 @@ def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Ac
     from flurm.client.documents import Printer
 
     return Printer("sacctmgr", options, controller).listed(question, records)
+
+
+def _wipe(wipes: list[usage.Wipe], options: dict[str, str | None], controller: Controller) -> int:
+    if "quiet" not in options:
+        print(" Resetting the usage of...", *(name for each in wipes for name in each.names), sep="\n  ")
+    if "immediate" in options or _is_confirmed():
+        for each in wipes:
+            each.send(controller)
+    else:
+        print(" Changes Discarded")
+    return 0
 
 
 def _is_confirmed() -> bool:
