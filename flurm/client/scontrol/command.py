@@ -8,7 +8,7 @@ from collections.abc import Callable
 from functools import partial
 
 from flurm.bridge.users import uid_of
-from flurm.client import clusters
+from flurm.client import clusters, prompt
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
@@ -53,11 +53,11 @@ _UPDATE = Word("update", 1)
 _LONGEST_LIFESPAN_S = 0x7FFFFFFE
 
 
-def run(argv: list[str], controller: Callable[[], Controller]) -> int:
+def run(argv: list[str], home: Callable[[], Controller]) -> int:
     """Carry the command out and return the exit status."""
     given, words = parse("scontrol", OPTIONS, argv)
     named = dict(given)
-    controller = clusters.one("scontrol", named, controller)
+    controller = clusters.one("scontrol", named, home)
     for word in ("oneliner", "details", "all"):
         if words[:1] == [word]:
             named[words.pop(0)] = None
@@ -75,7 +75,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         print(help_text("scontrol"))
         return 0
     if not words:
-        raise CommandError("scontrol: error: name a command, as none is read from the standard input; see --help")
+        return prompt.serve("scontrol", OPTIONS, argv, lambda line: run(line, home))
     if named.keys() & {"json", "yaml"}:
         from flurm.client.scontrol.documents import print_document
 

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import NamedTuple
 
-from flurm.client import clusters, texts
+from flurm.client import clusters, prompt, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import accounts
 from flurm.client.connection import Controller
@@ -114,6 +114,8 @@ REPORTS = {
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a report."""
     given, words = parse("sreport", OPTIONS, argv)
+    if not words:
+        return prompt.serve("sreport", OPTIONS, argv, lambda line: run(line, controller))
     options, (area, name) = table.options_of(given, "clusters", "tres"), [*words, "", ""][:2]
     with accounts("sreport", controller()) as asked:
         kind = table.named(name, table.named(area, REPORTS, "report"), "report")
