@@ -16,13 +16,14 @@ from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
 from protocol.constants import INFINITE64
 from protocol.constants import DbdMessageType as Dbd
+from protocol.versions import NEWEST
 from tests.accounting.ledger import UIDS
 
 
 @pytest.fixture
 def sacctmgr(ledger, monkeypatch, capsys):
     def typed(line, by=0):
-        asked = Accounts(SimpleNamespace(ask=ledger.client(by, whole=True)), "cluster")
+        asked = Accounts(SimpleNamespace(ask=ledger.client(by, whole=True), version=NEWEST), "cluster")
         monkeypatch.setattr(command, "accounts", lambda *_: nullcontext(asked))
         status = command.run(["-inP", *shlex.split(line)], lambda: None)
         return status, capsys.readouterr().out.splitlines()

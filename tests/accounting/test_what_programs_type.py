@@ -13,12 +13,13 @@ from flurm.core.jobs.targets import Target
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from protocol.constants import JobState
+from protocol.versions import NEWEST
 
 
 @pytest.fixture
 def sacctmgr(ledger, monkeypatch, capsys):
     def connected(*_):
-        return nullcontext(Accounts(SimpleNamespace(ask=ledger.client(whole=True)), "cluster"))
+        return nullcontext(Accounts(SimpleNamespace(ask=ledger.client(whole=True), version=NEWEST), "cluster"))
 
     def typed(line):
         command.run(["-inPQ", *shlex.split(line)], lambda: None)

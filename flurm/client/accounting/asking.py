@@ -36,7 +36,12 @@ class Accounts:
     """An open connection. What is not known by its name raises ValueError."""
 
     def __init__(self, connection: Connection, cluster: str) -> None:
-        self.ask, self.cluster = connection.ask, cluster
+        self._connection, self.ask, self.cluster = connection, connection.ask, cluster
+
+    @property
+    def version(self) -> int:
+        """That which the keeper speaks."""
+        return self._connection.version
 
     def items(self, number: int, cond: Any) -> list[Any]:
         """The records of an answer."""

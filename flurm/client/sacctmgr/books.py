@@ -1,4 +1,4 @@
-"""`sacctmgr list` of what it only reads: TRES, events, reservations, transactions and wckeys. A row for each."""
+"""`sacctmgr list` of what it only reads: TRES, events, problems, reservations, transactions, wckeys. A row each."""
 
 from __future__ import annotations
 
@@ -17,14 +17,20 @@ from flurm.client.scontrol.reservations import flags_text
 from protocol import messages as wire
 from protocol.constants import NO_VAL, NodeState, NodeStateFlag
 from protocol.constants import DbdMessageType as Dbd
-from protocol.dbd_constants import EventCondFlag, EventType
+from protocol.dbd_constants import EventCondFlag, EventType, ProblemType
 
-__all__ = ["BOOKS", "Book", "found", "show"]
+__all__ = ["BOOKS", "Book", "field", "found", "read", "show"]
 
 Filter = tuple[str, Callable[[str], object]]
 """A field of the request, and how its value is read, which raises ValueError."""
 _STATES: dict[str, int] = {"down": NodeState.DOWN, "drain": NodeStateFlag.DRAIN, "fail": NodeStateFlag.FAIL}
 _KINDS = {"cluster": EventType.CLUSTER, "node": EventType.NODE, "all": EventType.ALL}
+_PROBLEMS = {
+    ProblemType.ACCT_NO_ASSOC: "Account has no Associations",
+    ProblemType.ACCT_NO_USERS: "Account has no users",
+    ProblemType.USER_NO_ASSOC: "User has no Associations",
+    ProblemType.USER_NO_UID: "User does not have a uid",
+}
 _THINGS = {
     "ACCOUNTS": "Accounts", "ASSOCS": "Associations", "CLUSTERS": "Clusters", "FEDERATIONS": "Federations",
     "JOB": "Job", "QOS": "QOS", "RES": "Resources", "TRES": "TRES", "USERS": "Users", "WCKEYS": "WCKeys",
@@ -51,8 +57,9 @@ class Book(NamedTuple):
     usual: str
 
 
-def _field(title: str, width: int, field: str, written: Callable[[Any], object] = lambda value: value) -> Column:
-    return Column(title, width, lambda record: written(getattr(record, field)))
+def field(title: str, width: int, name: str, written: Callable[[Any], object] = lambda value: value) -> Column:
+    """The column of a record's field."""
+    return Column(title, width, lambda record: written(getattr(record, name)))
 
 
 def _each(read: Callable[[str], object]) -> Callable[[str], list[str]]:
@@ -75,47 +82,47 @@ def _of_events(asked: Accounts) -> tuple[Column, ...]:
         return states.node_state(event.state, compact=True) if event.event_type == EventType.NODE else None
 
     return (
-        _field("Cluster", 10, "cluster"),
-        _field("Cluster Nodes", 20, "cluster_nodes"),
+        field("Cluster", 10, "cluster"),
+        field("Cluster Nodes", 20, "cluster_nodes"),
         Column("Duration", 13, lambda event: full_span((event.period_end or int(time.time())) - event.period_start)),
-        _field("Event", 7, "event_type", lambda kind: EventType(kind).name.title()),
-        _field("EventRaw", 8, "event_type"),
-        _field("NodeName", -15, "node_name"),
-        _field("Reason", 30, "reason"),
-        _field("TimeStart", 19, "period_start", texts.moment),
-        _field("TimeEnd", 19, "period_end", texts.moment),
+        field("Event", 7, "event_type", lambda kind: EventType(kind).name.title()),
+        field("EventRaw", 8, "event_type"),
+        field("NodeName", -15, "node_name"),
+        field("Reason", 30, "reason"),
+        field("TimeStart", 19, "period_start", texts.moment),
+        field("TimeEnd", 19, "period_end", texts.moment),
         Column("State", 6, state),
-        _field("StateRaw", 8, "state"),
-        _field("TRES", 20, "tres_str", asked.tres_text),
-        _field("User", 10, "reason_uid", by),
+        field("StateRaw", 8, "state"),
+        field("TRES", 20, "tres_str", asked.tres_text),
+        field("User", 10, "reason_uid", by),
     )
 
 
 def _of_reservations(asked: Accounts) -> tuple[Column, ...]:
     return (
-        _field("Assocs", 10, "assocs"),
-        _field("Cluster", 10, "cluster"),
-        _field("Flags", 20, "flags", flags_text),
-        _field("ID", 6, "id"),
-        _field("Name", 10, "name"),
-        _field("NodeName", -15, "nodes"),
-        _field("TimeStart", 19, "time_start", texts.moment),
-        _field("TimeEnd", 19, "time_end", texts.moment),
-        _field("TRES", 20, "tres_str", asked.tres_text),
-        _field("UnusedWall", 10, "unused_wall", "{:f}".format),
+        field("Assocs", 10, "assocs"),
+        field("Cluster", 10, "cluster"),
+        field("Flags", 20, "flags", flags_text),
+        field("ID", 6, "id"),
+        field("Name", 10, "name"),
+        field("NodeName", -15, "nodes"),
+        field("TimeStart", 19, "time_start", texts.moment),
+        field("TimeEnd", 19, "time_end", texts.moment),
+        field("TRES", 20, "tres_str", asked.tres_text),
+        field("UnusedWall", 10, "unused_wall", "{:f}".format),
     )
 
 
 _OF_TRANSACTIONS = (
-    _field("Time", 19, "timestamp", texts.moment),
-    _field("Action", 20, "action", lambda number: _ACTIONS.get(number, number)),
-    _field("Actor", 10, "actor_name"),
-    _field("Where", 20, "where_query"),
-    _field("Info", 20, "set_info"),
-    _field("ID", 6, "id"),
-    _field("Cluster", 10, "clusters"),
-    _field("Account", 10, "accts"),
-    _field("User", 10, "users"),
+    field("Time", 19, "timestamp", texts.moment),
+    field("Action", 20, "action", lambda number: _ACTIONS.get(number, number)),
+    field("Actor", 10, "actor_name"),
+    field("Where", 20, "where_query"),
+    field("Info", 20, "set_info"),
+    field("ID", 6, "id"),
+    field("Cluster", 10, "clusters"),
+    field("Account", 10, "accts"),
+    field("User", 10, "users"),
 )
 _CLUSTERS: dict[str, Filter] = {"clusters": ("cluster_list", parts)}
 _NAMES: dict[str, Filter] = {"names": ("name_list", parts), "ids": ("id_list", parts)}
@@ -141,6 +148,18 @@ BOOKS = {
         },
         _of_events,
         "cluster,nodename,start,end,state,reason,user",
+    ),
+    "problem": Book(
+        Dbd.DBD_GET_PROBS,
+        lambda _: wire.DbAssocCond(),
+        {"accounts": ("acct_list", parts), "users": ("user_list", parts), **_CLUSTERS},
+        lambda _: (
+            field("Cluster", 10, "cluster"),
+            field("Account", 10, "acct"),
+            field("User", 10, "user"),
+            field("Problem", 40, "id", _PROBLEMS.get),
+        ),
+        "all",
     ),
     "reservation": Book(
         Dbd.DBD_GET_RESVS,
@@ -169,7 +188,7 @@ BOOKS = {
         Dbd.DBD_GET_TRES,
         lambda _: wire.DbTresCond(),
         {"type": ("type_list", parts), **_NAMES},
-        lambda _: (_field("Type", 8, "type"), _field("Name", 15, "name"), _field("ID", 6, "id")),
+        lambda _: (field("Type", 8, "type"), field("Name", 15, "name"), field("ID", 6, "id")),
         "type,name,id",
     ),
     "wckey": Book(
@@ -177,10 +196,10 @@ BOOKS = {
         lambda _: wire.DbWckeyCond(),
         {**_NAMES, **_CLUSTERS, "users": ("user_list", parts)},
         lambda _: (
-            _field("WCKey", 10, "name"),
-            _field("Cluster", 10, "cluster"),
-            _field("User", 10, "user"),
-            _field("ID", 6, "id"),
+            field("WCKey", 10, "name"),
+            field("Cluster", 10, "cluster"),
+            field("User", 10, "user"),
+            field("ID", 6, "id"),
         ),
         "wckey,cluster,user",
     ),
@@ -190,18 +209,18 @@ _SWITCHES = ("all_clusters", "all_time", "withassoc")
 _OTHER_NAMES = {"start": "TimeStart", "end": "TimeEnd", "timestamp": "Time", "associations": "Assocs"}
 
 
-def _read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
+def read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
     """The request, and the format that is given. A filter that comes again names more."""
     cond, formats, said = book.begin(asked), [], dict[str, Any]()
     for word in (each for each in words if each.lower() != "where"):
         is_bare = "=" not in word and word.lower() not in _SWITCHES
         key, _, text = (next(iter(book.filters)), "", word) if is_bare else word.partition("=")
         if chosen := table.named(key, {"format": None, **book.filters}, "option"):
-            field, value = chosen[0], chosen[1](unquoted(text))
-            if (before := said.get(field)) and isinstance(value, list | str):
+            name, value = chosen[0], chosen[1](unquoted(text))
+            if (before := said.get(name)) and isinstance(value, list | str):
                 value = before + value if isinstance(value, list) else f"{before},{value}"
-            said[field] = value
-            setattr(cond, field, value)
+            said[name] = value
+            setattr(cond, name, value)
         else:
             formats.append(unquoted(text))
     return cond, ",".join(formats)
@@ -209,12 +228,12 @@ def _read(book: Book, words: list[str], asked: Accounts) -> tuple[Any, str]:
 
 def found(book: Book, words: list[str], asked: Accounts) -> list[Any]:
     """The records that the words behind its name mean. Raises ValueError."""
-    return asked.items(book.request, _read(book, words, asked)[0])
+    return asked.items(book.request, read(book, words, asked)[0])
 
 
 def show(book: Book, words: list[str], asked: Accounts, options: Mapping[str, str | None]) -> None:
     """Print them. Raises ValueError."""
-    cond, wanted = _read(book, words, asked)
+    cond, wanted = read(book, words, asked)
     usual = _OF_CLUSTER_EVENTS if getattr(cond, "event_type", None) == EventType.CLUSTER else book.usual
     others = _OTHER_NAMES | ({"name": "WCKey"} if book is BOOKS["wckey"] else {})
     table.show(table.chosen(wanted or usual, book.columns(asked), **others), asked.items(book.request, cond), options)

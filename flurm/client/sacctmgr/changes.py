@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from flurm.client.accounting.asking import Accounts
-from flurm.client.sacctmgr import jobs, settings
+from flurm.client.sacctmgr import jobs, resources, settings
 from flurm.client.sacctmgr.sentence import Sentence
 from flurm.core.records.registry import ROOT
 from flurm.net.persistent import TurnedDown
@@ -20,6 +20,7 @@ from protocol import messages as wire
 from protocol.codec import body_class
 from protocol.constants import DbdMessageType as Dbd
 from protocol.errno import Errno, errno_text
+from protocol.versions import Version
 
 __all__ = ["InVain", "change"]
 
@@ -36,10 +37,21 @@ def change(verb: str, words: list[str], asked: Accounts) -> str:
     """Ask for it without a commit, and give what is to be said. Raises InVain, ValueError, TurnedDown."""
     if verb == "modify" and "".join(words[:1]).lower() in ("job", "jobs"):
         return _or_in_vain(_lines("Modified jobs", _if_any(lambda: jobs.modify(words[1:], asked))), "modified")
+    if resources.is_meant("".join(words[:1])):
+        return _change_resources(verb, words[1:], asked)
     said = Sentence(verb, words, asked)
     if said.kind == "association" or not (said.thing.names in said.which or _are_users_of_accounts(said, verb)):
         raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
     return {"add": _add, "modify": _modify, "delete": _delete}[verb](said)
+
+
+def _change_resources(verb: str, words: list[str], asked: Accounts) -> str:
+    if verb == "add":
+        return _or_in_vain(_list("Adding Resource(s)", resources.add(words, asked)), "new added.")
+    if verb == "modify":
+        changed = _if_any(lambda: resources.modify(words, asked))
+        return _or_in_vain(_lines("Modified server resource ", changed), "modified")
+    return _or_in_vain(_lines("Deleting resource(s)", _if_any(lambda: resources.delete(words, asked))), "deleted")
 
 
 def _are_users_of_accounts(said: Sentence, verb: str) -> bool:
@@ -78,6 +90,8 @@ def _add_coordinators(said: Sentence) -> str:
 
 
 def _add_with_associations(said: Sentence) -> str:
+    if said.asked.version < Version.V23_11:
+        raise ValueError(f"`add {said.kind}` needs a slurmdbd of 23.11 or newer: take the sacctmgr of its release")
     get = said.which.get
     where = wire.DbAddAssocCond(get("accounts"), said.limits, get("clusters"), get("partitions"), get("users"))
     if said.kind == "user":
@@ -136,6 +150,8 @@ def _modify(said: Sentence) -> str:
     sets_its_own, sets_limits = said.record != said.thing.record(), said.limits != wire.DbAssocMembers()
     if not (sets_its_own or sets_limits):
         raise ValueError("say what to change: set KEY=VALUE")
+    if said.record.name and (sets_limits or said.record != wire.DbUser(name=said.record.name)):
+        raise ValueError("give NewName a command of its own")
     if sets_its_own:
         request: Any = body_class(number)
         changed = _if_any(lambda: ask(number, request(said.cond(), said.record)))

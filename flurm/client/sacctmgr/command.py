@@ -6,12 +6,13 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable
 
+from flurm.client import prompt
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import Accounts, accounts
+from flurm.client.accounting.asking import Accounts, accounts, moment
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
-from flurm.client.sacctmgr import books, configuration, listing, usage
+from flurm.client.sacctmgr import books, configuration, listing, resources, runaways, usage
 from flurm.client.sacctmgr.changes import InVain, change
 from flurm.client.sacctmgr.dump import dump
 from flurm.client.sacctmgr.load import load
@@ -25,17 +26,21 @@ OPTIONS = (
     *table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
     flag("oneliner", "o"), flag("verbose", "v"), *DOCUMENTS,
 )  # fmt: skip
-_ENTITIES = {name: name for name in (*THINGS, *books.BOOKS, "configuration")} | {"txn": "transaction"}
+Options = dict[str, str | None]
+_KINDS = (*THINGS, *books.BOOKS, "configuration", "resource", "runawayjobs")
+_ENTITIES = {name: name for name in _KINDS} | {"txn": "transaction"}
 _IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wckey")
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
-    "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load",
+    "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load", "rollup": "rollup",
 }  # fmt: skip
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Carry out one command; a change is shown, and made final once that is wanted."""
     given, words = parse("sacctmgr", OPTIONS, argv)
+    if not words:
+        return prompt.serve("sacctmgr", OPTIONS, argv, lambda line: run(line, controller))
     options = table.options_of(given)
     try:
         verb = table.named("".join(words[:1]), _VERBS, "command")
@@ -50,33 +55,40 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         configuration.show(controller())
         return 0
     with accounts("sacctmgr", controller()) as asked:
-        if verb == "ping":
-            print(f"accounting of {asked.cluster} is UP")
-            return 0
-        if verb == "list":
-            return _list(kind, words[2:], options, asked, controller())
-        if verb == "dump":
-            dump(words[1:], asked, controller().config.slurm_user)
-            return 0
-        try:
-            if verb == "modify" and usage.is_meant(words):
-                return _wipe(usage.wipes(words[1:], asked), options, controller())
-            done = load(words[1:], asked) if verb == "load" else change(verb, words[1:], asked)
-        except InVain as nothing:
-            print(nothing)
-            return 1
-        if "quiet" not in options:
-            print(done.rstrip() or " Nothing to change")
-        if not done:
-            return 0
-        if "immediate" in options or _is_confirmed():
-            asked.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
-        else:
-            print(" Changes Discarded")
+        match verb:
+            case "ping":
+                print(f"accounting of {asked.cluster} is UP")
+            case "list" if kind == "runawayjobs":
+                _end_runaways(words[2:], options, asked, controller())
+            case "list" if kind == "resource":
+                resources.show(words[2:], asked, options)
+            case "list":
+                return _list(kind, words[2:], options, asked, controller())
+            case "dump":
+                dump(words[1:], asked, controller().config.slurm_user)
+            case "rollup":
+                _roll_up(words[1:], options, asked)
+            case _:
+                return _change(verb, words[1:], options, asked, controller())
     return 0
 
 
-def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Accounts, controller: Controller) -> int:
+def _change(verb: str, words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
+    try:
+        if verb == "modify" and usage.is_meant(words):
+            return _wipe(usage.wipes(words, asked), options, controller)
+        done = load(words, asked) if verb == "load" else change(verb, words, asked)
+    except InVain as nothing:
+        print(nothing)
+        return 1
+    if "quiet" not in options:
+        print(done.rstrip() or " Nothing to change")
+    if done and _is_confirmed(options):
+        _commit(asked)
+    return 0
+
+
+def _list(kind: str, words: list[str], options: Options, asked: Accounts, controller: Controller) -> int:
     as_document = bool(options.keys() & {"json", "yaml"})
     if book := books.BOOKS.get(kind):
         if not as_document:
@@ -94,17 +106,43 @@ def _list(kind: str, words: list[str], options: dict[str, str | None], asked: Ac
     return Printer("sacctmgr", options, controller).listed(question, records)
 
 
-def _wipe(wipes: list[usage.Wipe], options: dict[str, str | None], controller: Controller) -> int:
+def _wipe(wipes: list[usage.Wipe], options: Options, controller: Controller) -> int:
     if "quiet" not in options:
         print(" Resetting the usage of...", *(name for each in wipes for name in each.names), sep="\n  ")
-    if "immediate" in options or _is_confirmed():
-        for each in wipes:
-            each.send(controller)
-    else:
-        print(" Changes Discarded")
+    for each in wipes if _is_confirmed(options) else ():
+        each.send(controller)
     return 0
 
 
-def _is_confirmed() -> bool:
+def _end_runaways(words: list[str], options: Options, asked: Accounts, controller: Controller) -> None:
+    found = runaways.show(words, asked, controller, options)
+    if found and "readonly" not in options and _is_confirmed(options):
+        runaways.end(found, asked)
+        _commit(asked)
+
+
+def _roll_up(words: list[str], options: Options, asked: Accounts) -> None:
+    """`rollup [START [END]]`: the sums that sreport reads are made anew of the jobs that the history still has."""
+    start_s, end_s = (moment(each) for each in [*words, "", ""][:2])
+    if words[2:] or not all(words) or 0 < end_s <= start_s:
+        raise ValueError("rollup takes a start, and perhaps a later end")
+    if _is_confirmed(options):
+        asked.ask(Dbd.DBD_ROLL_USAGE, wire.DbdRollUsage(start=start_s, end=end_s))
+        _commit(asked)
+
+
+def _commit(asked: Accounts) -> None:
+    asked.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+
+
+def _is_confirmed(options: Options) -> bool:
+    """Raises ValueError where the answer is none: in a script it is the next command, which would be lost unseen."""
+    if "immediate" in options:
+        return True
     print("Commit these changes? (N/y): ", end="", flush=True)
-    return sys.stdin.readline().strip().lower() in ("y", "yes")
+    if (answer := sys.stdin.readline().strip().lower()) in ("y", "yes"):
+        return True
+    print(" Changes Discarded")
+    if answer not in ("", "n", "no"):
+        raise ValueError(f"'{answer}' was read as the answer, and is neither y nor n; -i commits without asking")
+    return False

@@ -48,7 +48,8 @@ _BY_VALUE = {
     "user": "adminlevel defaultaccount defaultwckey",
 }
 """Further filters of a list."""
-_NEVER_EMPTY = ("parent_acct", "flags", "default_acct")
+_NEW_NAME = v.Value("NewName", "name")
+_NEVER_EMPTY = ("parent_acct", "flags", "default_acct", "name")
 """Where no value at all is a slip; it takes a list of QOS or a federation away."""
 _WISHES = (
     "witha[ssociations] withc[oordinators] withf[ederation] withd[eleted] withs[ubaccounts] withr[awqoslevel] "
@@ -102,13 +103,16 @@ class Sentence:
         for each in (*thing.own, *v.OF_ASSOCIATIONS * thing.has_associations) if sets else ():
             known = {word: it for word, it in known.items() if word not in (each.word.lower(), f"{each.word.lower()}s")}
             known |= dict.fromkeys(each.words, each)
+        if sets and self._is_change and self.kind == "user":
+            known[_NEW_NAME.word] = _NEW_NAME
         found = named(key.rstrip("+-"), known, "option")
         if (sign := key.strip(key.rstrip("+-"))) and getattr(found, "kind", None) not in v.SIGNED:
             raise ValueError(f"{sign}= is for QOS, flags, features and a federation's clusters")
         if isinstance(found, v.Value) and not parts(text) and (sign or self._needs_text(found)):
             raise ValueError(f"{key}= names nothing")
         if isinstance(found, v.Value):
-            found.put(self.record if found in thing.own else self.limits, found.kind.read(sign + text, self.asked))
+            whose = self.record if found in (*thing.own, _NEW_NAME) else self.limits
+            found.put(whose, found.kind.read(sign + text, self.asked))
         elif not text and self._may_be_none(found, is_quoted=bool(typed)):
             self.which.setdefault(found, []).append("")
         elif not parts(text):
