@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterable
 
 from flurm.bridge.users import groups_of
-from flurm.core.jobs.arrays import label
+from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.sched.policies import Policy
@@ -27,7 +27,8 @@ def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Poli
             break
     jobs = (*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active))
     rows = [
-        (job.start_s, job.end_s, label(job), job.script.name, job.spec.user_name or "", job.node_names) for job in jobs
+        (job.start_s, job.end_s, shown_id(job), job.script.name, job.spec.user_name or "", job.node_names)
+        for job in jobs
     ]
     for each in (each.at(now_s) for each in cluster.reservations.values()):
         moment_s = now_s

@@ -189,7 +189,7 @@ class Pass:
         self._admitted = self._admitted or set(self._order)
         for job in parts:
             if job.id not in self._admitted or not is_ready(job, self.now_s):
-                return Verdict(Reason.RESOURCES, f"Part {job.parts[0]}+{job.parts.index(job.id)} is not ready")
+                return Verdict(Reason.RESOURCES, f"Part {arrays.shown_id(job)} is not ready", part=job.id)
         named, first = [names_in(job.spec) for job in parts], None
         for drawing in () if all(named) else self._calendar.magnetic:
             if self._start_parts_in(parts, [its[0] if its else drawing.name for its in named]) is None:
@@ -212,7 +212,7 @@ class Pass:
             ]
             found = min(tries, key=lambda each: isinstance(each, Verdict), default=Verdict(Reason.PARTITION_DOWN))
             if isinstance(found, Verdict):
-                return found
+                return replace(found, part=job.id)
             prepared.append((job, *found))
         every = [shape for _, shape, _ in prepared]
         longest_s = max(shape.duration_s for shape in every)
@@ -259,7 +259,8 @@ class Pass:
                 if verdict is None or verdict.leaving or verdict.reason is Reason.BURST_BUFFER_STAGE_IN:
                     return verdict
                 if first is None or verdict.weight > first.weight:
-                    first = verdict
+                    is_other = name != job.partition and len(spec.partitions) > 1
+                    first = replace(verdict, partition=name) if is_other else verdict
         return first or Verdict(Reason.PARTITION_DOWN)
 
     def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Verdict | None:

@@ -36,6 +36,10 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     """Nodes out of service, without which it cannot start."""
     leaving: tuple[int, ...] = ()
     """Jobs that make room for it."""
+    partition: str | None = None
+    """Where it was found, if the job names several and that is not the first."""
+    part: int = 0
+    """The part of a heterogeneous job that keeps all of them back, where it is one alone."""
 
     @property
     def weight(self) -> int:

@@ -6,23 +6,19 @@ import time
 from collections.abc import Mapping
 from itertools import islice, takewhile
 
-from flurm.core.jobs import arrays, dependencies
+from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.defaults import time_limit_of
-from flurm.core.places import devices, licenses
-from flurm.core.places.asks import valid_asks_of
-from flurm.core.places.oversubscription import WHOLE_NODES
-from flurm.core.places.switching import reaches
-from flurm.core.places.tenancy import WITH_ITS_USER
+from flurm.core.places import licenses
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
-from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import MEMORY
+from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.verdict import Verdict
+from flurm.sched.why_no_room import counted, no_room
 
 MOST_COUNTED = 1000
 """A page asks about hundreds of jobs at once."""
@@ -35,9 +31,24 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
     said = _not_in_the_queue(job, now_s)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
-        said = _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
+        said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
         said += f"; it is expected to start at {_with_zone(verdict.start_s)}" if verdict.start_s > now_s else ""
-    return f"Job {arrays.label(job)} {said}."
+    return f"Job {arrays.shown_id(job)} {said}."
+
+
+def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
+    if verdict.part != job.id and (other := cluster.jobs.get(verdict.part)) is not None:
+        its = _not_in_the_queue(other, now_s) or (
+            _in_the_queue(cluster, other, verdict, verdicts, now_s)
+            if other.id in verdicts
+            else f"waits: {other.reason}"
+        )
+        return f"starts with {arrays.shown_id(other)}, which {its}"
+    if job.id not in verdicts and job.reason is not Reason.NONE and (job.parts or len(job.spec.partitions) > 1):
+        return f"waits: {job.reason_text or job.reason}"  # the record does not say for which part or partition
+    if verdict.partition is not None and verdict.partition in cluster.partitions:
+        job = job.with_(partition=verdict.partition)
+    return _by_cause(cluster, job, verdict, now_s) or _by_reason(cluster, job, verdict, verdicts, now_s)
 
 
 def _not_in_the_queue(job: Job, now_s: int) -> str | None:
@@ -55,10 +66,16 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
         return f"does not wait: it is {'COMPLETING' if job.is_completing else job.state.name}"
     if not job.priority:
         how = f"({job.reason_text})" if job.reason_text else f"by the {job.hold or 'user'}"
-        return f"is held {how}: `scontrol release {job.id}` lets it go"
+        return (
+            f"is held {how}: `scontrol release {_to_type(job)}`{' by an operator' * (job.hold == 'admin')} lets it go"
+        )
     if job.dependencies:
-        in_vain = " in vain" if job.reason is Reason.DEPENDENCY_NEVER_SATISFIED else ""
-        return f"waits{in_vain} for other jobs: {dependencies.describe(job.dependencies)}"
+        awaited = f"for other jobs: {dependencies.describe(job.dependencies)}"
+        if job.reason is not Reason.DEPENDENCY_NEVER_SATISFIED:
+            return f"waits {awaited}"
+        return (
+            f"waits in vain {awaited}; cancel it, or let it go with `scontrol update job={_to_type(job)} dependency=`"
+        )
     if job.tie is not None and job.tie.doubts & job.tie.viable:
         return "is out of a backup, and waits until the other clusters have told whether they have started it since"
     if job.tie is not None and job.tie.declined and not job.tie.viable & ~job.tie.declined:
@@ -70,7 +87,16 @@ def _not_in_the_queue(job: Job, now_s: int) -> str | None:
     left_s = job.spec.begin_s - now_s
     if left_s > MOST_SECONDS:
         return f"is not to begin before {_with_zone(job.spec.begin_s)}"
-    return f"is not to begin for another {_count(left_s, 'second')}" if left_s > 0 else None
+    return f"is not to begin for another {counted(left_s, 'second')}" if left_s > 0 else None
+
+
+def _to_type(job: Job) -> str:
+    """What names this record in a command: with the other parts of its job, without other tasks of its array."""
+    if job.parts:
+        return str(job.parts[0])
+    if job.array is None or job.array.task_id is not None:
+        return arrays.shown_id(job)
+    return f"'{job.array.job_id}_[{targets.describe(job.array.waiting)}]'"
 
 
 def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str | None:
@@ -79,7 +105,7 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if verdict.missing:
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.leaving:
-        return f"starts as soon as the nodes are rid of {_count(len(verdict.leaving), 'job')} told to leave"
+        return f"starts as soon as the nodes are rid of {counted(len(verdict.leaving), 'job')} told to leave"
     if verdict.reason is Reason.RESERVATION:
         if not job.spec.reservation:
             return f"names no reservation, and partition {job.partition} requires one"
@@ -95,7 +121,8 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
 
 def _of_limit(cluster: Cluster, excess: Excess) -> str:
     bound, name = excess.bound, name_of(cluster.registry, excess.bound.tres)
-    unit = "M" if bound.tres == MEMORY else ""
+    is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
+    unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
     limit = f"{bound.whose} has {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
     alone = excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE
     if alone:
@@ -108,36 +135,19 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
     spec, partition = job.spec, cluster.partitions[job.partition]
     there = f"partition {partition.name}"
     match verdict.reason:
-        case Reason.RESOURCES:
-            nodes = [node for node in cluster.nodes_in(partition.node_mask) if node.is_schedulable]
-            cpus, all_cpus = sum(node.cpus - node.used.cpus for node in nodes), sum(node.cpus for node in nodes)
-            mib = tres.asked_for(cluster, spec, partition.name)[MEMORY]
-            needs = f"{_count(spec.cpus, 'CPU')}{f' and {mib} MiB' * bool(mib)}"
-            for ask in valid_asks_of(spec):
-                total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
-                idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
-                needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
-            needs += f" on {_count(spec.min_nodes, 'node')}" if spec.max_nodes else ""
-            needs += f" with the features {spec.features}" if spec.features else ""
-            needs += f", on {spec.required_nodes}" if spec.required_nodes else ""
-            needs += _ALONE.get(spec.exclusive, "") + _how_near(cluster, job, nodes, now_s)
-            return f"is next in {there}, where {cpus} of {all_cpus} CPUs in service are idle, and waits for {needs}"
+        case Reason.RESOURCES if verdict.text is None:
+            return no_room(cluster, job, partition, now_s)
+        case Reason.RESOURCES if verdict.blocks:
+            return f"{no_room(cluster, job, partition, now_s)}; jobs of other partitions come first on these nodes"
         case Reason.PRIORITY if job.id in verdicts:
-            before = list(islice(takewhile(job.id.__ne__, verdicts), MOST_COUNTED))
-            blocking = (cluster.jobs.get(each) for each in before if verdicts[each].blocks)
-            ahead = [each for each in blocking if each is not None and each.partition == job.partition]
-            count = "at least " * (len(before) == MOST_COUNTED) + _count(len(ahead), "job")
-            first = f", the first with {ahead[0].priority}" if ahead else ""
-            return f"has priority {job.priority}, and waits behind {count} in {there}{first}"
+            return _behind(cluster, job, verdicts)
         case Reason.LICENSES:
-            have = licenses.parse(licenses.configured(cluster))
-            for name, wanted in licenses.parse(spec.licenses).items():
-                if wanted > (most := have.get(name, 0)):
-                    asked = f"it asks for the licenses {spec.licenses}"
-                    return f"cannot start as it is: {asked}, and there are {most} of {name}"
-            free = licenses.free(cluster)
-            left = ", ".join(f"{max(0, free.count(name))} of {name}" for name in licenses.parse(spec.licenses))
-            return f"waits for the licenses {spec.licenses}, with {left} not in use"
+            return _of_licenses(cluster, [job] if verdict.part else cluster.parts_of(job))
+        case Reason.PARTITION_CONFIG:
+            nodes = cluster.nodes_in(partition.node_mask)
+            most = sum(min(node.job_cpus, partition.max_cpus_per_node) for node in nodes)
+            if (cpus := tres.asked_for(cluster, spec, partition.name)[CPU]) > most:
+                return f"cannot start as it is: it asks for {counted(cpus, 'CPU')}, and {there} gives {most}"
         case Reason.BURST_BUFFER_RESOURCES if (pool := cluster.pools.named(spec.buffer_pool)) is not None:
             if (size := pool.rounded(spec.buffer_bytes or 0)) > pool.total:
                 return (
@@ -145,35 +155,43 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
                 )
         case Reason.PARTITION_TIME_LIMIT:
             minutes = time_limit_of(job, partition)
-            asked = "unlimited time" if minutes == UNLIMITED else _count(minutes, "minute")
+            asked = "unlimited time" if minutes == UNLIMITED else counted(minutes, "minute")
             return f"cannot start as it is: it asks for {asked}, and {there} allows {partition.max_time_min} minutes"
         case Reason.PARTITION_NODE_LIMIT:
             most = min(partition.max_nodes, partition.node_mask.bit_count())
-            asked = _count(spec.max_nodes or spec.min_nodes, "node")
+            asked = counted(spec.max_nodes or spec.min_nodes, "node")
+            asked = f"{spec.min_nodes} to {asked}" if spec.min_nodes < (spec.max_nodes or 0) else asked
             return f"cannot start as it is: it asks for {asked}, and {there} gives {partition.min_nodes or 1} to {most}"
         case Reason.JOB_ARRAY_TASK_LIMIT if job.array:
-            return f"waits because its array runs {_count(job.array.max_running, 'task')} at a time"
+            return f"waits because its array runs {counted(job.array.max_running, 'task')} at a time"
     return _PLAIN.get(verdict.reason, "waits in {there}: {text}").format(
         there=there, spec=spec, text=verdict.text or verdict.reason
     )
 
 
-def _how_near(cluster: Cluster, job: Job, nodes: list[Node], now_s: int) -> str:
-    """What the topology asks of a job that takes several of these nodes."""
-    spec, switches = job.spec, cluster.settings.switches
-    if not switches or (spec.min_nodes == 1 and all(spec.cpus <= node.cpus for node in nodes)):
-        return ""
-    if switches[0].block_size:
-        return ", in as few blocks as can hold it"
-    if spec.req_switch and now_s < max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s:
-        return f", below {spec.req_switch} of the leaf switches"
-    every = cluster.partitions[job.partition].node_mask
-    is_split = all(every & ~each.nodes for each in reaches(switches, cluster.node_order))
-    return ", on nodes that a switch connects (`scontrol show topology`)" if is_split else ""
+def _behind(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict]) -> str:
+    before = list(islice(takewhile(job.id.__ne__, verdicts), MOST_COUNTED))
+    ahead: dict[object, int] = {}
+    for other in filter(None, map(cluster.jobs.get, before)):
+        verdict = verdicts[other.id]
+        if verdict.blocks and (verdict.partition or other.partition) == job.partition and other.id not in job.parts:
+            ahead.setdefault(other.parts or other.id, other.priority)
+    count = "at least " * (len(before) == MOST_COUNTED) + counted(len(ahead), "job")
+    first = f", the first with {next(iter(ahead.values()))}" if ahead else ""
+    return f"has priority {job.priority}, and waits behind {count} in partition {job.partition}{first}"
 
 
-_ALONE: dict[int | None, str] = {WHOLE_NODES: ", beside no other job", WITH_ITS_USER: ", beside no other user"}
-"""By `JobSpec.exclusive`."""
+def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
+    asked = ",".join(each.spec.licenses for each in parts if each.spec.licenses)
+    have, free = licenses.parse(licenses.configured(cluster)), licenses.free(cluster)
+    for name, wanted in licenses.parse(asked).items():
+        if wanted > (most := have.get(name, 0)):
+            return f"cannot start as it is: it asks for the licenses {asked}, and there are {most} of {name}"
+    left = ", ".join(f"{max(0, free.count(name))} of {name}" for name in licenses.parse(asked))
+    are_kept = licenses.wanted(asked).fits(free) and any(each.licenses for each in cluster.reservations.values())
+    return f"waits for the licenses {asked}, with {left} not in use{', of which reservations keep too many' * are_kept}"
+
+
 _PLAIN = {
     Reason.NONE: "has not been looked at yet",
     Reason.PRIORITY: "waits behind other jobs in {there}",
@@ -191,10 +209,6 @@ _PLAIN = {
     Reason.INVALID_QOS: "cannot start as it is: its user may not use QOS {spec.qos} in account {spec.account}",
     Reason.USAGE_THRESHOLD: "waits until its user's fair share is above the UsageThreshold of QOS {spec.qos}",
 }
-
-
-def _count(number: int, noun: str) -> str:
-    return f"{number} {noun}{'s' * (number != 1)}"
 
 
 def on_the_wall(moment_s: int) -> str:

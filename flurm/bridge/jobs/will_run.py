@@ -11,7 +11,7 @@ from flurm.bridge.shown.requested import requested_cpus
 from flurm.bridge.shown.resources import node_list
 from flurm.core.effects import Rejected
 from flurm.core.jobs import entitlement
-from flurm.core.jobs.arrays import label
+from flurm.core.jobs.arrays import shown_id
 from flurm.core.jobs.defaults import lacks_its_least_time, with_defaults
 from flurm.core.outcome import may_touch
 from flurm.core.records.enums import Refusal
@@ -47,7 +47,7 @@ def why_for(job: Job, context: Context) -> str:
         or (verdict.blocks and rights.hides(context, PrivateData.JOBS))
     )
     if job.is_pending and (rights.hides(context, PrivateData.NODES) or rights.hides(context, PrivateData.PARTITIONS)):
-        return f"Job {label(job)} waits: {job.reason_text or job.reason}."
+        return f"Job {shown_id(job)} waits: {job.reason_text or job.reason}."
     return why(context.cluster, job, {} if is_private else context.verdicts, context.now_s)
 
 

@@ -25,6 +25,7 @@ __all__ = [
     "records_of",
     "records_with",
     "running_tasks",
+    "shown_id",
     "split",
     "split_all",
     "target_of",
@@ -141,6 +142,11 @@ def records_with(cluster: Cluster, array_job_id: int, tasks: int) -> list[Job]:
 def target_of(job: Job) -> Target:
     """What names just this record."""
     return Target(job.id) if job.array is None else Target(job.array.job_id, tasks_of(job))
+
+
+def shown_id(job: Job) -> str:
+    """As squeue prints it: its `label`, or `12+1` for a part of a heterogeneous job."""
+    return f"{job.parts[0]}+{job.parts.index(job.id)}" if job.id in job.parts else label(job)
 
 
 def label(job: Job) -> str:

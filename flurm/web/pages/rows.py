@@ -7,7 +7,7 @@ from flurm.bridge.shown.jobs import time_limit_min
 from flurm.bridge.shown.requested import requested_cpus, requested_memory_mib
 from flurm.bridge.states import job_state
 from flurm.bridge.users import user_name
-from flurm.core.jobs.arrays import label, tasks_of
+from flurm.core.jobs.arrays import label, shown_id, tasks_of
 from flurm.core.jobs.targets import Target, describe
 from flurm.core.outcome import may_touch
 from flurm.core.places.asks import valid_asks_of
@@ -32,7 +32,7 @@ class Row:
 
     def __init__(self, job: Job, context: Context) -> None:
         cluster = context.cluster
-        self.job, self.label, self.user = job, label(job), user_of(job)
+        self.job, self.label, self.user = job, shown_id(job), user_of(job)
         self.url = url_of(job)
         self.state = job_state(state_number(job)).lower().replace("_", " ")
         self.tone = _TONES.get(job.state, "bad")

@@ -6,7 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import Any, NamedTuple
 
-from flurm.core.jobs.arrays import label
+from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.records.jobs import Job
 from flurm.sched.calendars import utc_offset_s
@@ -75,7 +75,7 @@ def _line(visit: Visit, job: Job, seen: set[str]) -> Line:
     tone = "runs" if _runs_now(visit, job) else "waits"
     nodes = compress([name for name in job.node_names if name in seen])
     return Line(
-        label(job), rows.url_of(job), job.script.name, rows.user_of(job), nodes, tone, [(job.start_s, job.end_s)]
+        shown_id(job), rows.url_of(job), job.script.name, rows.user_of(job), nodes, tone, [(job.start_s, job.end_s)]
     )
 
 

@@ -1,0 +1,93 @@
+"""For `why`: what the first job of a partition waits for, beside what is idle, and why that does not do."""
+
+from __future__ import annotations
+
+from flurm.core.jobs.defaults import time_limit_of
+from flurm.core.places import devices
+from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.switching import reaches
+from flurm.core.places.tenancy import WITH_ITS_USER
+from flurm.core.places.wanted import takes_whole_nodes
+from flurm.core.policy import tres
+from flurm.core.records.cluster import Cluster
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.registry import CPU, MEMORY
+from flurm.sched.reserved import Calendar
+
+
+def no_room(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> str:
+    """The sentence without its subject."""
+    spec, calendar = job.spec, Calendar(cluster, now_s)
+    fence = calendar.fence(spec.reservation, calendar.borrowed_by(spec))
+    nodes = [node for node in cluster.nodes_in(partition.node_mask & fence.within) if node.is_schedulable]
+    others = fence.met(now_s, now_s + 60 * time_limit_of(job, partition))
+    reserved = sum(_idle_cpus(node) for node in nodes if any(each.nodes >> node.index & 1 for each in others))
+    there = (
+        f"partition {partition.name}, where"
+        if fence.within == -1
+        else f"reservation {spec.reservation}, on whose nodes"
+    )
+    idle = f"{sum(map(_idle_cpus, nodes))} of {sum(node.job_cpus for node in nodes)} CPUs in service are idle"
+    idle += f" ({reserved} on reserved nodes)" if reserved else ""
+    needs = _how_much(cluster, spec, partition, nodes) + _where(spec, partition)
+    needs += _how_near(cluster, job, partition, nodes, now_s)
+    needs += ", and for room for its other parts at the same time" if job.parts else ""
+    return f"is next in {there} {idle}, and waits for {needs}"
+
+
+def counted(number: int, noun: str) -> str:
+    """Such as `1 node` or `2 nodes`."""
+    return f"{number} {noun}{'s' * (number != 1)}"
+
+
+def _idle_cpus(node: Node) -> int:
+    return max(0, node.job_cpus - node.used.cpus)
+
+
+def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list[Node]) -> str:
+    asked = tres.asked_for(cluster, spec, partition.name)
+    needs = counted(asked[CPU], "CPU")
+    if asked[MEMORY]:
+        needs += f" and {asked[MEMORY]} MiB{_scarce_memory(spec, asked[CPU], asked[MEMORY], nodes)}"
+    elif 0 in (spec.memory_per_node_mib, spec.memory_per_cpu_mib):
+        needs += " and all memory of its nodes"
+    for ask in valid_asks_of(spec):
+        total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
+        idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)
+        needs = f"{total} gres/{ask.name}{ask.type and ':'}{ask.type} ({idle} idle), {needs}"
+    return needs
+
+
+def _scarce_memory(spec: JobSpec, cpus: int, memory_mib: int, nodes: list[Node]) -> str:
+    """What is free, if some idle CPUs are of no use to the job for lack of it."""
+    rooms = [(idle, max(0, each.job_memory_mib - each.used.memory_mib)) for each in nodes if (idle := _idle_cpus(each))]
+    if all(mib >= (spec.memory_per_node_mib or memory_mib * min(idle, cpus) // max(1, cpus)) for idle, mib in rooms):
+        return ""
+    free_mib = [mib for _, mib in rooms]
+    return f" ({sum(free_mib)} free beside idle CPUs{f', at most {max(free_mib)} on a node' * (len(rooms) > 1)})"
+
+
+def _where(spec: JobSpec, partition: Partition) -> str:
+    said = f" on {counted(spec.min_nodes, 'node')}" if spec.max_nodes else ""
+    said += f" with the features {spec.features}" if spec.features else ""
+    said += f", with {spec.cpus_per_task} CPUs together for each task" if (spec.cpus_per_task or 1) > 1 else ""
+    said += f", on {spec.required_nodes}" if spec.required_nodes else ""
+    said += f", not on {spec.excluded_nodes}" if spec.excluded_nodes else ""
+    if takes_whole_nodes(spec, partition):
+        return f"{said}, beside no other job"
+    return f"{said}, beside no other user" if spec.exclusive == WITH_ITS_USER or partition.exclusive_user else said
+
+
+def _how_near(cluster: Cluster, job: Job, partition: Partition, nodes: list[Node], now_s: int) -> str:
+    """What the topology asks of a job that takes several of these nodes."""
+    spec, switches = job.spec, cluster.settings.switches
+    if not switches or (spec.min_nodes == 1 and all(spec.cpus <= node.cpus for node in nodes)):
+        return ""
+    if switches[0].block_size:
+        return ", in as few blocks as can hold it"
+    if spec.req_switch and now_s < max(job.eligible_s, job.submit_s) + spec.wait_for_switch_s:
+        return f", below {spec.req_switch} of the leaf switches"
+    every = partition.node_mask
+    is_split = all(every & ~each.nodes for each in reaches(switches, cluster.node_order))
+    return ", on nodes that a switch connects (`scontrol show topology`)" if is_split else ""

@@ -1,0 +1,116 @@
+"""`flurm why` tells the cause that counts, where the obvious figures would point elsewhere."""
+
+import pytest
+
+from flurm.console.timetable import timetable
+from flurm.core import commands as c
+from flurm.core.jobs.dependencies import parse
+from flurm.core.jobs.targets import Target
+from flurm.sched.why import why
+from tests.scheduling.site import Site, spec_of
+
+SHORT = "PartitionName=short Nodes=n1 MaxTime=15"
+
+
+def with_parts(site, first, second, **of_second):
+    follower = c.SubmitJob(second, now_s=site.now_s, **of_second)
+    leader = site.do(c.SubmitJob(first, followers=(follower,), now_s=site.now_s)).job_id
+    site.wait()
+    return leader
+
+
+@pytest.mark.parametrize(
+    ("asked", "said"),
+    [
+        ({"memory_per_node_mib": 500}, "1 CPU and 500 MiB (400 free beside idle CPUs, at most 200 on a node)"),
+        ({"memory_per_cpu_mib": 300}, "1 CPU and 300 MiB (400 free beside idle CPUs, at most 200 on a node)"),
+        ({"memory_per_node_mib": 0}, "1 CPU and all memory of its nodes"),
+        ({"cpus_per_task": 2, "min_cpus": 2}, "2 CPUs and 200 MiB, with 2 CPUs together for each task"),
+        ({"num_tasks": 2, "min_cpus": 2, "excluded_nodes": "n1"}, "2 CPUs and 200 MiB, not on n1"),
+    ],
+)
+def test_a_job_that_waits_beside_enough_idle_cpus_is_told_what_else_it_lacks(asked, said):
+    site = Site()
+    site.run(2, min_nodes=2, memory_per_node_mib=800)
+    assert f"waits for {said};" in site.why(site.run(**asked))
+
+
+def test_idle_cpus_are_told_to_be_reserved_and_a_job_in_a_reservation_is_told_of_its_own():
+    site = Site()
+    site.reserve(nodes="n2")
+    outside, waiting = site.run(2), site.run()
+    assert "2 of 4 CPUs in service are idle (2 on reserved nodes)" in site.why(waiting)
+    site.cancel(waiting), site.cancel(outside), site.run(2, reservation="r")
+    assert "is next in reservation r, on whose nodes 0 of 2 CPUs" in site.why(site.run(reservation="r"))
+
+
+def test_licenses_that_nobody_uses_are_told_to_be_reserved():
+    site = Site("Licenses=sim:2")
+    site.reserve(nodes="n2", plain={"licenses": "sim:2"})
+    assert site.why(site.run(licenses="sim")).endswith("with 2 of sim not in use, of which reservations keep too many.")
+
+
+def test_the_first_of_a_partition_is_told_that_another_partition_goes_before():
+    site = Site(SHORT)
+    site.run(1, 5, required_nodes="n2"), site.run(4)
+    assert "jobs of other partitions come first on these nodes" in site.why(site.run(partition="short"))
+
+
+def test_a_job_with_several_partitions_is_told_of_the_one_in_which_it_has_its_turn():
+    site = Site(SHORT)
+    site.run(4)
+    assert "is next in partition debug," in site.why(site.run(1, 60, partitions=("short", "debug")))
+    assert "behind 1 job in partition debug" in site.why(site.run())
+
+
+def test_a_part_is_not_blamed_for_what_another_asks():
+    site = Site(SHORT)
+    first = with_parts(site, spec_of(), spec_of(1, 60, partition="short"))
+    cause = "cannot start as it is: it asks for 60 minutes, and partition short allows 15 minutes."
+    assert [site.why(first), site.why(first + 1)] == [f"Job 1+0 starts with 1+1, which {cause}", f"Job 1+1 {cause}"]
+    told = site.job(first).with_(reason=site.reason(first))
+    assert why(site.cluster, told, {}, site.now_s) == "Job 1+0 waits: PartitionTimeLimit."
+
+
+def test_a_part_is_told_that_another_is_held():
+    site = Site()
+    first = with_parts(site, spec_of(), spec_of(), hold=True)
+    assert site.why(first) == "Job 1+0 starts with 1+1, which is held by the user: `scontrol release 1` lets it go."
+
+
+def test_parts_wait_together_and_count_as_one_job():
+    site = Site()
+    site.run(2)
+    first, second = (with_parts(site, spec_of(1), spec_of(2)) for _ in range(2))
+    assert ", and for room for its other parts at the same time" in site.why(first)
+    assert "behind 1 job in" in site.why(second + 1)
+    assert [row["job"] for row in timetable(site.cluster, site.now_s, 1, ())["rows"]][1:3] == ["2+0", "2+1"]
+
+
+def test_the_owner_is_not_told_to_release_what_an_administrator_holds():
+    site = Site()
+    job = site.submit()
+    site.do(c.UpdateJob(0, Target(job), priority=0, now_s=site.now_s))
+    assert site.why(job) == "Job 1 is held by the admin: `scontrol release 1` by an operator lets it go."
+
+
+def test_who_waits_in_vain_is_told_the_ways_out():
+    site = Site()
+    first = site.run()
+    job = site.do(c.SubmitJob(spec_of(), dependencies=parse(f"afterok:{first}"), now_s=site.now_s)).job_id
+    site.cancel(first)
+    assert site.why(job).endswith("(failed); cancel it, or let it go with `scontrol update job=2 dependency=`.")
+
+
+@pytest.mark.parametrize(
+    ("asked", "said"),
+    [
+        ({"cpus": 9}, "it asks for 9 CPUs, and partition debug gives 4"),
+        ({"cpus": 3, "min_nodes": 3, "max_nodes": 5}, "it asks for 3 to 5 nodes, and partition debug gives 1 to 2"),
+        ({"minutes": 200}, "it needs 200 minutes, and alice in account physics has MaxWall=100 minutes"),
+    ],
+)
+def test_too_large_a_job_is_told_both_figures(asked, said):
+    site = Site("AccountingStorageEnforce=limits")
+    site.limit("physics", "alice", max_wall_pj=100)
+    assert site.why(site.run(**asked)) == f"Job 1 cannot start as it is: {said}."
