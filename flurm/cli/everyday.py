@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import re
 import shlex
 from collections.abc import Iterator, Sequence
 from pathlib import Path
@@ -21,6 +22,12 @@ __all__ = ["PASSES_ON", "as_slurms", "cluster", "config_among", "say", "submitte
 
 PASSES_ON = {"ignore_unknown_options": True, "allow_interspersed_args": False, "help_option_names": ["--help"]}
 """For commands that take the options of one of Slurm's."""
+_FORMS = (
+    ("time|time-min", "minutes, or a form such as 2:00:00 (two hours) or 1-12 (a day and a half)"),
+    ("mem|mem-per-cpu|mem-per-gpu|tmp", "a whole number with K, M, G or T, such as 1500M"),
+    ("begin|deadline", "a form such as 16:00, now+2hours, tomorrow or 2030-01-31T16:00"),
+)
+"""What sbatch does not say of values that it refuses."""
 
 
 def as_slurms(config_path: Path | None, name: str, *words: str) -> int:
@@ -46,7 +53,9 @@ def _in_own_words() -> Iterator[None]:
     except Refused as error:
         raise click.ClickException(error.message or str(error)) from error
     except (CommandError, NotSetUp) as error:
-        raise click.ClickException(str(error).replace("sbatch: error: ", "")) from error
+        text = str(error).replace("sbatch: error: ", "")
+        forms = (form for options, form in _FORMS if re.fullmatch(f"Invalid --(?:{options}) specification", text))
+        raise click.ClickException(": expected ".join([text, *forms])) from error
 
 
 def config_among(words: Sequence[str], config_path: Path | None) -> Path | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
 
 import click
@@ -12,6 +13,7 @@ from flurm.cli.main import config_option
 from flurm.client import following, jobs
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.client.named_jobs import tasks_of
 from flurm.client.struck_out import NO_RECORD
 from protocol.constants import SELECT_CONS_TRES, JobState, MessageType
 from protocol.errno import Errno
@@ -25,11 +27,31 @@ _WAITING = (JobState.PENDING, JobState.SUSPENDED)
 @click.argument("names", metavar="JOB...", nargs=-1, required=True)
 def command(config_path: Path | None, names: tuple[str, ...]) -> None:
     """Tell why a job of yours waits."""
+    has_failed = False
     with everyday.cluster(config_path) as controller:
-        for records in (following.known_of(name, controller) for name in names):
-            waiting = [each for each in records if jobs.base(each) in _WAITING]
-            for job in waiting or [min(records, key=jobs.is_over)]:
-                click.echo(_why(job, controller))
+        for name in names:
+            try:
+                _tell(name, controller)
+            except Refused as error:
+                if error.number not in (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_ACCESS_DENIED):
+                    raise
+                is_foreign, has_failed = error.number == Errno.ESLURM_ACCESS_DENIED, True
+                foreign = f"job {name} is another user's: `flurm queue` has its reason"
+                click.ClickException(foreign if is_foreign else error.message or str(error)).show()
+    if has_failed:
+        click.get_current_context().exit(1)
+
+
+def _tell(name: str, controller: Controller) -> None:
+    records = following.known_of(name, controller)
+    tasks = Counter(states.job_state(job.job_state) for job in records for _ in tasks_of(job))
+    if tasks.total() > 1 and all(map(jobs.is_over, records)):
+        ends = ", ".join(f"{count} {state}" for state, count in sorted(tasks.items()))
+        click.echo(f"Job {name} does not wait: of its tasks {ends}.")
+        return
+    waiting = [each for each in records if jobs.base(each) in _WAITING]
+    for job in waiting or [min(records, key=jobs.is_over)]:
+        click.echo(_why(job, controller))
 
 
 def _why(job: JobInfo, controller: Controller) -> str | None:

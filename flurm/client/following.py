@@ -27,6 +27,7 @@ from flurm.client.named_jobs import is_range, narrowed, target_of, tasks_of
 from flurm.client.steps.ends import exit_status
 from flurm.client.steps.nodes import Nodes
 from flurm.client.struck_out import Roll
+from flurm.core.records.enums import Reason
 from flurm.node.outputs import PIECE
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState, MessageType, ShowFlag
@@ -94,8 +95,13 @@ def pauses(longest_s: float = LONGEST_PAUSE_S) -> Iterator[float]:
 
 def end_of(names: list[str], controller: Controller, say: Callable[[str], None]) -> Iterator[wire.JobInfo]:
     """The records of these jobs as they end: one that ends early may be forgotten before the others have."""
+    told: set[tuple[str, str]] = set()
     for waited in _looks(names, controller, say):
         for name, found in list(waited.items()):
+            for job in filter(jobs.is_pending, found):
+                if (reason := jobs.reason_word(job.state_reason)) in _STUCK and (name, reason) not in told:
+                    told.add((name, reason))
+                    say(f"job {jobs.job_id_text(job)} will not start by itself: {reason}")
             if all(map(jobs.is_over, found)):
                 del waited[name]
                 yield from sorted(found, key=lambda job: job.array_task_id)
@@ -150,16 +156,23 @@ def show_output(name: str, controller: Controller, say: Callable[[str], None], *
 def show_outputs(name: str, controller: Controller, say: Callable[[str], None], *, follows: bool) -> None:
     """As `show_output`; of a range of tasks, that of one after the other."""
     if not is_range(target_of(name)):
-        show_output(name, controller, say, follows=follows)
+        _show_or_explain(name, controller, say, follows)
         return
     found = next(_looks([name], controller, say))[name] if follows else known_of(name, controller)
     waiting = [] if follows else [job for job in found if jobs.is_pending(job)]
+    missing = []
     for task in sorted(task for job in found if follows or not jobs.is_pending(job) for task in tasks_of(job)):
         its = f"{found[0].array_job_id}_{task}"
         say(f"job {its}:")
-        show_output(its, controller, say, follows=follows)
+        try:
+            _show_or_explain(its, controller, say, follows)
+        except CommandError as error:
+            say(str(error))
+            missing.append(task)
     for job in waiting:
         say(f"job {jobs.job_id_text(job)} waits" + f": {jobs.reason(job)}" * (jobs.reason(job) != "None"))
+    if missing:
+        raise CommandError(f"output is missing of {found[0].array_job_id}_[{jobs.ranges(missing)}]")
 
 
 def one_with_a_script(name: str, found: list[wire.JobInfo]) -> wire.JobInfo:
@@ -240,6 +253,12 @@ class Output:
         return b"", False
 
 
+def _show_or_explain(name: str, controller: Controller, say: Callable[[str], None], follows: bool) -> None:
+    job = show_output(name, controller, say, follows=follows)
+    if jobs.base(job) == JobState.CANCELLED and not job.batch_host:
+        say(f"job {name} was cancelled while it waited")
+
+
 def _path(job: wire.JobInfo, stream: str, nodes: Nodes | None = None) -> Path:
     pattern = job.std_err if stream == "stderr" else job.std_out
     by_node = file_of(job, pattern, job.batch_host)
@@ -310,5 +329,10 @@ def _looks(
         time.sleep(pause_s)
 
 
+_STUCK = (
+    Reason.DEPENDENCY_NEVER_SATISFIED, Reason.HELD_USER, Reason.HELD_ADMIN, Reason.BAD_CONSTRAINTS,
+    Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG,
+)  # fmt: skip
+"""Reasons that last until somebody does something."""
 _NOT_YET = (errno.ENOENT, Errno.ESLURM_INVALID_JOB_ID)
 """What flurmd says before a job has begun to write."""

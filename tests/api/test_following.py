@@ -7,7 +7,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from protocol import messages as wire
 from protocol.auth import NoneSigner
-from protocol.constants import JobReason, JobState
+from protocol.constants import NO_VAL, JobReason, JobState
 from protocol.errno import Errno
 
 AWAY = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
@@ -15,7 +15,7 @@ OVER = wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.COMPLETE)
 
 
 def waits(reason):
-    return wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.PENDING, state_reason=reason)
+    return wire.JobInfo(job_id=7, batch_flag=1, job_state=JobState.PENDING, state_reason=reason, array_task_id=NO_VAL)
 
 
 @pytest.fixture
@@ -51,3 +51,9 @@ def test_none_is_no_reason_to_wait(answering):
     following.show_output("7", answering(waits(0), waits(JobReason(1)), OVER), said.append, follows=True)
     following.show_output("7", answering(waits(0)), said.append, follows=False)
     assert said == ["job 7 waits: Priority", "job 7 waits"]
+
+
+def test_a_wait_that_would_never_end_by_itself_says_so_once(answering):
+    said, in_vain = [], waits(JobReason.DEP_INVALID)
+    list(following.end_of(["7"], answering(waits(JobReason(1)), in_vain, in_vain, OVER), said.append))
+    assert said == ["job 7 will not start by itself: DependencyNeverSatisfied"]

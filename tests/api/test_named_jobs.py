@@ -2,12 +2,13 @@
 
 import contextlib
 
+import click
 import pytest
 from click.testing import CliRunner
 
 import flurm
 from flurm.api.options import described
-from flurm.cli import everyday, logs, wait, why
+from flurm.cli import everyday, logs, run, wait, why
 from flurm.client import following, remembered
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
@@ -115,3 +116,36 @@ def test_a_job_is_not_unknown_because_the_controllers_have_gone_between_two_ques
 def test_that_nothing_waits_for_an_unknown_job_is_told(controller, caplog):
     described("true", {}, {}, controller, after=["12_3", "12_77"])
     assert [each.getMessage().split()[3] for each in caplog.records] == ["12_77"]
+
+
+def test_an_array_that_is_over_is_not_told_by_one_of_its_tasks(controller):
+    assert said(why, "12_[3-5]") == ["Job 12_[3-5] does not wait: of its tasks 1 CANCELLED, 1 COMPLETED, 1 FAILED."]
+
+
+def test_why_goes_on_behind_a_job_that_it_cannot_tell_of(controller, monkeypatch):
+    monkeypatch.setattr(controller, "fetch", refusing(Errno.ESLURM_ACCESS_DENIED))
+    result = CliRunner().invoke(why.command, ["99", "12_7", "12_5"], catch_exceptions=False)
+    unknown, foreign, own = result.output.splitlines()
+    assert "99" in unknown and "12_7 is another user's" in foreign and "CANCELLED" in own and result.exit_code == 1
+
+
+def test_a_task_whose_file_is_gone_does_not_hide_the_output_of_the_next(controller, monkeypatch, capsys):
+    def news(_, job, stream, must):
+        if job.array_task_id == 1:
+            raise CommandError("gone")
+        return [b"there"]
+
+    monkeypatch.setattr(following.Output, "news", news)
+    with pytest.raises(CommandError, match=r"30_\[1\]"):
+        following.show_outputs("30_[1-2]", controller, print, follows=False)
+    assert "gone\njob 30_2:\nthere" in capsys.readouterr().out
+
+
+def test_logs_tells_of_a_job_that_was_cancelled_before_its_start(controller):
+    assert said(logs, "12_5")[-1] == "flurm: job 12_5 was cancelled while it waited"
+
+
+@pytest.mark.parametrize(("option", "example"), [("--time=2h", "2:00:00"), ("--mem=1.5G", "1500M")])
+def test_the_short_commands_tell_how_times_and_sizes_are_written(controller, option, example):
+    with pytest.raises(click.ClickException, match=example), click.Context(run.command), everyday._in_own_words():
+        everyday.submitted([option, "true"], controller, may_be_array=False)
