@@ -12,7 +12,7 @@ from flurm.config.show_fields import ENFORCE_BITS
 from flurm.core.records.cluster import Accounting
 from protocol.constants import SLURMDBD_PORT
 
-__all__ = ["accounting_of", "daemon_addresses", "has_extern_steps", "keeper_of", "texts_for_clients"]
+__all__ = ["accounting_of", "daemon_addresses", "has_extern_steps", "keeper_of", "texts_for_clients", "tracked"]
 
 _DAEMON = "accounting_storage/slurmdbd"
 _OTHER_NAMES = {"all": 31, "1": 1, "2": 3, "accounts": 1}
@@ -42,11 +42,11 @@ def accounting_of(config: Config) -> Accounting:
     enforced = tuple(word for word, its in known.items() if its and bits & its == its)
     stored = tuple(sorted(each.lower() for each in config.accounting_store_flags))
     tracks_wckeys = config.track_wckey or "wckeys" in enforced
-    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config), _tracked(config))
+    return Accounting(keeper, is_named, enforced, stored, tracks_wckeys, has_extern_steps(config), tracked(config))
 
 
-def _tracked(config: Config) -> tuple[str, ...]:
-    """GPUs are, where there is no slurm.conf to say it."""
+def tracked(config: Config) -> tuple[str, ...]:
+    """What is accounted for beyond the standard resources. GPUs are, where there is no slurm.conf to say it."""
     named = [*config.accounting_storage_tres.split(","), *(["gres/gpu"] if config.slurm_conf is None else [])]
     return tuple(dict.fromkeys(each for each in named if each.startswith(("gres/", "license/", "bb/"))))
 

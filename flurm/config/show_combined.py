@@ -12,6 +12,7 @@ from typing import Any
 
 import flurm.config.show_cgroup as show_cgroup
 import flurm.config.show_fields as f
+from flurm.config.accounting import tracked
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.records import Config
 from flurm.config.slurmconf import SLURM_CONF
@@ -71,7 +72,8 @@ def _accounting(config: Config, shown: Mapping[str, Any]) -> dict[str, Any]:
     """What a site counts beyond the standard resources comes behind them; slurmdbd has a port and no user."""
     key = SLURM_CONF.key("AccountingStorageTRES")
     assert key is not None
-    extra = config.slurm.get(key.name)
+    named = [*(config.slurm.get(key.name) or "").split(","), *tracked(config)]
+    extra = ",".join(dict.fromkeys(filter(None, named))) if config.slurm_conf is None else config.slurm.get(key.name)
     found: dict[str, Any] = {"accounting_storage_tres": f"{key.default},{extra}" if extra else key.default}
     if (config.slurm.get("AccountingStorageType") or "").endswith("slurmdbd"):
         port = shown["accounting_storage_port"] or SLURMDBD_PORT
