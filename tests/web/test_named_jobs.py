@@ -25,7 +25,7 @@ def site(own_stage):
 
 
 @pytest.mark.parametrize(
-    ("text", "found"), [("3_[0-9%252]", ["3_[0-9%2]"]), ("3_[10-11]", []), ("1%2B1", ["2"]), ("1", ["1", "2"])]
+    ("text", "found"), [("3_[0-9%252]", ["3_[0-9%2]"]), ("3_[10-11]", []), ("1%2B1", ["1+1"]), ("1", ["1+0", "1+1"])]
 )
 def test_what_squeue_prints_is_found(site, own_stage, text, found):
     assert Visitor(own_stage.port).get(f"/?q={text}&sort=job").jobs == found
