@@ -229,6 +229,8 @@ class Start(Record, frozen=True):
     reservation: str | None = None
     time_limit_min: int | None = None
     """Where it makes do with less than it would like (--time-min)."""
+    licenses: str | None = None
+    """Where it has left a choice."""
 
 
 class Preemption(Record, frozen=True):

@@ -15,7 +15,8 @@ already says what was found.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
+from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -34,7 +35,7 @@ from flurm.sched import together
 from flurm.sched.limits import Standing
 from flurm.sched.memory import Memory
 from flurm.sched.preemption import Preemptor
-from flurm.sched.prospects import Prospects
+from flurm.sched.prospects import Part, Prospects
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
 from flurm.sched.screening import Screen
@@ -46,6 +47,7 @@ from flurm.sched.waiting import BEHIND, Waiting
 
 __all__ = ["Pass", "Plan", "plan"]
 
+T = TypeVar("T")
 START_TOLERANCE_S = 60
 """An expected start that moved by no more than this is not worth a change of the record."""
 LOOK_AGAIN_S = 30
@@ -202,7 +204,7 @@ class Pass:
                 first = verdict
         return first
 
-    def _start_parts_in(self, parts: list[Job], reservations: list[str | None]) -> Verdict | None:
+    def _prepare_parts(self, parts: list[Job], reservations: list[str | None]) -> list[Part] | Verdict:
         """Each in its one of these, and in the first partition that it can run in."""
         prepared = []
         for job, reservation in zip(parts, reservations, strict=True):
@@ -215,10 +217,16 @@ class Pass:
                 return replace(found, part=job.id)
             prepared.append((job, *found))
         every = [shape for _, shape, _ in prepared]
-        longest_s = max(shape.duration_s for shape in every)
-        asked = licenses.wanted(",".join(job.spec.licenses or "" for job in parts))
-        if not asked.fits(self._calendar.licenses_for(every[0].fence, longest_s)):
-            return Verdict(Reason.LICENSES)
+        left = self._calendar.licenses_for(every[0].fence, max(shape.duration_s for shape in every))
+        asked = licenses.wanted(licenses.of_all(job.spec for job in parts))
+        return prepared if asked.fits(left) else Verdict(Reason.LICENSES)
+
+    def _start_parts_in(self, parts: list[Job], reservations: list[str | None]) -> Verdict | None:
+        choice = _choose_licenses(parts, lambda way: self._prepare_parts(way, reservations))
+        if isinstance(choice, Verdict):
+            return choice
+        parts, prepared = choice
+        every = [shape for _, shape, _ in prepared]
         if (places := self._place_parts(every)) is None:
             is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
             if is_drawn:
@@ -264,10 +272,10 @@ class Pass:
         return first or Verdict(Reason.PARTITION_DOWN)
 
     def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Verdict | None:
-        found = self._screen.prepare(job, partition, reservation)
-        if isinstance(found, Verdict):
-            return found
-        shape, standing = found
+        choice = _choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
+        if isinstance(choice, Verdict):
+            return choice
+        (job,), (shape, standing) = choice
         return self._settled_for(job, shape) or self._find_a_place(job, task_id, shape, standing)
 
     def _settled_for(self, job: Job, shape: Shape) -> Verdict | None:
@@ -355,9 +363,26 @@ class Pass:
         name, reservation = shape.partition.name, shape.reservation
         by = "Backfill" if (name, reservation) in self._waiting.blocked else "Main"
         minutes = shape.duration_s // 60 if job.spec.time_min_min and shape.duration_s < YEAR_S else None
+        chosen = job.spec.licenses if job.spec.license_choice else None
         self.starts.append(
-            Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes)
+            Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes, chosen)
         )
+
+
+def _choose_licenses(parts: list[Job], prepare: Callable[[list[Job]], T | Verdict]) -> tuple[list[Job], T] | Verdict:
+    """The parts with the first choice of licenses that nothing keeps back, and what `prepare` makes of them.
+
+    Where there is none, a license that will come free says more than a limit on another one.
+    """
+    if not any("|" in (job.spec.licenses or "") for job in parts):
+        return found if isinstance(found := prepare(parts), Verdict) else (parts, found)
+    verdicts = []
+    for specs in licenses.ways(job.spec for job in parts):
+        way = [job.with_(spec=spec) for job, spec in zip(parts, specs, strict=True)]
+        if not isinstance(found := prepare(way), Verdict):
+            return way, found
+        verdicts.append(found)
+    return min(verdicts, key=lambda each: each.reason is not Reason.LICENSES)
 
 
 def _tell(entry: Entry, verdict: Verdict, outlooks: dict[int, Outlook]) -> None:

@@ -184,11 +184,13 @@ def _behind(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict]) -> str:
 def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
     asked = ",".join(each.spec.licenses for each in parts if each.spec.licenses)
     have, free = licenses.parse(licenses.configured(cluster)), licenses.free(cluster)
-    for name, wanted in licenses.parse(asked).items():
-        if wanted > (most := have.get(name, 0)):
-            return f"cannot start as it is: it asks for the licenses {asked}, and there are {most} of {name}"
-    left = ", ".join(f"{max(0, free.count(name))} of {name}" for name in licenses.parse(asked))
-    are_kept = licenses.wanted(asked).fits(free) and any(each.licenses for each in cluster.reservations.values())
+    ways = [licenses.wanted(licenses.of_all(way)) for way in licenses.ways(each.spec for each in parts)]
+    too_few = [[name for name, wanted in way.counts if wanted > have.get(name, 0)] for way in ways]
+    if all(too_few):
+        there = f"there are {have.get(too_few[0][0], 0)} of {too_few[0][0]}"
+        return f"cannot start as it is: it asks for the licenses {asked}, and {there}"
+    left = ", ".join(dict.fromkeys(f"{max(0, free.count(name))} of {name}" for way in ways for name, _ in way.counts))
+    are_kept = any(way.fits(free) for way in ways) and any(each.licenses for each in cluster.reservations.values())
     return f"waits for the licenses {asked}, with {left} not in use{', of which reservations keep too many' * are_kept}"
 
 

@@ -111,14 +111,11 @@ def test_the_count_of_reserved_cards_may_follow_a_colon(text):
     assert site.cluster.reservations["r"].gres == f"{text[:-2]}=1"
 
 
-@pytest.mark.parametrize(
-    ("asked", "code"), [({"licenses": "a|b"}, Refusal.INVALID_LICENSES), ({"qos": "normal,high"}, Refusal.INVALID_QOS)]
-)
-def test_who_leaves_a_choice_is_told_to_make_it(asked, code):
-    site = Site("Licenses=a,b", "AccountingStorageEnforce=qos")
+def test_who_leaves_a_choice_of_qos_is_told_to_make_it():
+    site = Site("AccountingStorageEnforce=qos")
     site.qos("high")
-    reply = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(**asked))
-    assert reply.code is code and "name one" in reply.text
+    reply = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(qos="normal,high"))
+    assert reply.code is Refusal.INVALID_QOS and "name one" in reply.text
 
 
 @pytest.mark.parametrize("empty", ["", ","])

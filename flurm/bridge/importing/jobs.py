@@ -13,6 +13,7 @@ from collections.abc import Callable
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.jobs.fields import split, told
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, REQUEUED_HELD, TOO_MANY_LAUNCHES_HELD
+from flurm.core.places import licenses
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
@@ -70,7 +71,10 @@ def request_of(info: JobInfo, version: int, user_name: UserName) -> tuple[JobSpe
     )
     paths = {name: _text(getattr(info, name)) for name in ("std_in", "std_out", "std_err")}
     script = Script(argv=_arguments(info, version)).with_(**own, **paths)
-    return spec.with_(**asked_for, **_size(info, state)), script
+    spec = spec.with_(**asked_for, **_size(info, state))
+    if "|" in (spec.licenses or "") and info.licenses_allocated and state is not JobState.PENDING:
+        spec = licenses.chosen(spec, info.licenses_allocated)
+    return spec, script
 
 
 def _text(value: str | None) -> str | None:

@@ -56,7 +56,6 @@ _LEAST = min(_MOST)
 _MOST_NODES, _MOST_COUNTS = 65_536, 1024
 _LAST_BEGIN_S = 253_402_214_400
 """31 December 9999: as good as never, and still a date in every time zone."""
-_NO_CHOICE = "FLURM does not choose between licenses: name one"
 _OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 
 
@@ -77,7 +76,7 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
     if fields.get("licenses") and not are_valid(str(fields["licenses"]), configured(context.cluster)):
-        return Rejected(Refusal.INVALID_LICENSES, _NO_CHOICE if "|" in str(fields["licenses"]) else None)
+        return Rejected(Refusal.INVALID_LICENSES)
     if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
         return Rejected(code)
     if record.tres_per_task and not all(map(_OF_A_TASK.match, record.tres_per_task.split(","))):

@@ -336,7 +336,8 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     elif job.resized_s and not job.spec.overcommit:
         info.num_tasks = max(1, min(job.spec.num_tasks, held[CPU] // (job.spec.cpus_per_task or 1)))
     info.tres_alloc_str = tres_text(cluster, held)
-    if job.spec.licenses:
+    if job.spec.licenses and "|" not in job.spec.licenses:  # a requeued job has its choice again before it has left
+        info.licenses = licenses.as_asked(job.spec).licenses
         info.licenses_allocated = ",".join(f"{name}:{n}" for name, n in licenses.parse(job.spec.licenses).items())
     info.cpus_per_tres = info.cpus_per_tres or _usual_cpus_per_gpu(cluster, job)
     info.suspend_time, info.pre_sus_time, info.preempt_time = job.pause.since_s, job.pause.ran_s, job.preempted_s

@@ -54,7 +54,7 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
 
 def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
-    if not licenses.are_valid(",".join(each.licenses or "" for each in specs), licenses.configured(cluster)):
+    if not any(licenses.are_valid(licenses.of_all(way), licenses.configured(cluster)) for way in licenses.ways(specs)):
         return Rejected(Refusal.INVALID_LICENSES, "the parts together ask for more licenses than there are")
     parts = [(spec, spec.partitions[0]) for spec in (completed(cluster, each) for each in specs)]
     timed = [(spec, name, time_limit_of(Job(0, spec), cluster.partitions[name])) for spec, name in parts]

@@ -29,6 +29,7 @@ from flurm.core.jobs.dependents import before_forgetting, ends_unsatisfied, look
 from flurm.core.jobs.overdue import is_out_of_time, is_past_deadline
 from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD, waiting_reason
 from flurm.core.outcome import Outcome, rejected
+from flurm.core.places import licenses
 from flurm.core.policy import precedence, usage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason, Refusal
@@ -298,7 +299,7 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
     job = without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
-    spec = open_times.after_a_run(cluster, job.spec)
+    spec = open_times.after_a_run(cluster, licenses.as_asked(job.spec))
     again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
         spec=spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),

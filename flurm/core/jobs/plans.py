@@ -11,6 +11,7 @@ from flurm.core.jobs.defaults import as_it_runs, misses_its_deadline, time_limit
 from flurm.core.jobs.lifecycle import evict, next_state
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
+from flurm.core.places import licenses
 from flurm.core.places.placement import check_still_free
 from flurm.core.policy import precedence, priority
 from flurm.core.records.buffers import Stage
@@ -143,6 +144,8 @@ def _start(cluster: Cluster, job: Job, start: Start, plan: ApplyPlan) -> tuple[C
     limit = min(limit, start.time_limit_min or UNLIMITED)
     if start.reservation not in (None, job.spec.reservation):
         job = job.with_(spec=job.spec.with_(reservation=start.reservation), is_drawn=not job.spec.reservation)
+    if start.licenses:
+        job = keep_once(job.with_(spec=licenses.chosen(job.spec, start.licenses)))
     if (spec := as_it_runs(cluster, job.spec, partition)) is not job.spec:
         job = keep_once(job.with_(spec=spec))
     started = job.with_(

@@ -242,6 +242,8 @@ def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     if not changes:
         return job
     before, spec = job.spec, job.spec.with_(**changes)
+    if "licenses" in changes:
+        spec = spec.with_(license_choice=None)
     if job.state is JobState.PENDING and cluster.machine_version >= 2:
         spec = followed(cluster, before, spec, changes)
     job = job.with_(spec=spec)

@@ -3,20 +3,25 @@
 A text is `name[:count],...`, `=` standing for `:` and `;` for `,` as well; no count is one, and what is named twice
 adds up. A job holds what it asks for from its start until its end; while it completes, others may have it. Texts are
 the state, and who holds what follows from the jobs, so nothing here can get out of step.
+
+A job may leave a choice instead, `a:2|b`. It is tried as a job that asks for the one, then for the other, and runs as
+the first that may: only its `license_choice` remembers the rest, for the next run.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from itertools import islice, product
 
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import Row, SharedResource
 from flurm.core.records.resources import NOTHING, Resources
 
-__all__ = ["are_valid", "configured", "free", "parse", "remote", "used", "wanted", "with_deficits"]
-
+MOST_WAYS = 64
+"""So many choices are tried for all parts of a job together."""
 _ONE = re.compile(r"([^\s:=*|,]+)(?:[:=](\d{1,9}))?")
 _ABSOLUTE = 1
 _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
@@ -36,20 +41,49 @@ def parse(text: str | None) -> dict[str, int]:
 
 
 def wanted(text: str | None) -> Resources:
-    """What a job asks for; a text that can not be read, which no submission leaves, stands for a license nobody has."""
+    """What a job asks for; a choice that is still open, or what can not be read, stands for a license nobody has."""
     try:
         return Resources.counted(parse(text))
     except ValueError:
         return Resources.counted({str(text): 1})
 
 
+def alternatives(text: str | None) -> list[str | None]:
+    """The texts of which any one will do, the most wanted first. A choice is between single licenses, not lists."""
+    if not text or "|" not in text or "," in text or ";" in text:
+        return [text]
+    return [*dict.fromkeys(filter(None, map(str.strip, text.split("|"))))] or [text]
+
+
+def ways(specs: Iterable[JobSpec]) -> Iterator[tuple[JobSpec, ...]]:
+    """The parts of a job, or its only one, with each outcome of their choices."""
+    each = [[chosen(spec, text) for text in alternatives(spec.licenses)[:MOST_WAYS]] for spec in specs]
+    return islice(product(*each), MOST_WAYS)
+
+
+def chosen(spec: JobSpec, text: str | None) -> JobSpec:
+    """With this one of its alternatives."""
+    return spec if text == spec.licenses else spec.with_(licenses=text, license_choice=spec.licenses)
+
+
+def as_asked(spec: JobSpec) -> JobSpec:
+    """With its choice open again."""
+    return spec.with_(licenses=spec.license_choice, license_choice=None) if spec.license_choice else spec
+
+
+def of_all(specs: Iterable[JobSpec]) -> str:
+    """What they ask for together, once they have chosen."""
+    return ",".join(spec.licenses or "" for spec in specs)
+
+
 def are_valid(asked: str | None, there: str | None) -> bool:
     """Whether all that is asked for is configured, and in such numbers."""
     try:
-        asked_for, total = parse(asked), parse(there)
+        asked_for, total = [*map(parse, alternatives(asked))], parse(there)
     except ValueError:
         return False
-    return all(count <= total.get(name, -1) for name, count in asked_for.items())
+    fit = all(count <= total.get(name, -1) for each in asked_for for name, count in each.items())
+    return fit and len(asked_for) <= MOST_WAYS
 
 
 def remote(cluster: Cluster) -> dict[str, int]:

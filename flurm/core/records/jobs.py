@@ -172,6 +172,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     takes_max_time: bool = False
     """Without a time limit it has the MaxTime of the partition that runs it, also where that has a DefaultTime.
     A time limit beside it is the less that its limits allow (`flurm.core.jobs.open_times`)."""
+    license_choice: str | None = None
+    """What the `licenses` of this run were chosen from (`flurm.core.places.licenses`)."""
 
     @property
     def cpus(self) -> int:
