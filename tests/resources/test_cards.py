@@ -213,3 +213,21 @@ def test_a_job_that_gives_up_its_cards_has_the_usual_memory_in_place_of_theirs()
     change(site, job_id, tres_per_node="gres/gpu:0")
     site.wait()
     assert site.job(job_id).allocation.held.memory_mib == 70
+
+
+def cards_of(step):
+    return [each.index for share in step.shares for each in share.gres]
+
+
+def test_steps_that_say_nothing_of_cards_have_as_many_for_a_task_as_their_job():
+    site = GpuSite()
+    job = site.run(4, tres_per_task="gres/gpu:1", required_nodes="g1")
+    assert [len(cards_of(site.step(job, num_tasks=n, cpus=n))) for n in (1, 2)] == [1, 2]
+    assert cards_of(site.step(job, num_tasks=5, overcommit=True, overlap=True)) == [0, 1, 2, 3]
+
+
+def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold():
+    site = GpuSite()
+    job = site.run(2, tres_per_task="gres/gpu=2", required_nodes="g1")
+    assert cards_of(site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:2")) == [0]
+    assert site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:3") is Refusal.INVALID_GRES

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from flurm.core.jobs.acceptance import known_features
 from flurm.core.jobs.step_tasks import ARBITRARY, cores_for, counts, is_packed, turn_of, way_of
 from flurm.core.places import devices
-from flurm.core.places.asks import Ask, BadGres, asks_of, valid_asks_of
+from flurm.core.places.asks import Ask, BadGres, asks_of, counts_in, valid_asks_of
 from flurm.core.places.demand import features_of
 from flurm.core.places.features import check, matches
 from flurm.core.places.names import BadNodeList, expand
@@ -99,12 +99,27 @@ def _asks(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[Ask, ...]:
 
 
 def _inherited(job: Job, spec: StepSpec) -> StepSpec:
-    """A step that says nothing of devices in a job with whole nodes has those that the job has asked for."""
-    if not (job.allocation and job.allocation.whole_nodes and _takes_all(spec)) or spec.external:
+    """A step that says nothing of devices has as many for a task as its job, if it has no more tasks than that; in a
+    job with whole nodes, those that the job has asked for. Raises BadGres."""
+    if spec.external:
+        return spec
+    if not _takes_all(spec):
+        return spec.with_(tres_per_task=None) if _contradicts_its_job(job, spec) else spec
+    asks, tasks = valid_asks_of(job.spec), job.spec.num_tasks or len(job.node_names) * (job.spec.ntasks_per_node or 1)
+    if any(e.per_task for e in asks) and all(e.per_task or e.per_node for e in asks) and spec.num_tasks <= tasks:
+        return spec.with_(tres_per_task=job.spec.tres_per_task, tres_per_node=job.spec.tres_per_node)
+    if not (job.allocation and job.allocation.whole_nodes):
         return spec
     if job.spec.tres_per_node:
         return spec.with_(tres_per_node=job.spec.tres_per_node)
-    return spec if valid_asks_of(job.spec) else spec.with_(tres_per_node="none")
+    return spec if asks else spec.with_(tres_per_node="none")
+
+
+def _contradicts_its_job(job: Job, spec: StepSpec) -> bool:
+    """Whether its --gres cannot hold beside the job's --gpus-per-task, which srun sends unasked. Raises BadGres."""
+    if not (spec.tres_per_node and spec.tres_per_task) or valid_asks_of(spec):
+        return False
+    return counts_in(spec.tres_per_task) == counts_in(job.spec.tres_per_task)
 
 
 class Wish(NamedTuple):
@@ -122,8 +137,8 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
     wish = _read(cluster, spec)
     if isinstance(wish, Refusal):
         return wish
-    spec, required = _inherited(job, wish.spec), set(wish.listed)
     try:
+        spec, required = _inherited(job, wish.spec), set(wish.listed)
         asks = _asks(cluster, job, spec)
     except BadGres as bad:
         return bad.refusal
