@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from flurm.bridge.shown.resources import Sizes, sizes_of, tres_text
+from flurm.bridge.shown.resources import NodeSizes, Sizes, sizes_of, tres_text
+from flurm.core.places.asks import valid_asks_of
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
@@ -38,11 +39,13 @@ def show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition
     """Write it into a job's record."""
     spec = job.spec
     cpus, mask = requested_cpus(job), partition.node_mask if partition else 0
-    cpus_per_node, _ = sizes_of(cluster, mask, sizes)
+    of_nodes = sizes_of(cluster, mask, sizes)
     size = cpus, requested_memory_mib(cluster, job, sizes)
     info.tres_req_str = tres_text(cluster, tres.asked_for(cluster, spec, job.partition, size))
     info.num_cpus = cpus
-    info.num_nodes = _expected_nodes(spec, cpus, cpus_per_node)
+    needed = _nodes_for_the_rest(spec, of_nodes, counts_memory=cluster.settings.memory_is_consumed)
+    needed = min(needed, spec.max_nodes or needed, mask.bit_count())
+    info.num_nodes = max(_expected_nodes(spec, cpus, of_nodes.most_cpus), needed)
     info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
     info.cpus_per_task = spec.cpus_per_task or 1
     info.shared = shared(partition, info.shared)
@@ -72,7 +75,7 @@ def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
     if spec.memory_per_cpu_mib is not None:
         return spec.memory_per_cpu_mib * requested_cpus(job)
     if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
-        return sizes_of(cluster, partition.node_mask if partition else 0, sizes)[1] * spec.min_nodes
+        return sizes_of(cluster, partition.node_mask if partition else 0, sizes).least_memory_mib * spec.min_nodes
     return (spec.memory_per_node_mib or 0) * spec.min_nodes
 
 
@@ -97,3 +100,15 @@ def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:
     if spec.num_tasks and spec.ntasks_per_node:
         nodes = max(nodes, -(-spec.num_tasks // spec.ntasks_per_node))
     return nodes
+
+
+def _nodes_for_the_rest(spec: JobSpec, sizes: NodeSizes, *, counts_memory: bool) -> int:
+    """The fewest nodes that have a job's cores, memory and devices."""
+    tasks = spec.num_tasks or 1
+    wanted_and_room = [(tasks, sizes.most_cores * (spec.ntasks_per_core or 0))]
+    if counts_memory and spec.memory_per_cpu_mib:
+        wanted_and_room.append((spec.cpus, sizes.most_memory_mib // spec.memory_per_cpu_mib))
+    for ask in valid_asks_of(spec):
+        counts = (sum(e.count for e in devices if e.is_consumed and ask.matches(e)) for devices in sizes.equipments)
+        wanted_and_room.append((ask.total(1, tasks), max(counts, default=0)))
+    return max((-(-wanted // room) for wanted, room in wanted_and_room if room), default=1)

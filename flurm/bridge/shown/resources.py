@@ -8,11 +8,13 @@ from __future__ import annotations
 
 from itertools import groupby
 from math import prod
+from typing import NamedTuple
 
 from flurm.core.policy.tres import Amounts
 from flurm.core.records import buffers
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Job, NodeShare
 from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
@@ -22,9 +24,30 @@ from protocol.hostlist import fold
 from protocol.messages import JobResources
 from protocol.wire import Bits
 
-__all__ = ["Sizes", "cpu_groups", "job_resources", "memory_text", "node_bits", "node_list", "sizes_of", "tres_text"]
+__all__ = [
+    "NodeSizes",
+    "Sizes",
+    "cpu_groups",
+    "job_resources",
+    "memory_text",
+    "node_bits",
+    "node_list",
+    "sizes_of",
+    "tres_text",
+]
 
-Sizes = dict[int, tuple[int, int]]
+
+class NodeSizes(NamedTuple):
+    """What single nodes of a mask have; 0 where it is empty."""
+
+    most_cpus: int
+    most_cores: int
+    least_memory_mib: int
+    most_memory_mib: int
+    equipments: frozenset[Devices]
+
+
+Sizes = dict[int, NodeSizes]
 """What `sizes_of` has found, by node mask; good for as long as the configured nodes are."""
 
 _IN_MIB = ("mem", buffers.TRES)
@@ -58,14 +81,16 @@ def node_list(cluster: Cluster, mask: int) -> str | None:
     return fold(cluster.node_order[index] for index in bits_of(mask)) if mask else None
 
 
-def sizes_of(cluster: Cluster, mask: int, known: Sizes) -> tuple[int, int]:
-    """CPUs of the largest and MiB of the smallest node of a mask, 0 and 0 where it is empty."""
+def sizes_of(cluster: Cluster, mask: int, known: Sizes) -> NodeSizes:
+    """Those of the nodes of a mask."""
     found = known.get(mask)
     if found is None:
         nodes = cluster.nodes_in(mask)
         cpus = max((node.cpus for node in nodes), default=0)
-        memory_mib = min((node.real_memory_mib for node in nodes), default=0)
-        found = known[mask] = cpus, memory_mib
+        cores = max((node.cores for node in nodes), default=0)
+        memory_mib = [node.real_memory_mib for node in nodes] or [0]
+        equipments = frozenset(node.devices for node in nodes)
+        found = known[mask] = NodeSizes(cpus, cores, min(memory_mib), max(memory_mib), equipments)
     return found
 
 
