@@ -77,3 +77,10 @@ def test_the_steps_of_a_suspended_job_are_suspended(ledger):
     for resumes, state in ((False, JobState.SUSPENDED), (True, JobState.RUNNING)):
         ledger.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=ledger.now_s))
         assert [step.state for step in ledger.sacct()[0].steps] == [state]
+
+
+def test_a_suspended_job_is_not_among_those_that_run(ledger):
+    job = ledger.start(digest="script")
+    for resumes in (False, True):
+        ledger.do(c.SuspendJob(0, Target(job), resumes=resumes, now_s=ledger.now_s))
+        assert len(ledger.sacct(state_list=[f"{JobState.RUNNING:d}"], usage_end=ledger.now_s + 1)) == resumes

@@ -108,7 +108,8 @@ def _was(state: int, start_s: int, end_s: int) -> Any:
         case JobState.PENDING:
             return job.eligible.between(1, end_s - 1) & ((job.start == 0) | (job.start > start_s))
         case JobState.RUNNING:
-            return job.start.between(1, end_s - 1) & (job.end > start_s)
+            is_suspended = (job.state == int(JobState.SUSPENDED)) & (job.end == t.NEVER)
+            return job.start.between(1, end_s - 1) & (job.end > start_s) & ~is_suspended
         case JobState.SUSPENDED:
             pause = t.suspensions.c
             its = pause.jobid == job.jobid, pause.submit == job.submit, pause.cluster == job.cluster
