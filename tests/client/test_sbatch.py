@@ -236,3 +236,8 @@ def test_what_a_template_has_left_empty_is_not_asked_for(option):
 def test_an_empty_time_is_not_midnight(option):
     with pytest.raises(CommandError, match=f"Invalid --{option} specification"):
         describe({option: ""}, SCRIPT, "sbatch", 0)
+
+
+def test_a_job_cannot_begin_after_its_deadline():
+    with pytest.raises(CommandError, match="--begin is later than --deadline"):
+        describe({"begin": "now+1hour", "deadline": "now+20minutes"}, SCRIPT, "sbatch", 1e9)

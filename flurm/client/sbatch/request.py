@@ -7,6 +7,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from flurm.client import plugins
+from flurm.client.errors import CommandError
 from flurm.client.job_fields import JOB_FIELDS
 from flurm.client.job_fields.reading import sbatch_complains
 from flurm.client.job_fields.row import Options
@@ -44,6 +45,8 @@ def without_environment(options: Options, script: Script, submit_line: str, now_
         select_jobinfo=SELECT_CONS_TRES,
     )
     _put_fields(job, options, now_s)
+    if 0 < job.deadline < job.begin_time:
+        raise CommandError("sbatch: error: --begin is later than --deadline")
     return job
 
 
