@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import shutil
+import socket
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -21,6 +23,7 @@ from flurm.storage.errors import StorageError
 from flurm.storage.files import replacing
 
 CREATE_TIMEOUT_S = 600.0
+KNOCK_S = 2.0
 
 file_argument = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))
 
@@ -97,11 +100,26 @@ def restore(config_path: Path | None, as_json: bool, force: bool, hold: bool, fi
             " one, restore the right one before you start the controller, which would take its jobs into the history.",
             err=True,
         )
+    if running := ", ".join(_others_running(config)):
+        click.echo(
+            f"Warning: still running: {running}. Stop each before you start this controller: with their old state they"
+            " go on as a second cluster, and nodes obey both.",
+            err=True,
+        )
     if not as_json:
         click.echo(
             "Start the controller. Then, for each other one: delete raft, snapshots and blobs in its state directory,"
             " start it with `raft_bootstrap = false`, and `flurm cluster add` it."
         )
+
+
+def _others_running(config: Config) -> Iterator[str]:
+    """The further controllers at whose raft_port somebody listens."""
+    for name, address in sorted(config.members().items()):
+        host, _, port = address.rpartition(":")
+        if name != config.member_name:
+            with contextlib.suppress(OSError), socket.create_connection((host.strip("[]"), int(port)), KNOCK_S):
+                yield name
 
 
 def _is_in_reach(config: Config, directory: Path) -> bool:

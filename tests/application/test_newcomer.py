@@ -181,6 +181,18 @@ def test_the_last_one_left_takes_no_backup_without_the_jobs_of_its_log(cluster, 
 
 
 @thorough_only
+def test_a_restore_names_the_controllers_that_were_not_stopped(cluster, tmp_path):
+    path = cluster.controllers["c1"].config_path
+    flurm(f"backup create {tmp_path}/b.tar.gz", path)
+    for stopped, warning in (("c1", "still running: c2, c3."), ("c2", "still running: c3."), ("c3", "")):
+        cluster.controllers[stopped].stop()
+        restored = flurm(f"backup restore --force {tmp_path}/b.tar.gz", path)
+        assert (
+            restored.exit_code == 0 and warning in restored.output and ("Warning" in restored.output) == bool(warning)
+        )
+
+
+@thorough_only
 def test_a_certificate_that_ends_is_told_of_and_is_what_a_controller_waits_for(cluster):
     authority, path = tls.read_authority(cluster.place / "ca"), cluster.controllers["c2"].config_path
     assert "certificate expires in 8 days" in flurm("status", path).output
