@@ -29,7 +29,7 @@ from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
 from actors.net.blob_exchange import mend
-from actors.net.doubts import Doubts, is_hearsay
+from actors.net.doubts import Doubts
 from actors.net.signal_lines import SignalLines
 from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
@@ -206,7 +206,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _take_registration(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
         with self._failures.of("registrations of nodes"):
             node = self._cluster().nodes.get(command.name)
-            if node is not None and self.system.env.published.in_charge and is_hearsay(command, node):
+            if node is not None and self.system.env.published.in_charge and state.doubts.is_hearsay(command, node):
                 if _is_watched(node):
                     state.doubts.check(command)
                     self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
@@ -217,6 +217,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._tell_of(node, state.doubts.registered(command, node))
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False), reply_to))
+        with self._failures.of("launches that get lost"):
+            for each in state.doubts.after(command, self._cluster(), self.system.env.config.beats_until_down):
+                self.cast(CONSENSUS, m.propose(each))
 
     def _tell_of(self, node: Node, doubt: str | None) -> None:
         if doubt is not None:
@@ -340,7 +343,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
         """A node has answered; it may have been marked as silent by the controller that was in charge before."""
         node = self._cluster().nodes.get(name)
         was_silent = state.silences.heard(name) or (node is not None and node.flags & NodeFlag.NO_RESPOND)
-        if was_silent and not state.doubts.is_overdue(name):
+        if was_silent and not state.doubts.is_overdue(name) and name not in state.doubts.shunned:
             self.cast(CONSENSUS, m.propose(c.NodesResponded(now_s=int(self.now_s()), names=(name,))))
 
     def _silent(self, name: str, state: State) -> None:
@@ -378,7 +381,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     self._set_aside(node, doubt)
                 if _is_watched(node):
                     is_untold = cluster.machine_version >= 2 and _devices_are_untold(node)
-                    asks = asks_all or is_untold or name in state.doubts.owing
+                    hopeless = state.doubts.hopeless(name, cluster, self.system.env.config.beats_until_down)
+                    asks = asks_all or is_untold or hopeless or name in state.doubts.owing
                     self._send(agent.Task(agent.Kind.REGISTER if asks else agent.Kind.PING, name), state)
             if node.lost and node.is_up:
                 self._carry(tuple(TerminateJob(job_id, (name,)) for job_id in node.lost), state)
@@ -396,7 +400,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._ask_submitter(agent.Kind.LOOK_FOR_SUBMITTER, job_id, state)
 
     def _set_aside(self, node: Node, doubt: str) -> None:
-        """Mark a node as a silent one is, until it registers."""
+        """Mark a node as a silent one is, for as long as it is in doubt."""
         self._tell_of(node, doubt)
         if node.is_up and keeps_up(self.system, CONSENSUS):
             self.cast(CONSENSUS, m.propose(c.NodesMissing(now_s=int(self.now_s()), names=(node.name,))))

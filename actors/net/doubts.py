@@ -6,7 +6,11 @@ has, and after a few of them gets no further job. It is not set down: its jobs m
 
 A registration shows only that some daemon has the name. One that comes because its daemon hears of no controller is
 hearsay: it must neither keep a node up that cannot be reached, nor take the jobs of a namesake. The node is asked at
-its address instead.
+its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
+
+A launch that gets no answer, though heartbeats do, is tried for as long as a silent node is waited for. If the node
+then registers without the job, that waits again. Only another launch can show whether the node is mended: so it is
+shunned for a while, and tried anew.
 
 Methods that return a text say what the administrator is to be told.
 """
@@ -17,23 +21,18 @@ from collections.abc import Collection
 
 import msgspec
 
-from actors.net.agent_tasks import Kind, Sent
-from flurm.core.commands import LaunchDone, RegisterNode
+from actors.net.agent_tasks import Kind, Sent, Task, is_wanted
+from flurm.core.commands import LaunchDone, NodesMissing, RegisterNode
+from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 
-__all__ = ["PATIENCE_BEATS", "Doubts", "is_hearsay"]
+__all__ = ["PATIENCE_BEATS", "Doubts"]
 
 PATIENCE_BEATS = 3
+SHUNNED_BEATS = 60
+_WHY_LOST = "large packets may get lost, or its user database hang"
 _AWAY = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.REBOOT_ISSUED
-
-
-def is_hearsay(command: RegisterNode, node: Node) -> bool:
-    """Whether a registration comes from a daemon that would have been spoken to, if it were a wanted node's."""
-    if node.state is NodeState.FUTURE:  # nobody speaks to it, and that must not bring it back
-        return command.unheard and not command.startup
-    has_moved = command.reached_at is not None and command.reached_at[0] != node.address
-    return command.unheard and _is_awake_flurmd(node) and not has_moved
 
 
 class Doubts(msgspec.Struct):
@@ -43,8 +42,20 @@ class Doubts(msgspec.Struct):
     """Heartbeats since a registration was asked for."""
     hearsay: dict[str, int] = msgspec.field(default_factory=dict)
     """When the daemon began whose word is being checked."""
-    lost_launches: dict[str, dict[int, bool]] = msgspec.field(default_factory=dict)
-    """By job whose launch has had no answer: whether a heartbeat has had one since."""
+    lost_launches: dict[str, dict[tuple[int, int], int]] = msgspec.field(default_factory=dict)
+    """By job and run whose launch has had no answer: how many heartbeats have had one since."""
+    shunned: dict[str, int] = msgspec.field(default_factory=dict)
+    """Heartbeats until it gets jobs again."""
+
+    def is_hearsay(self, command: RegisterNode, node: Node) -> bool:
+        """Whether a registration may be of another daemon than that at the node's address, and must not count."""
+        if node.state is NodeState.FUTURE:  # nobody speaks to it, and that must not bring it back
+            return command.unheard and not command.startup
+        has_moved = command.reached_at is not None and command.reached_at[0] != node.address
+        if has_moved or not _is_awake_flurmd(node):
+            return False
+        is_unasked = command.startup or node.name not in self.owing
+        return command.unheard or (is_unasked and _is_new_and_lacks_jobs(command, node))
 
     def check(self, command: RegisterNode) -> None:
         """This hearsay has come, and its node is asked."""
@@ -54,10 +65,33 @@ class Doubts(msgspec.Struct):
     def registered(self, command: RegisterNode, node: Node) -> str | None:
         """A registration is taken."""
         self.owing.pop(node.name, None)
+        if command.startup:
+            self.shunned.pop(node.name, None)
         start_s = command.facts.daemon_start_s
         if self.hearsay.pop(node.name, start_s) == start_s or command.startup:
             return None
         return f"a second daemon registers by its name, beside that at {_place(node)}"
+
+    def hopeless(self, name: str, cluster: Cluster, beats: int) -> list[tuple[int, int]]:
+        """Batch jobs, each with its run, whose launch has had no answer for so many heartbeats."""
+        return [
+            (job_id, run)
+            for (job_id, run), count in self.lost_launches.get(name, {}).items()
+            if count >= beats
+            and is_wanted(Task(Kind.LAUNCH, name, job_id, restarts=run), cluster)
+            and cluster.jobs[job_id].is_batch
+        ]
+
+    def after(self, command: RegisterNode, cluster: Cluster, beats: int) -> list[NodesMissing | LaunchDone]:
+        """What is to follow a registration: hopeless launches that it lacks fail, and a shunned node stays aside."""
+        failed = [
+            LaunchDone(job_id, run, "no answer", now_s=command.now_s)
+            for job_id, run in self.hopeless(command.name, cluster, beats)
+            if job_id not in command.jobs and not command.startup
+        ]
+        if failed:
+            self.shunned[command.name] = SHUNNED_BEATS
+        return [NodesMissing((command.name,), now_s=command.now_s), *failed] if command.name in self.shunned else []
 
     def sent(self, sent: Sent, node: Node) -> str | None:
         """Take in what came of a task."""
@@ -71,7 +105,7 @@ class Doubts(msgspec.Struct):
         lost = self.lost_launches.pop(name, None)
         if sent.reached:
             if lost:
-                self.lost_launches[name] = dict.fromkeys(lost, True)
+                self.lost_launches[name] = {run: count + 1 for run, count in lost.items() if run[0] in node.jobs}
             return None
         if name in self.owing and not self.is_overdue(name):
             self.owing[name] = 0  # it has not heard the question
@@ -80,24 +114,25 @@ class Doubts(msgspec.Struct):
         return f"its daemon runs, but cannot be asked ({sent.error})"
 
     def _launched(self, sent: Sent) -> str | None:
+        run = sent.task.job_id, sent.task.restarts
         if sent.reached or sent.done:
-            self.lost_launches.pop(sent.task.node, None)
+            self.lost_launches.get(sent.task.node, {}).pop(run, None)
             return None
-        if not self.lost_launches.setdefault(sent.task.node, {}).setdefault(sent.task.job_id, False):
+        if not self.lost_launches.setdefault(sent.task.node, {}).setdefault(run, 0):
             return None
-        return (
-            f"it answers heartbeats, but not the launch of job {sent.task.job_id} ({sent.error}): "
-            "large packets may get lost, or its user database hang"
-        )
+        return f"it answers heartbeats, but not the launch of job {sent.task.job_id} ({sent.error}): {_WHY_LOST}"
 
     def keep_to(self, nodes: Collection[str]) -> None:
         """Forget other nodes: in a cloud no name comes twice."""
-        for table in (self.owing, self.hearsay, self.lost_launches):
+        for table in (self.owing, self.hearsay, self.lost_launches, self.shunned):
             for name in [name for name in table if name not in nodes]:
                 del table[name]
 
     def beat(self, node: Node, *, asks: bool) -> str | None:
-        """A heartbeat goes to a node; it `asks` for a registration anyway. A text where that is overdue."""
+        """A heartbeat goes to a node; it `asks` for a registration anyway. A text where it is to get no job."""
+        if (left := self.shunned.pop(node.name, 0) - 1) > 0 and not (node.sleep or node.flags & _AWAY):
+            self.shunned[node.name] = left
+            return f"a launch has never arrived, so it gets no job for a while: {_WHY_LOST}"
         if not (asks or node.name in self.owing):
             return None
         if not _is_awake_flurmd(node):
@@ -114,6 +149,15 @@ class Doubts(msgspec.Struct):
     def is_overdue(self, name: str) -> bool:
         """Whether it has had time enough to register."""
         return self.owing.get(name, 0) > PATIENCE_BEATS
+
+
+def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:
+    """Not so of a dynamic node that has moved: nobody may be left at its old place."""
+    joins, facts = command.joins, command.facts
+    if command.drain_reason or (joins is not None and (joins.address, joins.port) != (node.address, node.port)):
+        return False
+    is_new = node.facts is not None and facts.daemon_start_s != node.facts.daemon_start_s
+    return facts.is_flurm and is_new and not set(node.jobs) <= set(command.jobs)
 
 
 def _is_awake_flurmd(node: Node) -> bool:

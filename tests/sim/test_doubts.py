@@ -21,6 +21,7 @@ class Site(Answering):
     def __init__(self, *, is_flurm=True):
         self.core, self.is_flurm = World(nodes=1), is_flurm
         self.answers = self.registers = self.takes_launches = True
+        self.own_word = {}
         self.core.do(self.registration())
         self.job_id = self.core.start()
         self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
@@ -36,7 +37,7 @@ class Site(Answering):
         reached = self.answers and (self.takes_launches or task.kind is not agent.Kind.LAUNCH)
         asks = task.kind is agent.Kind.REGISTER or (task.kind is agent.Kind.PING and self.node.state is NodeState.DOWN)
         if reached and asks and self.registers:
-            self.says()
+            self.says(**self.own_word)
         tell(agent.Sent(task, attempt, reached=reached, done=reached, error="" if reached else "timed out"))
 
     @property
@@ -46,6 +47,13 @@ class Site(Answering):
     @property
     def failing(self):
         return self.system.env.failures.lasting().get("nodes", "")
+
+    def launch(self):
+        job_id = self.core.submit()
+        self.core.schedule()
+        self.system.env.published.cluster = self.core.cluster
+        self.system.cast("flurm_node_manager", Carry((LaunchBatch(job_id),)))
+        return job_id
 
     def beats(self, count, **said):
         """Whether the node was up after each; at each a daemon registers with what is `said`."""
@@ -73,12 +81,20 @@ def test_a_node_that_cannot_be_reached_is_set_down_though_it_registers():
     assert not site.node.flags & NodeFlag.NO_RESPOND
 
 
-def test_a_namesake_takes_no_jobs_from_a_node():
+@pytest.mark.parametrize("why", [{"unheard": True}, {"startup": True}, {}])
+def test_a_namesake_takes_no_jobs_from_a_node(why):
     site = Site()
-    assert all(site.beats(6, unheard=True, start_s=2, jobs=()))
+    assert all(site.beats(6, **why, start_s=2, jobs=()))
     job = site.core.cluster.jobs[site.job_id]
     assert (job.state, job.restarts) == (JobState.RUNNING, 0)
     assert "a second daemon" in site.failing
+
+
+def test_a_daemon_that_has_begun_anew_without_its_jobs_loses_them_when_it_has_been_asked():
+    site = Site()
+    site.own_word = {"start_s": 2, "jobs": ()}
+    assert site.beats(1, startup=True, **site.own_word) == [True]
+    assert (site.core.cluster.jobs[site.job_id].restarts, site.failing) == (1, "")
 
 
 def test_a_node_that_only_has_a_shorter_heartbeat_is_in_no_doubt():
@@ -107,12 +123,26 @@ def test_slurmd_is_believed_as_slurmctld_believes_it():
 def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
     site = Site()
     site.answers, site.takes_launches = answers, False
-    job_id = site.core.submit()
-    site.core.schedule()
-    site.system.env.published.cluster = site.core.cluster
-    site.system.cast("flurm_node_manager", Carry((LaunchBatch(job_id),)))
+    job_id = site.launch()
     site.beats(3)
     assert (f"not the launch of job {job_id}" in site.failing) is answers
+
+
+@pytest.mark.parametrize("is_flurm", [True, False])
+def test_a_job_whose_launch_never_arrives_waits_again_and_its_node_gets_no_other_for_a_while(is_flurm):
+    site = Site(is_flurm=is_flurm)
+    site.takes_launches, site.own_word = False, {"jobs": (site.job_id,)}
+    job_id = site.launch()
+    assert site.beats(70) == [True] * 3 + [False] * 60 + [True] * 7
+    jobs = site.core.cluster.jobs
+    assert (jobs[job_id].state, jobs[site.job_id].state) == (JobState.PENDING, JobState.RUNNING)
+
+
+def test_a_job_of_whose_launch_only_the_answer_is_lost_runs_on():
+    site = Site()
+    site.takes_launches = False
+    job_id = site.launch()
+    assert all(site.beats(10)) and site.core.cluster.jobs[job_id].restarts == 0
 
 
 def test_a_hidden_node_comes_back_when_its_daemon_starts_and_not_because_that_hears_nothing():
