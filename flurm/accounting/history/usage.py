@@ -20,18 +20,24 @@ from protocol.dbd_constants import AssocCondFlag
 __all__ = ["of_associations", "of_clusters", "of_wckeys"]
 
 u = t.usage.c
+_ZONES_S = 26 * HOUR_S
+"""How far time zones lie apart."""
 
 
-def _asked(cond: Any, whose: int, draft: Draft) -> tuple[int, Any]:
+def _asked(cond: Any, whose: int, draft: Draft, connection: sa.Connection) -> tuple[int, Any]:
     """The beginning of a filter's time, yesterday where it has none, and the rows of the longest periods that fit."""
     start_s = hour_of(cond.usage_start + HOUR_S // 2) if cond.usage_start else day_of(draft.now_s, -1)
     end_s = max(hour_of(cond.usage_end + HOUR_S - 1) if cond.usage_end else day_of(draft.now_s), start_s + HOUR_S)
-    fitting = (
-        p for p, begin in ((MONTH, month_of), (DAY, day_of)) if (begin(start_s), begin(end_s)) == (start_s, end_s)
-    )
     names = [name for name in draft.registry.sites if among(name, cond.cluster_list)]
-    rows = having(t.usage, period=next(fitting, HOUR), whose=whose) & u.start.between(start_s, end_s - 1)
-    return start_s, u.cluster.in_(names) & rows
+    ours = u.cluster.in_(names)
+    within = ours & u.start.between(start_s, end_s - 1)
+    for period, begin in ((MONTH, month_of), (DAY, day_of)):
+        if (begin(start_s), begin(end_s)) == (start_s, end_s):
+            near = ours & u.start.between(start_s - _ZONES_S, end_s - 1) & having(t.usage, period=period, whose=CLUSTER)
+            starts = connection.scalars(sa.select(u.start).where(near).distinct()).all()
+            if all(begin(each) == each for each in starts):  # else they were added up in another time zone
+                return start_s, within & having(t.usage, period=period, whose=whose)
+    return start_s, within & having(t.usage, period=HOUR, whose=whose)
 
 
 def _sums(connection: sa.Connection, where: Any) -> Any:
@@ -54,7 +60,11 @@ def of_clusters(cond: wire.DbClusterCond, draft: Draft, connection: sa.Connectio
         ):
             each.tres_str, each.nodes = has.tres_str, has.cluster_nodes
         if cond.with_usage:
-            its = t.usage.select().where(_asked(cond, CLUSTER, draft)[1], u.cluster == each.name).order_by(u.start)
+            its = (
+                t.usage.select()
+                .where(_asked(cond, CLUSTER, draft, connection)[1], u.cluster == each.name)
+                .order_by(u.start)
+            )
             each.accounting_list = [
                 wire.DbClusterAccounting(
                     tres_rec=_tres(draft, row["tres"], row["count"]),
@@ -70,7 +80,7 @@ def of_associations(
     found: list[wire.DbAssocMembers], cond: wire.DbAssocCond, draft: Draft, connection: sa.Connection
 ) -> None:
     """Give these theirs; an account's is that of all below it. Under PrivateData=usage only what is the client's."""
-    registry, (start_s, where) = draft.registry, _asked(cond, ASSOCIATION, draft)
+    registry, (start_s, where) = draft.registry, _asked(cond, ASSOCIATION, draft, connection)
     by_id = {(each.cluster, each.id): each for each in registry.associations.values()}
     by_qos = AssocCondFlag.QOS_USAGE in choosing.wishes(cond)
     sums: dict[tuple[str | None, int], Counter[tuple[int, int]]] = defaultdict(Counter)
@@ -87,7 +97,7 @@ def of_associations(
 
 def of_wckeys(cond: wire.DbWckeyCond, draft: Draft, connection: sa.Connection) -> wire.DbdWckeys:
     """DBD_GET_WCKEYS: those of the registry, and all others to which its users' jobs have been charged."""
-    registry, (start_s, where), used = draft.registry, _asked(cond, WCKEY, draft), defaultdict(list)
+    registry, (start_s, where), used = draft.registry, _asked(cond, WCKEY, draft, connection), defaultdict(list)
     ever = u.cluster.in_(list(registry.sites)), having(t.usage, period=MONTH, whose=WCKEY)
     others = [
         wckeys.named_by_a_job(registry, cluster, registry.names[uid], each)
