@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import closing, contextmanager
 from functools import cache
 from importlib import import_module
 from itertools import chain
@@ -14,12 +14,13 @@ from pathlib import Path
 from typing import Any
 
 import sqlalchemy as sa
+import structlog
 
 from flurm.accounting.errors import Away
 from flurm.accounting.history import schema
 from flurm.extras import lacking
 
-__all__ = ["Database", "engine_of", "having", "upsert"]
+__all__ = ["Database", "check_size", "engine_of", "having", "upsert"]
 
 _DRIVERS = {
     "sqlite": "sqlite",
@@ -35,11 +36,14 @@ _ARGUMENTS: dict[str, dict[str, int | str]] = {
 }
 _OF_ITS_SURROUNDINGS = (sa.exc.DBAPIError, sa.exc.TimeoutError)
 _AT_ONCE = 100
+_ALWAYS_FITS, _AROUND_A_VALUE = 1 << 16, 1 << 11
 _LOCKS = {
     "postgresql": ("SELECT 1 FROM pg_advisory_lock(6819)", "SELECT pg_advisory_unlock(6819)"),
     "mysql": ("SELECT GET_LOCK('flurm_revision', 600)", "SELECT RELEASE_LOCK('flurm_revision')"),
 }
 _revision = sa.table("flurm_revision", sa.column("version_num"))
+
+log = structlog.get_logger(__name__)
 
 
 def engine_of(url: str) -> sa.Engine:
@@ -63,21 +67,38 @@ class Database:
     def __init__(self, url: str) -> None:
         self._engine = engine_of(url)
         self._writer = threading.RLock()
+        self._opened: tuple[Path, int | None] | None = None
+        """SQLite's file and its inode."""
         if self._engine.name == "sqlite":
             sa.event.listen(self._engine, "connect", _tune_sqlite)
         self.see_to_tables()
+        self._make_what_is_left_out()
+        if self._engine.name == "sqlite":
+            file = Path(self._engine.url.database or "").absolute()
+            self._opened = file, _inode(file)
 
     def see_to_tables(self) -> None:
-        """Make those that are missing, and bring old ones up to date."""
+        """Make them where there are none, and bring old ones up to date."""
         with self.reading() as connection:
             _check_encoding(connection)
             if not _is_current(connection):
                 with _alone(connection), connection.begin():
                     _migrate(connection)
 
+    def _make_what_is_left_out(self) -> None:
+        """As by a dump without the largest tables. Only at the start: later on, one may be about to be restored."""
+        with self.reading() as connection:
+            there = sa.inspect(connection).get_table_names()
+            if missing := [table for table in schema.HISTORY if table.name not in there]:
+                with _alone(connection), connection.begin():
+                    schema.METADATA.create_all(connection, missing)
+                log.warning("tables of the history were missing, and begin empty", tables=[*map(str, missing)])
+
     @contextmanager
     def reading(self) -> Iterator[sa.Connection]:
         """A connection. What the database says of the values that it is given is raised as it is."""
+        if self._opened and _inode(self._opened[0]) != self._opened[1]:  # SQLite would write on, for nobody
+            raise Away(f"{self._opened[0]} was removed or replaced while in use: put it back, or restart its daemon")
         try:
             with self._engine.connect() as connection:
                 yield connection
@@ -85,8 +106,8 @@ class Database:
             raise
         except _OF_ITS_SURROUNDINGS as error:
             cause = getattr(error, "orig", error)
-            if getattr(cause, "sqlite_errorname", "").startswith("SQLITE_READONLY"):
-                self._engine.dispose()  # a file that was opened for reading stays so, whatever becomes of its disk
+            if self._engine.name != "sqlite" or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_READONLY"):
+                self._engine.dispose()  # what was opened read-only stays so, and a server that was demoted answers on
             raise Away(self._in_words(cause)) from error
 
     def _in_words(self, error: Exception) -> str:
@@ -112,6 +133,15 @@ class Database:
     def close(self) -> None:
         """Hang up."""
         self._engine.dispose()
+
+
+def _inode(file: Path) -> int | None:
+    try:
+        return file.stat().st_ino
+    except FileNotFoundError:
+        return None
+    except OSError as error:
+        raise Away(str(error)) from error
 
 
 def _tune_sqlite(connection: Any, record: object) -> None:
@@ -156,6 +186,16 @@ def _migrate(connection: sa.Connection) -> None:
         command.upgrade(settings, schema.REVISION)
     except util.CommandError as error:
         raise Away(f"a newer release has written it: {error}") from error
+
+
+def check_size(connection: sa.Connection, content: bytes) -> None:
+    """Raises ValueError for what MariaDB would hang up on, as if it were away."""
+    if connection.dialect.name == "mysql" and len(content) > _ALWAYS_FITS:
+        most = connection.scalar(sa.text("SELECT @@max_allowed_packet"))
+        with closing(connection.connection.cursor()) as cursor:
+            size = len(cursor.mogrify("%s", (content,))) + _AROUND_A_VALUE
+        if size > most:
+            raise ValueError(f"a script or environment takes {size} bytes, and max_allowed_packet is {most}")
 
 
 def having(table: sa.Table, **values: object) -> sa.ColumnElement[bool]:

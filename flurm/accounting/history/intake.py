@@ -16,7 +16,7 @@ import sqlalchemy as sa
 
 from flurm.accounting.history import rows
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import having, upsert
+from flurm.accounting.history.database import check_size, having, upsert
 from flurm.accounting.history.schema import NEVER
 from flurm.accounting.reports import Amendment, Deed, Report, Text
 from flurm.core.records.enums import JobState
@@ -100,6 +100,7 @@ class Intake:
             case Deed():
                 self._put(t.deeds, msgspec.structs.asdict(told) | {"entry": self.position})
             case Text():
+                check_size(self._connection, told.content)
                 self._put(t.texts, {"digest": told.digest, "content": told.content, "time": self.time_s})
 
     def _start(self, told: wire.DbdJobStart) -> None:
