@@ -20,9 +20,10 @@ from msgspec.structs import replace
 from actors.accounting.embedded import UNSENT, Embedded
 from actors.net.peers import PeerError
 from flurm.accounting import reports
+from flurm.accounting.chronicle import census_of_jobs
 from flurm.accounting.chronicle.nodes import resources
 from flurm.accounting.errors import Away
-from flurm.accounting.inherited import record_number, record_numbers
+from flurm.accounting.inherited import record_number, record_numbers, unknown_runs
 from flurm.accounting.outbox import Outbox, Stretch
 from flurm.accounting.registry.copying import differences, rows_of
 from flurm.accounting.reports import Own, Report, Text
@@ -76,6 +77,8 @@ class Courier(Embedded):
         self._inherited: dict[int, int] = {}
         self._done_upto = 0
         """Up to this entry nothing is left to report."""
+        self._registered: tuple[int, int] | None = None
+        """The entry and the time of a registration, until the daemon has been brought up to date."""
 
     def note(self, index: int, time_s: int, told: list[Report]) -> None:
         self.books.outbox.add(index, time_s, [each for each in told if each[0] == Own.DEED])
@@ -101,9 +104,15 @@ class Courier(Embedded):
             raise Away(f"the accounting daemon: {error}") from error
 
     def go_on(self) -> bool:
-        has_more = super().go_on()
         try:
-            return self._deliver() or has_more
+            has_more = super().go_on()
+        finally:  # its own books may be damaged, and are nothing to the daemon
+            is_behind = self._try_to_deliver()
+        return has_more or is_behind
+
+    def _try_to_deliver(self) -> bool:
+        try:
+            return self._deliver()
         except (Unreachable, TurnedDown, OSError) as error:
             self._hang_up()
             raise Away(f"the accounting daemon: {error}") from error
@@ -128,7 +137,23 @@ class Courier(Embedded):
                 return False
             self._done_upto = stretch.upto
             self._to_send.taken(number)
+        if self._connection is not None and self._registered is not None:
+            self._bring_up_to_date(self._connection, *self._registered)
         return self._to_send.waiting > 1
+
+    def _bring_up_to_date(self, connection: Connection, index: int, registered_s: int) -> None:
+        """Once all has been delivered that waited at the registration. slurmdbd takes a cluster for down from when its
+        controller hangs up; and a database that was restored, or made anew, lacks jobs whose ends are still to come."""
+        if self._done_upto < index and self._to_send.waiting:
+            return
+        cluster, now_s, missing = self._env.published.cluster, int(time.time()), []
+        reported = (job for job in map(cluster.jobs.__getitem__, cluster.active) if job.start_s < registered_s)
+        with contextlib.suppress(TurnedDown):
+            missing = unknown_runs(connection.ask, self.own_cluster, reported)
+        if told := [*census_of_jobs(cluster, missing, now_s)]:
+            log.warning("the accounting daemon lacks running jobs, and is told of them again", jobs=len(missing))
+        self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s)), *told])
+        self._registered = None
 
     def _is_done_upto(self, index: int) -> bool:
         """The leader delivers what others still have of the entries that it has missed."""
@@ -170,7 +195,7 @@ class Courier(Embedded):
         return connect(daemon_addresses(config), self.own_cluster, self._env.authority.signer, config.slurmctld_host)
 
     def _register(self) -> None:
-        config, cluster, now_s = self.config, self._env.published.cluster, int(time.time())
+        config, self._registered = self.config, (self._env.published.cluster_index, int(time.time()))
         connection = self._connection = self._connect()
         self._copy_at_s = 0.0
         try:
@@ -182,8 +207,6 @@ class Courier(Embedded):
         if connection.version >= Version.V24_11:
             with contextlib.suppress(TurnedDown):  # as when it does not know the cluster
                 self._inherited |= record_numbers(connection.ask, self.own_cluster)
-        if not self._to_send.waiting:  # slurmdbd takes a cluster for down from when its controller hangs up
-            self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s))])
         log.info("registered for accounting", release=connection.version.name)
 
     def _have_siblings_told(self, connection: Connection) -> None:

@@ -8,16 +8,17 @@ time of submission, all but the one that a resize ends.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Any
 
-from flurm.accounting.chronicle.jobs import index_of
+from flurm.accounting.chronicle.jobs import index_of, runs
+from flurm.core.records.jobs import Job
 from protocol import messages as wire
 from protocol.constants import NO_VAL, JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 
-__all__ = ["record_number", "record_numbers"]
+__all__ = ["record_number", "record_numbers", "unknown_runs"]
 
 _EACH = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
@@ -36,3 +37,14 @@ def record_numbers(ask: Callable[[int, Any], Any], cluster: str) -> dict[int, in
     found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=_EACH))
     numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in found.items or ())
     return {own: theirs for own, theirs in numbers if own != theirs}
+
+
+def unknown_runs(ask: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> list[int]:
+    """The ids of those of these jobs that run, and that the daemon does not have as begun and going on. Told of a
+    step of an unknown job, slurmdbd makes a record that was never eligible, and that nobody is charged for."""
+    if not (running := {job.id for job in jobs if runs(job)}):
+        return []
+    unended = wire.DbJobCond(cluster_list=[cluster], flags=_EACH, db_flags=DbJobFlag.NOTSET)
+    unended.state_list = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
+    found = ask(Dbd.DBD_GET_JOBS_COND, unended).items or ()
+    return sorted(running - {job.jobid for job in found if job.start and job.eligible})

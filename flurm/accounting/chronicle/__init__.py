@@ -19,7 +19,7 @@ from flurm.storage.errors import StorageError
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdClusterTres
 
-__all__ = ["census", "reports_of"]
+__all__ = ["census", "census_of_jobs", "reports_of"]
 
 
 def reports_of(change: Change, read_blob: Callable[[str], bytes]) -> Iterator[Report]:
@@ -57,6 +57,12 @@ def _scripts(change: Change) -> list[Script]:
 def census(cluster: Cluster, now_s: int) -> Iterator[Report]:
     """All that a cluster has now."""
     return _of_records(Change(Wake(now_s=now_s), Cluster(shape_version=-1), Outcome(cluster), [*sorted(cluster.jobs)]))
+
+
+def census_of_jobs(cluster: Cluster, ids: list[int], now_s: int) -> Iterator[Report]:
+    """These jobs and their steps, as they are now."""
+    without_jobs = Cluster(nodes=cluster.nodes, reservations=cluster.reservations)
+    return _of_records(Change(Wake(now_s=now_s), without_jobs, Outcome(cluster), [*ids]))
 
 
 def _of_records(change: Change) -> Iterator[Report]:
