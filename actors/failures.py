@@ -64,7 +64,11 @@ class Failures:
 
     def lasting(self) -> dict[str, str]:
         """What is left out or hangs at the moment, and why."""
-        found = {work: why for work, why in self._recent().items() if work in self._lasting}
+        return {work: why for work, why in self._recent().items() if work in self._lasting} | self.hanging()
+
+    def hanging(self) -> dict[str, str]:
+        """What hangs at the moment, and for how long."""
+        found = {}
         for work, (since_s, awaited) in self._watched.copy().items():
             if (waited_s := self._now_s() - since_s) >= HANGS_S:
                 found[work] = f"has waited for {awaited} for {waited_s:.0f} s"

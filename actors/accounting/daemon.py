@@ -1,6 +1,8 @@
 """flurmdbd keeps the accounts of any clusters: registry and history in one database, which a second flurmdbd may share.
 
-What a controller reports is in a file before it is confirmed, so the database may be away for any time.
+What a controller reports is in a file before it is confirmed, so the database may be away for any time. One that is
+restored meanwhile counts as away until the daemon is restarted: nobody else knows when the restore is complete, and
+controllers that were told of half a registry would turn their users away.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from flurm.accounting.books import Books
 from flurm.accounting.desk import Desk
 from flurm.accounting.errors import Away
 from flurm.accounting.history import kept_registry
+from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_for_import
 from flurm.accounting.keeper import Keeper
 from flurm.accounting.reports import Report
 from flurm.config import Config, ConfigError
@@ -50,6 +53,8 @@ class Daemon(Keeper):
         self._controllers: dict[str, tuple[Site, Desk]] = {}
         self._heralds: dict[str, Herald] = {}
         self._changing = threading.RLock()
+        self._went_back = False
+        self.books.check = self._newest
         self.stopping = threading.Event()
 
     @property
@@ -88,10 +93,24 @@ class Daemon(Keeper):
             return False
         return True
 
+    def _newest(self) -> Registry:
+        """Raises Away also where the database is not the one whose registry this daemon has."""
+        database, known = self.books.database(), self._registry or FIRST
+        if self._registry is None and is_waiting_for_import(database):
+            raise Away(NOT_IMPORTED)
+        try:
+            if self._went_back:
+                kept_registry.check_continues(database, known)
+                self._went_back = False
+            return kept_registry.newest(database, known)
+        except kept_registry.WentBack:
+            self._went_back = True
+            raise
+
     def _refreshed(self) -> Registry:
         """As the database has it now. Controllers hear what is new; that of a removed cluster is hung up on."""
         with self._changing:
-            newest = self._registry = kept_registry.newest(self.books.database(), self._registry or FIRST)
+            newest = self._registry = self._newest()
             for site in newest.sites.values():
                 if site.deleted and (connected := self._controllers.pop(site.name, None)):
                     connected[1].is_over = True
@@ -99,7 +118,12 @@ class Daemon(Keeper):
                     self._heralds.setdefault(site.name, Herald(site.name, newest, self._signer)).tell(newest)
             return newest
 
+    def check_can_commit(self) -> None:
+        self._newest()
+        kept_registry.try_writing(self.books.current())
+
     def commit(self, based_on: int, rows: Sequence[Row], told: Sequence[Report]) -> bool:
+        self._newest()
         is_taken = kept_registry.change(self.books.current(), based_on, rows, told)
         self._refreshed()
         return is_taken
@@ -162,10 +186,13 @@ class Daemon(Keeper):
 
     def reconfigure(self) -> None:
         try:
-            self._config = in_force(self._config, self._read_config())
+            read = self._read_config()
         except ConfigError as error:
             log.error("the configuration stays as it was", reason=str(error))
             raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
+        self._config = in_force(self._config, read)
+        if read.accounting_url != self.books.url:
+            log.warning("another database, user or password counts only after a restart")
 
     def shut_down(self) -> None:
         self.stopping.set()

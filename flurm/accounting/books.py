@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 __all__ = ["Books"]
 
 PATIENCE_S = 30
+STUCK_S = 2.0
 
 log = structlog.get_logger(__name__)
 
@@ -36,10 +38,13 @@ class Books:
         self.outbox = Outbox(self.directory / "waiting", cluster)
         self.bring: Callable[[Database, int, int], None] = lambda database, after, upto: None
         """Gets what the database has missed of the log, behind one entry up to another."""
+        self.check: Callable[[], object] = lambda: None
+        """Raises Away where the database must not be written to."""
         self.has_gap = self.is_closed = False
         self._restored = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
-        self._has_failed = False
+        self._trying_since_s: float | None = None
+        """Since when reports are being written, or fail to be."""
         self._database: Database | None = None
         self._turn = threading.RLock()
 
@@ -51,7 +56,8 @@ class Books:
     @contextmanager
     def _alone(self) -> Iterator[None]:
         if self.is_closed or not self._turn.acquire(timeout=PATIENCE_S):
-            raise Away("it is being copied from another controller" if self.has_gap else "it is busy")
+            busy = "it is busy: somebody may hold a lock on it, or it hangs"
+            raise Away("it is being copied from another controller" if self.has_gap else busy)
         try:
             yield
         except (OSError, StorageError) as error:
@@ -82,6 +88,11 @@ class Books:
         while 0 < self.take() < last:
             pass
         return self.database()
+
+    def at_hand(self) -> Database:
+        """`current`, but as it is where reports are stuck."""
+        since_s = self._trying_since_s
+        return self.current() if since_s is None or time.monotonic() - since_s < STUCK_S else self.database()
 
     def take(self) -> int:
         """Have the database take a lot from the outbox; returns the number of its last stretch, 0 where none waits."""
@@ -114,11 +125,13 @@ class Books:
             self.has_gap = True
             self.bring(self.database(), after, upto)
 
-        if self._has_failed:
+        self.check()
+        if self._trying_since_s is None:
+            self._trying_since_s = time.monotonic()
+        else:
             self.database().see_to_tables()  # it may have been made anew
-        self._has_failed = True
         take(self.database(), list(stretches), bring, self._put_aside)
-        self.has_gap = self._has_failed = False
+        self.has_gap, self._trying_since_s = False, None
 
     def _put_aside(self, name: str, content: bytes, reason: str) -> None:
         write_atomically(file := make_directory(self.directory / "refused") / name, [content])
@@ -139,7 +152,7 @@ class Books:
                 self.current(), ages, Path(archive_dir or self.directory / "archive"), now_s, [*clusters]
             )
         except StorageError as error:
-            raise Away(str(error)) from error
+            raise Away(f"nothing is purged until it can be archived: {error}") from error
 
     def pages(self) -> Iterator[bytes]:
         """All of the history, for a backup; nothing of a database that has backups of its own."""

@@ -56,6 +56,8 @@ class Desk:
             if not counts:
                 draft.registry, draft.reports = registry, draft.reports[:reported]
         if draft.registry is not registry or len(draft.reports) > reported:
+            if not self._changes:  # Slurm's sacctmgr says that all is well whatever is answered to its commit
+                self.keeper.check_can_commit()
             self._changes.append((work, answer))
         return answer
 

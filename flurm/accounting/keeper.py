@@ -62,6 +62,9 @@ class Keeper(ABC):
     def commit(self, based_on: int, rows: Sequence[Row], reports: Sequence[Report]) -> bool:
         """Make a change final; False where the registry has another version by now."""
 
+    def check_can_commit(self) -> None:
+        """Raises Away where it is plain already that `commit` would."""
+
     @property
     def leads(self) -> bool:
         """Whether what is to be done once for all is done here."""

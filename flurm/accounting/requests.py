@@ -110,8 +110,10 @@ def _wckeys(cond: wire.DbWckeyCond, desk: Desk) -> wire.DbdWckeys:
 
 
 def _clusters(cond: wire.DbClusterCond, desk: Desk) -> wire.DbdClusters:
+    books = desk.keeper.books
     try:
-        found = _history(usage.of_clusters)(cond, desk).items
+        with (books.current() if cond.with_usage else books.at_hand()).reading() as connection:
+            found = usage.of_clusters(cond, desk.draft, connection).items or []
     except Away:  # sbatch -M needs no more than this
         if cond.with_usage:
             raise

@@ -8,27 +8,63 @@ from collections.abc import Iterable, Sequence
 import msgspec
 import sqlalchemy as sa
 
+from flurm.accounting.errors import Away
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
 from flurm.accounting.history.intake import Intake
 from flurm.accounting.reports import Amendment, Report
-from flurm.core.records.registry import Registry, Row
+from flurm.core.records.registry import FIRST, Registry, Row
 
-__all__ = ["change", "newest"]
+__all__ = ["WentBack", "change", "check_continues", "newest", "try_writing"]
 
 _rows: msgspec.json.Decoder[Row] = msgspec.json.Decoder(Row)
 
 
+class WentBack(Away):
+    """The database lacks changes that it has had."""
+
+    def __init__(self) -> None:
+        super().__init__(
+            "it lacks accounts, or changes of them, that it has had, as when it is restored or made anew: "
+            "once it is as it shall be, restart flurmdbd, and then each slurmctld"
+        )
+
+
 def newest(database: Database, known: Registry) -> Registry:
-    """A registry with all that has been changed since, by this daemon or another."""
+    """A registry with all that has been changed since, by this daemon or another. Raises WentBack."""
     with database.reading() as connection:
-        version = connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == "")) or 0
+        version = _version(connection)
+        if version < known.version:
+            raise WentBack
         if version == known.version:
             return known
         later = (
             sa.select(t.registry.c.record).where(t.registry.c.position > known.version).order_by(t.registry.c.position)
         )
         return known.with_rows(map(_rows.decode, connection.scalars(later))).with_(version=version)
+
+
+def _version(connection: sa.Connection) -> int:
+    try:
+        return connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == "")) or 0
+    except sa.exc.ProgrammingError:
+        connection.rollback()
+        if sa.inspect(connection).has_table(t.progress.name):
+            raise
+        return 0
+
+
+def check_continues(database: Database, known: Registry) -> None:
+    """Raises WentBack unless the database, read whole, says what this registry and the changes since then say."""
+    continued, whole = newest(database, known), newest(database, FIRST)
+    if any(continued.rows_since(whole)) or any(whole.rows_since(continued)):
+        raise WentBack
+
+
+def try_writing(database: Database) -> None:
+    """Raises Away where a change would; changes nothing."""
+    with database.writing() as connection:
+        Intake(connection, "")
 
 
 def change(database: Database, based_on: int, rows: Iterable[Row], reports: Sequence[Report]) -> bool:

@@ -14,8 +14,9 @@ from flurm.accounting.errors import Away
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, engine_of
 
-__all__ = ["Source", "is_waiting_for_import", "opened"]
+__all__ = ["NOT_IMPORTED", "Source", "is_waiting_for_import", "opened"]
 
+NOT_IMPORTED = "this database holds slurmdbd's accounts: take them over with `flurm import --accounting`"
 _ALWAYS_THERE = "acct_coord_table"
 
 

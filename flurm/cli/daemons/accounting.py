@@ -18,7 +18,7 @@ from actors.failures import Failures
 from actors.net.listener import LEAVE_POLL_S, Listener
 from actors.net.replays import SharedReplayCache
 from flurm.accounting.errors import Away
-from flurm.accounting.importing.source import is_waiting_for_import
+from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_for_import
 from flurm.bridge.users import ids_of
 from flurm.cli.daemons import daemon, logs
 from flurm.cli.daemons.controller import CODE, check_key
@@ -104,8 +104,13 @@ def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served
         listener.open()
         log.info("serving", port=config.slurmctld_port)
         served()
+        hangs = False
         while not keeper.stopping.wait(1.0) and system.whereis(ROOT) is not None:
-            pass
+            hung, hangs = hangs, bool(failures.hanging())
+            if hangs and not hung:  # no `flurm status` tells of this daemon
+                log.error("reports wait", reason="the database does not answer: it hangs, or somebody holds a lock")
+            elif hung and not hangs:
+                log.info("the wait for the database is over")
         _leave(listener, keeper)
         system.stop()
         keeper.close()
@@ -124,9 +129,7 @@ def _check_database(keeper: Daemon) -> None:
     """With an empty registry, controllers would turn all their users away."""
     with contextlib.suppress(Away):  # the bookkeeper tells of that, and tries again
         if is_waiting_for_import(keeper.books.database()):
-            raise DaemonError(
-                "this database holds slurmdbd's accounts: take them over with `flurm import --accounting`"
-            )
+            raise DaemonError(NOT_IMPORTED)
 
 
 def _obey_signals(keeper: Daemon, log_file: logs.LogFile | None) -> None:
