@@ -152,6 +152,8 @@ def _modify(said: Sentence) -> str:
         raise ValueError("say what to change: set KEY=VALUE")
     if said.record.name and (sets_limits or said.record != wire.DbUser(name=said.record.name)):
         raise ValueError("give NewName a command of its own")
+    if "," in (said.record.name or ""):
+        raise ValueError("NewName is one name, without a comma")
     if sets_its_own:
         request: Any = body_class(number)
         changed = _if_any(lambda: ask(number, request(said.cond(), said.record)))

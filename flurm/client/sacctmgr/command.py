@@ -3,12 +3,14 @@ cluster's tree of accounts goes to a file and back."""
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
+from pathlib import Path
 
 from flurm.client import prompt
 from flurm.client.accounting import table
-from flurm.client.accounting.asking import Accounts, accounts, moment
+from flurm.client.accounting.asking import Accounts, accounts, moment, unquoted
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
 from flurm.client.options import DOCUMENTS, flag, parse
@@ -20,7 +22,7 @@ from flurm.client.sacctmgr.sentence import THINGS, Sentence
 from protocol import messages as wire
 from protocol.constants import DbdMessageType as Dbd
 
-__all__ = ["OPTIONS", "run"]
+__all__ = ["OPTIONS", "VOCABULARY", "run"]
 
 OPTIONS = (
     *table.LAYOUTS, flag("immediate", "i"), flag("associations", "s"), flag("quiet", "Q"), flag("readonly", "r"),
@@ -33,7 +35,9 @@ _IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wc
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load", "rollup": "rollup",
+    "archive": "archive",
 }  # fmt: skip
+VOCABULARY = {"Commands": _VERBS, "Entities": sorted(_KINDS)}
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
@@ -68,6 +72,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
                 dump(words[1:], asked, controller().config.slurm_user)
             case "rollup":
                 _roll_up(words[1:], options, asked)
+            case "archive":
+                _load_archives(words[1:], options, asked)
             case _:
                 return _change(verb, words[1:], options, asked, controller())
     return 0
@@ -128,6 +134,16 @@ def _roll_up(words: list[str], options: Options, asked: Accounts) -> None:
         raise ValueError("rollup takes a start, and perhaps a later end")
     if _is_confirmed(options):
         asked.ask(Dbd.DBD_ROLL_USAGE, wire.DbdRollUsage(start=start_s, end=end_s))
+        _commit(asked)
+
+
+def _load_archives(words: list[str], options: Options, asked: Accounts) -> None:
+    """`archive load [file=]FILE...`; the keeper reads them, on his own host."""
+    names = [unquoted(re.sub("(?i)^file=", "", word)) for word in words[1:]]
+    if not (names and all(names) and words[0].lower() == "load"):
+        raise ValueError("there is `archive load FILE...`; accounting_purge in flurm.toml has archives written")
+    for name in names if _is_confirmed(options) else ():
+        asked.ask(Dbd.DBD_ARCHIVE_LOAD, wire.DbArchive(archive_file=str(Path(name).absolute())))
         _commit(asked)
 
 

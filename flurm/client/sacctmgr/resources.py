@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from typing import Any
 
@@ -38,6 +39,7 @@ _COLUMNS = (
     table.Column("LastConsumed", 12, lambda each: each.last_consumed % NO_VAL),
     table.Column("Flags", 20, lambda each: "Absolute" if each.flags & ResourceFlag.ABSOLUTE else None),
 )
+_SIGNED_FLAGS = {"flags+": ResourceFlag.ADD, "flags-": ResourceFlag.REMOVE}
 _USUAL = "name,server,type,count,allocated,servertype"
 
 
@@ -101,6 +103,8 @@ def _add_one(wish: wire.DbRes, clusters: list[str], asked: Accounts) -> list[str
             return []
         if wish.count not in (NO_VAL, record.count):
             raise ValueError(f"there are {record.count} of '{wish.name}' already: `modify resource` changes that")
+    elif mark := re.search(r"[\s:=*|;]", name := f"{wish.name}@{wish.server}"):
+        raise ValueError(f"no job could ask for '{name}': a license has no '{mark[0]}' in its name")
     elif wish.count == NO_VAL:
         raise ValueError(f"say how many of '{wish.name}' there are: count=N")
     else:
@@ -127,6 +131,8 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
             known = _VALUES if (word.lower(), verb) == ("set", "modify") else before_set
         elif not parts(text) or (known is _VALUES and key.lower() in _FILTERS):
             raise ValueError(f"{key}= goes before `set`" if parts(text) else f"{key}= names nothing")
+        elif known is _VALUES and key.lower() in _SIGNED_FLAGS:
+            wish.flags = _value("flags", text, asked) | _SIGNED_FLAGS[key.lower()]
         elif (field := table.named(key, known, "option")).endswith("_list"):
             setattr(cond, field, [*(getattr(cond, field) or ()), *parts(text)])
         else:
@@ -138,7 +144,7 @@ def _read(verb: str, words: list[str], asked: Accounts) -> tuple[wire.DbResCond,
     return cond, wish
 
 
-def _value(field: str, text: str, asked: Accounts) -> object:
+def _value(field: str, text: str, asked: Accounts) -> Any:
     if field in ("flags", "last_consumed") and asked.version < Version.V23_02:
         raise ValueError("Flags and LastConsumed need a slurmdbd of 23.02 or newer")
     match field:
