@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Iterable, Iterator, Mapping
 from importlib import import_module
 from typing import NamedTuple
 
@@ -54,6 +55,8 @@ def options_of(name: str) -> tuple[Option, ...]:
 def inquiry(name: str, argv: list[str], more: tuple[Option, ...] = ()) -> str | None:
     """Which of help and version is asked for anywhere among the options, of which a site has `more`: then the command
     is to do nothing else. For squeue and a few others -h is an option of their own."""
+    if (first := "".join(argv[:1]).lower()) in ("help", "version") and _vocabulary_of(name):
+        return first
     own = options_of(name) + more
     letters = {each.short for each in own if each.dest not in _INQUIRIES}
     known = own + tuple(flag(dest, "" if short in letters else short) for dest, short in _INQUIRIES.items())
@@ -72,10 +75,24 @@ def help_text(name: str) -> str:
     about = ABOUT[name]
     lines = [f"Usage: {name} [OPTIONS] {about.operands}".rstrip(), f"{about.summary} Options as in Slurm:"]
     lines += [f"  {'' if each.short else '    '}{spelled(each)}" for each in options_of(name)]
-    return "\n".join([*lines, "and FLURM's own:", "      --config=FILE", f"{' ' * 10}{CONFIG_HELP}"])
+    return "\n".join([*lines, "and FLURM's own:", "      --config=FILE", f"{' ' * 10}{CONFIG_HELP}", *_commands(name)])
 
 
 def spelled(option: Option) -> str:
     """`-p, --partition=VALUE`."""
     value = {Argument.NONE: "", Argument.REQUIRED: "=VALUE", Argument.OPTIONAL: "[=VALUE]"}[option.argument]
     return f"{f'-{option.short}, ' if option.short else ''}--{option.longs[0]}{value}"
+
+
+def _vocabulary_of(name: str) -> Mapping[str, Iterable[str]]:
+    """Of a program that takes commands: their words, under headings."""
+    return getattr(import_module(f"flurm.client.{name}.command"), "VOCABULARY", {})
+
+
+def _commands(name: str) -> Iterator[str]:
+    import textwrap
+
+    if vocabulary := _vocabulary_of(name):
+        yield "Without a command it reads one from each line of its input, up to `exit`; # begins a comment."
+    for heading, words in vocabulary.items():
+        yield textwrap.fill(f"{heading}: {', '.join(words)}", 100, subsequent_indent="  ")

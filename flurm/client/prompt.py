@@ -7,35 +7,46 @@ of a command that has failed is committed with the next. As in Slurm the lines b
 from __future__ import annotations
 
 import contextlib
+import re
 import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from importlib import import_module
 
 from flurm.client.errors import CommandError
-from flurm.client.help import help_text
-from flurm.client.options import Argument, Option
+from flurm.client.help import help_text, inquiry
+from flurm.client.options import Argument, Option, UsageError, parse
+from flurm.client.version import VERSION_TEXT
 from protocol.hostlist import HostlistError
 
 __all__ = ["serve"]
 
+_OPTION = re.compile("--?[A-Za-z]")
+_QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?<!\S)#.*""")
+
 
 def serve(program: str, options: Sequence[Option], argv: list[str], run: Callable[[list[str]], int]) -> int:
-    """Until `exit`, `quit` or the end of the input; the worst status. A flag's name, such as `oneliner`, sets it."""
+    """Until `exit`, `quit` or the end of the input; the worst status.
+
+    Options hold for their line. Without a command they hold from then on, as does a flag's name such as `oneliner`.
+    """
     flags = {name for each in options if each.argument is Argument.NONE for name in each.longs} - {"version"}
     given, status = [word for word in argv if word != "--"], 0
     for line in _lines(f"{program}: "):
         try:
-            match _words(program, line):
-                case ["exit" | "quit"]:
-                    break
-                case ["help"]:
-                    print(help_text(program))
-                case [word] if word in flags:
-                    given.append(f"--{word}")
-                case [_, *_] as words:
-                    status = max(status, run([*given, "--", *words]))
-        except (CommandError, HostlistError) as error:
+            words = _words(program, line)
+            if "".join(words[:1]).lower() in ("exit", "quit"):
+                break
+            if wish := inquiry(program, words):
+                print(VERSION_TEXT if wish == "version" else help_text(program))
+                continue
+            words = words if any(map(_OPTION.match, words)) else ["--", *words]
+            operands = parse(program, options, words)[1]
+            if all(word.lower() in flags for word in operands):
+                given += [f"--{word.lower()}" if word in operands else word for word in words if word != "--"]
+            else:
+                status = max(status, run([*given, *words]))
+        except (CommandError, HostlistError, UsageError) as error:
             sys.stdout.flush()
             if str(error):
                 print(error, file=sys.stderr)
@@ -66,8 +77,8 @@ def _lines(prompt: str) -> Iterator[str]:
 
 
 def _words(program: str, line: str) -> list[str]:
-    """Quotes hold words together; `#` counts at the start of a line only, a backslash nowhere. Raises CommandError."""
-    reader = shlex.shlex("" if line.startswith("#") else line, posix=True)
+    """Quotes hold words together; `#` counts at the start of a word only, a backslash nowhere. Raises CommandError."""
+    reader = shlex.shlex(_QUOTED_OR_COMMENT.sub(r"\1", line), posix=True)
     reader.whitespace_split, reader.commenters, reader.escape = True, "", ""
     try:
         return list(reader)

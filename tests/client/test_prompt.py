@@ -4,7 +4,7 @@ import io
 
 import pytest
 
-from flurm.client import prompt
+from flurm.client import main, prompt
 from flurm.client.scontrol import command
 
 
@@ -30,3 +30,38 @@ def test_a_line_that_fails_decides_the_status_and_holds_up_no_other(monkeypatch,
     assert command.run([], lambda: None) == 1
     out, err = capsys.readouterr()
     assert out == f"scontrol: {line}\nscontrol: show hostnames n[1-2]\nn1\nn2\nscontrol: \n" and told in err
+
+
+@pytest.mark.parametrize(
+    ("text", "commands"),
+    [
+        ("delete ann # not ben, he's new\n", [["--", "delete", "ann"]]),
+        ("u '#1' x=\"a # b\" ''#\n", [["--", "u", "#1", "x=a # b", "#"]]),
+        ("show job -o\nping\n", [["show", "job", "-o"], ["--", "ping"]]),
+        ("-M far\nOneliner details\nping\n", [["-M", "far", "--oneliner", "--details", "--", "ping"]]),
+        ("QUIT\nshutdown\n", []),
+        ("exit 0\nshutdown\n", []),
+        ("shutdown --help\nshutdown -x\nhelp shutdown\nversion\n", []),
+    ],
+)
+def test_no_comment_or_option_is_taken_for_a_name(monkeypatch, text, commands):
+    monkeypatch.setattr("sys.stdin", io.StringIO(text))
+    seen = []
+    prompt.serve("scontrol", command.OPTIONS, [], lambda words: seen.append(words) or 0)
+    assert seen == commands
+
+
+def test_all_takes_a_hide_back(monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.StringIO("hide\nall\nshow job\nhide\nshow job\n"))
+    seen = []
+    monkeypatch.setattr(command, "_dispatch", lambda name, words, settings, _: seen.append(settings.all) or 0)
+    command.run([], lambda: None)
+    assert seen == [True, False]
+
+
+@pytest.mark.parametrize("asked", ["help", "--help"])
+@pytest.mark.parametrize(
+    ("program", "word"), [("scontrol", "requeue"), ("sacctmgr", "runaway"), ("sreport", "TopUsage")]
+)
+def test_help_names_the_commands(capsys, program, word, asked):
+    assert main.run(program, [asked]) == 0 and word in capsys.readouterr().out

@@ -17,7 +17,7 @@ from flurm.client.scontrol import completing, entities, logs, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import at_most_one
-from flurm.client.scontrol.show import Settings, ping, show
+from flurm.client.scontrol.show import ENTITIES, Settings, ping, show
 from flurm.client.shortened import Word, find, in_full
 from protocol.constants import NO_VAL16, MessageType, ShutdownOp
 from protocol.errno import errno_text
@@ -29,7 +29,7 @@ from protocol.messages import (
     TokenResponse,
 )
 
-__all__ = ["KEYWORDS", "OPTIONS", "run"]
+__all__ = ["KEYWORDS", "OPTIONS", "VOCABULARY", "run"]
 
 OPTIONS = (
     flag("all", "a"),
@@ -62,7 +62,8 @@ def run(argv: list[str], home: Callable[[], Controller]) -> int:
         if words[:1] == [word]:
             named[words.pop(0)] = None
     named |= {name: None for name in ("all", "future") if f"SCONTROL_{name.upper()}" in os.environ}
-    shows_all = "all" in named and "hide" not in named
+    last = next((name for name, _ in reversed(given) if name in ("all", "hide")), None)
+    shows_all = "all" in named and last != "hide"
     settings = Settings("oneliner" in named, "details" in named, shows_all, "verbose" in named, named)
     if "version" in named or words[:1] == ["version"]:
         from flurm.client.version import VERSION_TEXT
@@ -217,3 +218,4 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "u[pdate]": entities.update,
 }
 KEYWORDS = in_full(_SHOW, JOB_COMMANDS, _COMMANDS)
+VOCABULARY = {"Commands": sorted(KEYWORDS), "To show": sorted(ENTITIES)}

@@ -15,7 +15,7 @@ from flurm.client.sreport import sizes
 from flurm.client.sreport.question import Question, Row
 from flurm.client.sreport.usage import TIMES, Usage
 
-__all__ = ["OPTIONS", "run"]
+__all__ = ["OPTIONS", "VOCABULARY", "run"]
 
 OPTIONS = (
     *table.LAYOUTS,
@@ -109,6 +109,7 @@ REPORTS = {
             Usage.top, _BY_USER, "used,energy")),
     },
 }  # fmt: skip
+VOCABULARY = {f"Reports of {area}": its for area, its in REPORTS.items()}
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
