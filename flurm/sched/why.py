@@ -32,8 +32,15 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
     if said is None:
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
         said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
-        said += f"; it is expected to start at {_with_zone(verdict.start_s)}" if verdict.start_s > now_s else ""
+        if verdict.start_s > now_s and not _stays_ahead(cluster, verdict):
+            said += f"; it is expected to start at {_with_zone(verdict.start_s)}"
     return f"Job {arrays.shown_id(job)} {said}."
+
+
+def _stays_ahead(cluster: Cluster, verdict: Verdict) -> bool:
+    """Whether the end of the reservation that is in the way never comes nearer."""
+    other = cluster.reservations.get(verdict.reservation or "")
+    return other is not None and other.has("TIME_FLOAT") and not other.has_fixed_end
 
 
 def _in_the_queue(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[int, Verdict], now_s: int) -> str:
@@ -116,6 +123,8 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
         return None
     minutes = (window[0] - now_s) // 60
     hint = f" (--time={minutes} would end before)" if minutes > 0 else ""
+    if _stays_ahead(cluster, verdict):
+        return f"would run into reservation {other.name}, which stays {counted(minutes, 'minute')} ahead{hint}"
     return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
 
 
@@ -191,7 +200,11 @@ def _of_licenses(cluster: Cluster, parts: list[Job]) -> str:
         return f"cannot start as it is: it asks for the licenses {asked}, and {there}"
     left = ", ".join(dict.fromkeys(f"{max(0, free.count(name))} of {name}" for way in ways for name, _ in way.counts))
     are_kept = any(way.fits(free) for way in ways) and any(each.licenses for each in cluster.reservations.values())
-    return f"waits for the licenses {asked}, with {left} not in use{', of which reservations keep too many' * are_kept}"
+    said = f"waits for the licenses {asked}, with {left} not in use{', of which reservations keep too many' * are_kept}"
+    lent = [
+        f"{n} of {name}" for name, n in sorted(cluster.license_deficits.items()) if any(w.count(name) for w in ways)
+    ]
+    return f"{said}; {', '.join(lent)} are in use outside the cluster (LastConsumed)" if lent else said
 
 
 _PLAIN = {

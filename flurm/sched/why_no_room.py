@@ -48,9 +48,10 @@ def _idle_cpus(node: Node) -> int:
 def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list[Node]) -> str:
     asked = tres.asked_for(cluster, spec, partition.name)
     needs = counted(asked[CPU], "CPU")
-    if asked[MEMORY]:
+    counts_memory = cluster.settings.memory_is_consumed
+    if counts_memory and asked[MEMORY]:
         needs += f" and {asked[MEMORY]} MiB{_scarce_memory(spec, asked[CPU], asked[MEMORY], nodes)}"
-    elif 0 in (spec.memory_per_node_mib, spec.memory_per_cpu_mib):
+    elif counts_memory and 0 in (spec.memory_per_node_mib, spec.memory_per_cpu_mib):
         needs += " and all memory of its nodes"
     for ask in valid_asks_of(spec):
         total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)

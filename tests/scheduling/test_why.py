@@ -6,6 +6,7 @@ from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.jobs.dependencies import parse
 from flurm.core.jobs.targets import Target
+from flurm.core.records.registry import SharedResource
 from flurm.sched.why import why
 from tests.scheduling.site import Site, spec_of
 
@@ -114,3 +115,22 @@ def test_too_large_a_job_is_told_both_figures(asked, said):
     site = Site("AccountingStorageEnforce=limits")
     site.limit("physics", "alice", max_wall_pj=100)
     assert site.why(site.run(**asked)) == f"Job 1 cannot start as it is: {said}."
+
+
+def test_no_start_is_promised_behind_a_reservation_that_floats():
+    site = Site()
+    site.reserve(in_s=1800, flags="TIME_FLOAT", nodes="ALL")
+    assert site.why(site.run(1, 31)).endswith("r, which stays 30 minutes ahead (--time=30 would end before).")
+
+
+def test_licenses_that_no_job_holds_are_told_to_be_in_use_elsewhere():
+    site = Site()
+    site.rows(SharedResource("tool@db", 1, count=10, flags=1, allowed={"here": 8}, last_consumed=7))
+    assert "5 of tool@db are in use outside the cluster (LastConsumed)" in site.why(site.run(licenses="tool@db:4"))
+
+
+@pytest.mark.parametrize("memory_mib", [0, 500])
+def test_nobody_waits_for_memory_where_it_is_not_counted(memory_mib):
+    site = Site("SelectTypeParameters=CR_CPU")
+    site.run(4)
+    assert "waits for 1 CPU;" in site.why(site.run(memory_per_node_mib=memory_mib))
