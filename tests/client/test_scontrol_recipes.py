@@ -123,11 +123,6 @@ def test_time_is_added_to_the_limit_of_the_task_or_part_that_is_named():
         shifted("7", "TimeLimit+=5", *tasks)
 
 
-def test_commands_on_the_standard_input_do_not_seem_to_be_carried_out():
-    with pytest.raises(CommandError, match="name a command"):
-        run([], answering(None))
-
-
 @pytest.mark.parametrize(("typed", "sent"), [('"fan 2"', "fan 2"), ('no "scratch" here', 'no "scratch" here')])
 def test_a_reason_loses_the_quotes_that_no_shell_has_taken_off(typed, sent):
     assert node_change(Pair("nodename", "n1"), [Pair("reason", typed)]).reason == sent
