@@ -3,6 +3,7 @@
 import pytest
 
 from flurm.bridge.nodes import orders
+from flurm.bridge.shown.steps import allocation
 from flurm.core import commands as c
 from flurm.core.jobs import acceptance
 from flurm.core.records.enums import JobState, Reason, Refusal
@@ -49,3 +50,9 @@ def test_a_script_finds_its_licenses_in_its_environment():
     message = sent("24.11", "sbatch-plain", "REQUEST_BATCH_JOB_LAUNCH")
     message.cred.credential.job_licenses = "matlab:2"
     assert "SLURM_JOB_LICENSES=matlab:2" in launch_spec(message).environment
+
+
+def test_so_do_salloc_and_srun_the_one_that_was_chosen():
+    site = Site("Licenses=a:1,b:1")
+    _, second = site.run(licenses="a"), site.run(licenses="a|b")
+    assert "SLURM_JOB_LICENSES=b" in allocation(site.cluster, site.job(second), site.context(ROOT).names).environment

@@ -248,7 +248,11 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         account=spec.account,
         alias_list=aliases(cluster, job),
         batch_host=job.batch_host,
-        environment=[*(job.buffer.variables if job.buffer else ()), *(() if version else _of_tasks(job, cluster))],
+        environment=[
+            *(job.buffer.variables if job.buffer else ()),
+            *([f"SLURM_JOB_LICENSES={job.spec.licenses}"] if job.spec.licenses else ()),
+            *(() if version else _of_tasks(job, cluster)),
+        ],
         gid=spec.group_id,
         group_name=names.group(spec.group_id),
         uid=spec.user_id,
