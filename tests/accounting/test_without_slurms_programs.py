@@ -41,3 +41,9 @@ def test_a_resource_goes_back_to_percentages(sacctmgr):
 def test_what_would_be_of_no_use_is_refused(sacctmgr, line, told):
     with pytest.raises(ValueError, match=told):
         sacctmgr(line)
+
+
+def test_a_server_may_be_named_by_port_and_host(sacctmgr):
+    assert [sacctmgr("add resource cad server=27000@host count=4")[0] for _ in range(2)] == [0, 1]
+    assert sacctmgr("list resource format=name,server")[1] == ["cad|27000@host"]
+    assert sacctmgr("delete resource cad server=27000@host")[0] == 0

@@ -17,6 +17,12 @@ from protocol.versions import Version
 __all__ = ["add", "get", "modify", "remove"]
 
 
+def _is_named(row: SharedResource, cond: wire.DbResCond) -> bool:
+    """A second @ is the server's as a rule, as in 27000@host, but may be the name's."""
+    readings = row.name.partition("@"), row.name.rpartition("@")
+    return any(among(name, cond.name_list) and among(server, cond.server_list) for name, _, server in readings)
+
+
 def _chosen(cond: wire.DbResCond, draft: Draft) -> list[tuple[SharedResource, list[str]]]:
     """Each with those of its clusters that are meant."""
     found = [
@@ -29,8 +35,7 @@ def _chosen(cond: wire.DbResCond, draft: Draft) -> list[tuple[SharedResource, li
             ],
         )
         for row in listed(draft.registry.resources, cond.with_deleted)
-        if among(row.name.rpartition("@")[0], cond.name_list)
-        and among(row.name.rpartition("@")[2], cond.server_list)
+        if _is_named(row, cond)
         and among(row.id, cond.id_list)
         and among(row.manager, cond.manager_list)
         and among(row.description, cond.description_list)

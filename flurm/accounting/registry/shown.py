@@ -150,7 +150,7 @@ def tres(row: Tres, count: int = 0, seconds: int = 0) -> wire.DbTresNoalloc:
 
 def resource(row: SharedResource, clusters: list[str] | None) -> wire.DbRes:
     """With what these clusters are allowed."""
-    name, _, server = row.name.rpartition("@")
+    name, _, server = row.name.partition("@")
     parts = [wire.DbClusRes(each, min(row.allowed[each], 100), row.allowed[each]) for each in clusters or ()]
     return wire.DbRes(
         clus_res_list=parts or None,
