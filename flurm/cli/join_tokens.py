@@ -7,8 +7,9 @@ from pathlib import Path
 
 import click
 
-from flurm.cli.common import columns, read_config, show_result
+from flurm.cli.common import read_config, show_result
 from flurm.cli.main import config_option
+from flurm.console.show import text
 
 _UNITS_S = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 _NONE = "There are no tokens that still count: `flurm nodes token create` makes one."
@@ -46,7 +47,9 @@ def create(config_path: Path | None, ttl: int, uses: int) -> None:
 @click.option("--json", "as_json", is_flag=True, help="Print JSON.")
 def list_tokens(config_path: Path | None, as_json: bool) -> None:
     """List tokens that still count, and who has joined with them."""
-    show_result(read_config(config_path), "join_tokens.list()", as_json, show=lambda rows: columns(rows) or _NONE)
+    show_result(
+        read_config(config_path), "join_tokens.list()", as_json, show=lambda rows: text(rows) if rows else _NONE
+    )
 
 
 @command.command("revoke")
