@@ -90,7 +90,7 @@ def test_reports_go_to_the_accounting_daemon_that_is_named_now(monkeypatch):
     env = SimpleNamespace(published=SimpleNamespace(cluster=cluster), authority=SimpleNamespace(signer=None))
     one = object.__new__(courier.Courier)
     vars(one).update(
-        _env=env, own_cluster="here", is_missed=False, _connection=None, _addresses=[],
+        _env=env, own_cluster="here", is_missed=False, _connection=None, _addresses=[], _registered=None,
         _to_send=SimpleNamespace(waiting=0, close=lambda: None, oldest=dict),
     )  # fmt: skip
     for host in ("old", "old", "new", "new"):
