@@ -7,6 +7,7 @@ from flurm.core import commands as c
 from flurm.core.jobs import acceptance
 from flurm.core.jobs.targets import Target
 from flurm.core.places import licenses
+from flurm.core.policy import terms
 from flurm.core.records.enums import JobState, Refusal
 from protocol.messages import JobInfo
 from protocol.versions import NEWEST
@@ -80,3 +81,34 @@ def test_a_job_that_is_taken_over_from_slurmctld_holds_what_it_has_got_there():
     info = JobInfo(job_state=JobState.RUNNING, licenses="a|b", licenses_allocated="b:1")
     spec, _ = request_of(info, NEWEST, str)
     assert (spec.licenses, spec.license_choice) == ("b:1", "a|b")
+
+
+@pytest.mark.parametrize(
+    ("limit", "is_taken"),
+    [({"max_tres_pj": {"a": 0, "b": 0}}, False), ({"max_tres_pj": {"a": 0}}, True), ({"min_tres_pj": {"b": 1}}, True)],
+)
+def test_under_deny_on_limit_a_job_is_refused_where_each_of_its_choices_would_be(limit, is_taken):
+    site = strict_site(limit)
+    job = site.submit(qos="strict", licenses="a|b")
+    assert (job is not Refusal.ACCOUNTING_POLICY) == is_taken
+
+
+def test_parts_are_refused_where_they_break_a_limit_together_whatever_they_choose():
+    site = strict_site({"grp_tres": {"a": 1, "b": 1}})
+    part = c.SubmitJob(spec_of(licenses="a|b", qos="strict"), now_s=site.now_s)
+    assert acceptance.check(site.cluster, part.with_(followers=(part,))) is None
+    assert acceptance.check(site.cluster, part.with_(followers=(part, part))).code is Refusal.ACCOUNTING_POLICY
+
+
+def test_a_job_that_names_no_time_gets_what_its_best_choice_allows():
+    site = strict_site({"max_tres_mins_pj": {"a": 5, "b": 8}})
+    job = site.job(site.run(1, None, qos="strict", licenses="a|b"))
+    assert (job.spec.licenses, job.time_limit_min) == ("b", 8)
+
+
+def strict_site(limits):
+    site = Site("Licenses=a:9,b:9", "AccountingStorageTRES=license/a,license/b", "AccountingStorageEnforce=limits")
+    tres = site.cluster.registry.tres
+    by_id = {name: {tres[f"license/{each}"].id: n for each, n in its.items()} for name, its in limits.items()}
+    site.qos("strict", terms.DENY_LIMIT, **by_id)
+    return site

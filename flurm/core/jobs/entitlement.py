@@ -1,12 +1,14 @@
 """Whether a job may have the account, the QOS and the reservation that it names, and room in the queue: asked when it
 is submitted, and again when it is changed."""
 
+from collections.abc import Iterable
+
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import time_limit_of, with_defaults
 from flurm.core.places import licenses
 from flurm.core.policy import tally
-from flurm.core.policy.terms import ENFORCE_USAGE_THRES, groups_in, terms_of
+from flurm.core.policy.terms import ENFORCE_USAGE_THRES, Bound, groups_in, terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -46,7 +48,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
         terms = terms_of(cluster, spec, name)
         bound = tally.too_many(cluster, terms, tasks, counted)
         if bound is None and terms.denies:
-            bound = tally.beyond_reach(cluster, spec, name, time_limit_of(Job(0, spec), cluster.partitions[name]))
+            minutes = time_limit_of(Job(0, spec), cluster.partitions[name])
+            bound = _bars_all(tally.beyond_reach(cluster, way, name, minutes) for (way,) in licenses.ways([spec]))
         if bound is not None:
             return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
     return None
@@ -56,10 +59,19 @@ def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
     if not any(licenses.are_valid(licenses.of_all(way), licenses.configured(cluster)) for way in licenses.ways(specs)):
         return Rejected(Refusal.INVALID_LICENSES, "the parts together ask for more licenses than there are")
-    parts = [(spec, spec.partitions[0]) for spec in (completed(cluster, each) for each in specs)]
-    timed = [(spec, name, time_limit_of(Job(0, spec), cluster.partitions[name])) for spec, name in parts]
-    bound = tally.beyond_reach_together(cluster, timed)
+    ways = licenses.ways(completed(cluster, each) for each in specs)
+    bound = _bars_all(tally.beyond_reach_together(cluster, [_timed(cluster, part) for part in way]) for way in ways)
     return None if bound is None else Rejected(Refusal.ACCOUNTING_POLICY, bound.reason)
+
+
+def _timed(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, str, int]:
+    return spec, spec.partitions[0], time_limit_of(Job(0, spec), cluster.partitions[spec.partitions[0]])
+
+
+def _bars_all(broken: Iterable[Bound | None]) -> Bound | None:
+    """The limit that the first choice of licenses breaks, unless some choice breaks none."""
+    bounds = [*broken]
+    return None if None in bounds else bounds[0]
 
 
 def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:

@@ -6,6 +6,7 @@ time of its submission it would wait for ever under a lowered MaxWall, and be cu
 
 from functools import cache, partial
 
+from flurm.core.places import licenses
 from flurm.core.policy import tally
 from flurm.core.policy.limits import Measure
 from flurm.core.policy.terms import terms_of
@@ -24,7 +25,10 @@ def allowed(cluster: Cluster, spec: JobSpec) -> int | None:
     if partition is None or not cluster.accounting.has_limits:
         return None
     terms = terms_of(cluster, spec, partition.name)
-    most = tally.longest(cluster, spec, partition.name) if terms.denies else terms.most(WALL, Measure.MINUTES)
+    if terms.denies:
+        most = max(tally.longest(cluster, way, partition.name) for (way,) in licenses.ways([spec]))
+    else:
+        most = terms.most(WALL, Measure.MINUTES)
     return most if 0 < most < terms.relaxed(partition).max_time_min else None
 
 
