@@ -16,6 +16,7 @@ from importlib import import_module
 from flurm.client.errors import CommandError
 from flurm.client.help import help_text, inquiry
 from flurm.client.options import Argument, Option, UsageError, parse
+from flurm.client.shortened import Word
 from flurm.client.version import VERSION_TEXT
 from protocol.hostlist import HostlistError
 
@@ -23,16 +24,19 @@ __all__ = ["serve"]
 
 _OPTION = re.compile("--?[A-Za-z]")
 _QUOTED_OR_COMMENT = re.compile(r"""('[^']*'|"[^"]*")|(?<!\S)#.*""")
+_SETTINGS = {"scontrol": (Word("clusters", 2), "-M"), "sreport": (Word("time", 1), "-t")}
+"""A command with a value that stands for an option."""
 
 
 def serve(program: str, options: Sequence[Option], argv: list[str], run: Callable[[list[str]], int]) -> int:
     """Until `exit`, `quit` or the end of the input; the worst status.
 
     Options hold for their line. Without a command they hold from then on, as does a flag's name such as `oneliner`.
+    Raises CommandError for a setting that is not understood: the lines behind it were meant for another cluster.
     """
     flags = {name for each in options if each.argument is Argument.NONE for name in each.longs} - {"version"}
     given, status = [word for word in argv if word != "--"], 0
-    for line in _lines(f"{program}: "):
+    for line in (_spelled_as_option(program, each) for each in _lines(f"{program}: ")):
         try:
             words = _words(program, line)
             if "".join(words[:1]).lower() in ("exit", "quit"):
@@ -74,6 +78,16 @@ def _lines(prompt: str) -> Iterator[str]:
             print(line, flush=True)
         last = last if line == "!!" else line
         yield last
+
+
+def _spelled_as_option(program: str, line: str) -> str:
+    """`cluster far` is `-M far`."""
+    name, *values = _QUOTED_OR_COMMENT.sub(r"\1", line).split() or [""]
+    if program not in _SETTINGS or not _SETTINGS[program][0].is_meant(name):
+        return line
+    if len(values) != 1 or values[0].count('"') % 2 or values[0].count("'") % 2:
+        raise CommandError(f"{program}: error: `{name}` takes one value; no further line is read")
+    return f"{_SETTINGS[program][1]} {values[0]}"
 
 
 def _words(program: str, line: str) -> list[str]:

@@ -5,7 +5,9 @@ import io
 import pytest
 
 from flurm.client import main, prompt
+from flurm.client.errors import CommandError
 from flurm.client.scontrol import command
+from flurm.client.sreport import command as sreport
 
 
 @pytest.mark.parametrize(
@@ -65,3 +67,27 @@ def test_all_takes_a_hide_back(monkeypatch):
 )
 def test_help_names_the_commands(capsys, program, word, asked):
     assert main.run(program, [asked]) == 0 and word in capsys.readouterr().out
+
+
+def test_lines_behind_cluster_go_to_that_cluster_and_never_home(monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.StringIO("cluster far\nshow hostnames a\nCluster near\nshow hostnames a\n"))
+    asked = []
+    monkeypatch.setattr(command.clusters, "one", lambda _, named, home: asked.append(named.get("clusters")))
+    assert command.run([], lambda: None) == 0
+    assert asked == [None, "far", "near"]
+
+
+@pytest.mark.parametrize("line", ["cluster", "cluster far near"])
+def test_nothing_is_done_behind_a_cluster_that_is_not_understood(monkeypatch, capsys, line):
+    monkeypatch.setattr("sys.stdin", io.StringIO(f"{line}\nshow hostnames n[1-2]\n"))
+    with pytest.raises(CommandError, match="`cluster` takes one value"):
+        command.run([], lambda: None)
+    assert "n1" not in capsys.readouterr().out
+
+
+def test_time_sets_the_unit_of_the_reports_that_follow(monkeypatch):
+    monkeypatch.setattr("sys.stdin", io.StringIO("time percent\ncluster utilization\n"))
+    seen, run = [], sreport.run
+    monkeypatch.setattr(sreport, "run", lambda line, _: seen.append(line) or 0)
+    assert run([], lambda: None) == 0
+    assert seen == [["-t", "percent", "--", "cluster", "utilization"]]
