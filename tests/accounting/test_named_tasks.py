@@ -1,8 +1,11 @@
-"""sacct of single tasks of a large array."""
+"""sacct of single tasks of a large array, and of single parts of a job."""
 
 from flurm.accounting.history import jobs
+from flurm.core import commands as c
 from protocol import messages as w
 from protocol.constants import NO_VAL
+from protocol.dbd_constants import JobCondFlag
+from tests.scheduling.site import spec_of
 
 
 def test_only_the_rows_of_the_tasks_that_are_named_are_looked_at_once_each(ledger, monkeypatch):
@@ -15,3 +18,11 @@ def test_only_the_rows_of_the_tasks_that_are_named_are_looked_at_once_each(ledge
     steps = [w.SelectedStep(w.StepId(0, job, NO_VAL, NO_VAL), task, NO_VAL) for job, task in named]
     assert [each.array_task_id for each in ledger.sacct(step_list=steps)] == [NO_VAL, 3, 4, 17]
     assert (len(read), len(looks)) == (4, 4)
+
+
+def test_the_own_id_of_a_part_names_the_whole_job_where_that_is_asked_for(ledger):
+    part = c.SubmitJob(spec_of(), now_s=ledger.now_s)
+    first, alone = ledger.do(part.with_(followers=(part,))).job_id, ledger.submit()
+    steps = [w.SelectedStep(w.StepId(0, job, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job in (first + 1, alone)]
+    found = ([each.jobid for each in ledger.sacct(step_list=steps, flags=how)] for how in (0, JobCondFlag.WHOLE_HETJOB))
+    assert [*found] == [[first + 1, alone], [first, first + 1, alone]]

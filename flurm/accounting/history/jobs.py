@@ -10,6 +10,7 @@ from typing import Any
 
 import msgspec
 import sqlalchemy as sa
+from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import having
@@ -44,10 +45,22 @@ _STATS = {name.removeprefix("tres_usage_"): name for name in wire.DbStepStats.__
 
 def found(cond: wire.DbJobCond, draft: Draft, connection: sa.Connection) -> Iterator[wire.DbJob]:
     """DBD_GET_JOBS_COND, one by one: of all that it finds only the keys are held at once."""
-    search = _Search(with_window(cond, draft.now_s), draft, connection)
+    search = _Search(_with_whole_jobs(with_window(cond, draft.now_s), draft, connection), draft, connection)
     keys = search.keys()
     for first in range(0, len(keys), AT_ONCE):
         yield from search.jobs(keys[first : first + AT_ONCE])
+
+
+def _with_whole_jobs(cond: wire.DbJobCond, draft: Draft, connection: sa.Connection) -> wire.DbJobCond:
+    """Under --whole-hetjob a part's own id names the other parts too."""
+    if not (cond.step_list and cond.flags & JobCondFlag.WHOLE_HETJOB):
+        return cond
+    job = t.jobs.c
+    parts = sa.select(job.jobid, job.het_job_id).where(job.het_job_id != 0, *conditions(cond, draft))
+    first = {row.jobid: row.het_job_id for row in connection.execute(parts)}
+    ids = ((each, first.get(each.step_id.job_id)) for each in cond.step_list)
+    named = [replace(each, step_id=replace(each.step_id, job_id=whole)) if whole else each for each, whole in ids]
+    return replace(cond, step_list=named)
 
 
 class _Search:
