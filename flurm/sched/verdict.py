@@ -43,10 +43,13 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def weight(self) -> int:
-        """Of a job with several places to try: one where it has a turn tells most, one where it can never run least."""
+        """Of a job with several places to try: one where it has a turn tells most, then any other that is open, then
+        one that is closed, and one where it can never run least."""
         if self.blocks:
-            return 2
-        return 0 if self.reason in _NEVER_THERE or (self.excess and not self.excess.taken) else 1
+            return 3
+        if self.reason in _NEVER_THERE or (self.excess and not self.excess.taken):
+            return 0
+        return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2
 
 
 class Plan(msgspec.Struct, frozen=True):

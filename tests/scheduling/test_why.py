@@ -134,3 +134,11 @@ def test_nobody_waits_for_memory_where_it_is_not_counted(memory_mib):
     site = Site("SelectTypeParameters=CR_CPU")
     site.run(4)
     assert "waits for 1 CPU;" in site.why(site.run(memory_per_node_mib=memory_mib))
+
+
+@pytest.mark.parametrize("partitions", [("old", "debug"), ("debug", "old")])
+def test_a_partition_that_is_down_is_not_blamed_where_an_open_one_has_a_cause(partitions):
+    site = Site(SHORT, "PartitionName=old Nodes=n1 State=DOWN", "Licenses=a")
+    site.run(licenses="a")
+    assert "waits for the licenses a" in site.why(site.run(licenses="a", partitions=partitions))
+    assert "partition old is down" in site.why(site.run(1, 60, partitions=("short", "old")))
