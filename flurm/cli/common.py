@@ -17,7 +17,7 @@ import click
 
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.load import MACHINE_STATE
-from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started, load_controllers
+from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started, load_controllers, others_slurm_conf
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
@@ -186,6 +186,12 @@ def _unanswered(config: Config, error: Exception) -> NotRunning:
         return NotRunning(
             f"the cluster of this machine is root's ({MACHINE_STATE}): be root for this command; `flurm sbatch`,"
             f" `squeue`, `sinfo`, `scancel` and `scontrol` serve everybody. None of your own runs ({config.state_dir})"
+        )
+    if slurm_conf := others_slurm_conf(config):
+        return NotRunning(
+            f"no controller is running on {config.state_dir}, and the cluster of {slurm_conf} takes this command on a"
+            " controller's host, from root or SlurmUser; `flurm queue`, `why` and Slurm's commands serve everybody."
+            " After a `flurm start` your jobs would go to a cluster of your own"
         )
     return NotRunning(
         f"no controller is running on {config.state_dir}; start one with `flurm start`"

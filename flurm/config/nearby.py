@@ -35,6 +35,7 @@ __all__ = [
     "is_started",
     "load_controllers",
     "load_nearest",
+    "others_slurm_conf",
 ]
 
 CLIENT_CONF = "slurm.conf"
@@ -78,6 +79,17 @@ def load_controllers() -> Config:
         return own
     is_meant = is_started(sites.state_dir) or not _has_state(own)
     return sites if sites.state_dir != own.state_dir and _has_state(sites) and is_meant else own
+
+
+def others_slurm_conf(own: Config) -> Path | None:
+    """The slurm.conf of the cluster that a user's jobs go to, where that is not the one of these defaults."""
+    if own.source is not None or own.slurm_conf is not None:
+        return None
+    try:
+        found = _slurm_conf(own.state_dir)
+    except ConfigError:
+        return None
+    return None if found == Path(own.state_dir, CLIENT_CONF).absolute() else found
 
 
 def _has_state(config: Config) -> bool:

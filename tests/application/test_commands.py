@@ -23,6 +23,7 @@ from flurm.config import Config, load
 from flurm.config.nearby import CONTROL_SOCKET
 from flurm.preparing import StartFailed, make_directories
 from tests.application.controllers import until, write_config
+from tests.slurm.slurm_conf import slurm_conf
 from tests.thorough import thorough_only
 
 TIMEOUT_S = 60
@@ -156,6 +157,14 @@ def test_commands_without_a_controller_say_what_to_do(tmp_path):
         done = flurm(command, config=config)
         assert done.returncode == 1
         assert "start one with `flurm start`" in done.stderr
+
+
+def test_a_user_of_a_site_is_not_advised_to_start_a_cluster_that_would_take_his_jobs(tmp_path, monkeypatch):
+    (conf := tmp_path / "slurm.conf").write_text(slurm_conf(directory=str(tmp_path)))
+    monkeypatch.setenv("SLURM_CONF", str(conf))
+    monkeypatch.setattr("flurm.cli.common.is_started", lambda _: False)
+    with pytest.raises(NotRunning, match=f"the cluster of {conf} takes this command on a controller's host"):
+        ask(load(None, overrides={"state_dir": str(tmp_path / "own")}), "/health")
 
 
 def test_a_bad_configuration_is_refused_with_its_place(tmp_path):
