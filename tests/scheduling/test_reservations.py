@@ -248,3 +248,49 @@ def test_a_count_beside_named_nodes_does_not_hide_their_jobs():
     assert site.do(c.Reserve(0, "r", Wish(nodes="n[2-3]", node_count=2), now_s=site.now_s)).code is Refusal.NODES_BUSY
     site.do(c.Reserve(0, "r", Wish(nodes="n[3-4]", node_count=1), now_s=site.now_s))
     assert site.cluster.reservations["r"].nodes == ("n3",)
+
+
+def moved(site, job, name, by=0):
+    return site.do(c.UpdateJob(by, Target(job), {"reservation": name}, now_s=site.now_s))
+
+
+def test_a_running_job_that_an_operator_takes_out_outlives_the_reservation():
+    site = Site()
+    site.reserve(minutes=5, nodes="n1")
+    saved, other = (site.run(1, 60, reservation="r") for _ in range(2))
+    assert moved(site, other, None, by=ALICE).code is Refusal.JOB_NOT_PENDING
+    assert moved(site, saved, None) == Done()
+    site.wait(301)
+    assert site.states(saved, other) == "RUNNING TIMEOUT"
+
+
+def test_a_running_job_that_is_moved_into_a_reservation_has_its_licenses_and_its_end():
+    site = Site("Licenses=a:2")
+    job = site.run(1, 60, licenses="a")
+    site.reserve(minutes=5, flags="ANY_NODES", plain={"licenses": "a"})
+    other = site.run(1, 60, licenses="a")
+    assert site.states(other) == "PENDING" and moved(site, job, "r") == Done()
+    site.wait()
+    assert site.states(job, other) == "RUNNING RUNNING"
+    site.wait(301)
+    assert site.states(job, other) == "TIMEOUT RUNNING"
+
+
+@pytest.mark.parametrize(
+    ("name", "refusal"),
+    [("none", Refusal.RESERVATION_INVALID), ("bobs", Refusal.RESERVATION_ACCESS), ("r,s", Refusal.JOB_NOT_PENDING)],
+)
+def test_a_running_job_is_moved_only_to_one_reservation_that_is_open_to_it(name, refusal):
+    site = Site(nodes=4)
+    site.reserve(nodes="n1"), site.reserve("s", nodes="n2")
+    site.reserve("bobs", nodes="n3", lists={"users": ("bob",)}, uids={"bob": BOB})
+    assert moved(site, site.run(reservation="r"), name).code is refusal
+
+
+def test_a_job_that_was_drawn_in_and_then_moved_is_requeued_to_where_it_was_moved():
+    site = Site()
+    site.reserve(nodes="n1", flags="MAGNETIC"), site.reserve("s", nodes="n2")
+    job = site.run()
+    assert site.job(job).is_drawn and moved(site, job, "s") == Done()
+    site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
+    assert site.job(job).spec.reservation == "s"

@@ -24,6 +24,7 @@ from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import put
+from flurm.core.reservations.access import names_in
 
 _PENDING_ONLY = frozenset(
     {
@@ -32,7 +33,7 @@ _PENDING_ONLY = frozenset(
         "work_dir", "std_out", "std_err", "std_in", "exclusive", "contiguous", "min_cpus_per_node",
     }
 )  # fmt: skip
-_DECIDED_AT_START = frozenset({*Wanted._fields, "prefer", "reservation", "wckey", "mcs_label"} - {"time_limit_min"})
+_DECIDED_AT_START = frozenset({*Wanted._fields, "prefer", "wckey", "mcs_label"} - {"time_limit_min"})
 _HIS_FILES = frozenset({"work_dir", "std_out", "std_err", "std_in", "name", "container"})
 """Who could change these could have anything read and written as the owner; the name is %x in those of files."""
 _FIELD_TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgspec.structs.fields(kind)}
@@ -138,12 +139,14 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
 
 
 def _is_too_late(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> bool:
-    """A job keeps the terms that it was started on; it may give licenses back, and an operator may change its QOS."""
-    changes = command.spec_changes
+    """A job keeps the terms that it was started on; it may give licenses back, and an operator may give it another QOS,
+    and another reservation or none."""
+    changes, by_operator = command.spec_changes, is_operator(cluster, command.user_id)
     return bool(
         not changes.keys().isdisjoint(_DECIDED_AT_START)
         or ("account" in changes and cluster.accounting.enforced)
-        or ("qos" in changes and cluster.accounting.is_named and not is_operator(cluster, command.user_id))
+        or ("qos" in changes and cluster.accounting.is_named and not by_operator)
+        or ("reservation" in changes and (not by_operator or len(names_in(job.spec)) > 1))
         or not licenses.wanted(job.spec.licenses).fits(licenses.wanted(was.spec.licenses))
     )
 
@@ -247,6 +250,8 @@ def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     if job.state is JobState.PENDING and cluster.machine_version >= 2:
         spec = followed(cluster, before, spec, changes)
     job = job.with_(spec=spec)
+    if "reservation" in changes:
+        job = job.with_(is_drawn=False)
     if "partitions" in changes and spec.partitions:
         job = job.with_(partition=spec.partitions[0])
     if "begin_s" in changes:
