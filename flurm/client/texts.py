@@ -83,12 +83,12 @@ def clock(now_s: float) -> str:
 def amount(value: float, unit: str = "", *, exact: bool = True) -> str:
     """A number with the largest unit of 1024 that fits it: 2048 MiB are 2G. `unit` is the one that value has.
 
-    An exact amount is only converted while nothing is lost; otherwise two decimals are kept.
+    An exact amount is only converted to wholes and halves, 1536 MiB to 1.50G; otherwise two decimals are kept.
     """
     if value == 0:
         return f"{0}"
     index = _UNITS.find(unit) if unit else -1
-    while value >= 1024 and index < len(_UNITS) - 1 and not (exact and value % 1024):
+    while value >= 1024 and index < len(_UNITS) - 1 and not (exact and value % 512):
         value /= 1024
         index += 1
     number = str(int(value)) if value == math.floor(value) else f"{value:.2f}"

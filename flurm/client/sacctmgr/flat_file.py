@@ -17,6 +17,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any, NamedTuple
 
+from flurm.client import texts
 from flurm.client.accounting.asking import Accounts, parts
 from flurm.client.accounting.table import named
 from flurm.client.sacctmgr import values as v
@@ -202,10 +203,15 @@ _SPELT = {"FairShare": "Fairshare", "MinPrioThreshold": "MinPrioThresh", "QOSLev
 def _written(value: v.Value, held: Any, asked: Accounts) -> str:
     if value.kind in (v.COUNT, v.MINUTES, v.SHARES):
         return str(held) if held < NO_VAL else ""
-    text = str(value.kind.shown(held, asked) or "")
+    text = asked.tres_text(held, _whole) if value.kind is v.TRES else str(value.kind.shown(held, asked) or "")
     if not text or (value.kind is v.LEVEL and text in ("None", "Not Set")):
         return ""
     return text if value.kind is v.TRES and ":" not in text else _quoted(text)
+
+
+def _whole(mib: int) -> str:
+    """Slurm shows 1.50G, and does not load it."""
+    return f"{mib}M" if "." in (text := texts.memory(mib)) else text
 
 
 def _quoted(text: str) -> str:
