@@ -159,6 +159,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 self._take_registration(command, reply_to, state)
             case m.NodeRequest(command, reply_to):
                 self.cast(CONSENSUS, m.propose(command, reply_to))
+                if isinstance(command, c.UpdateNode):
+                    with self._failures.of("launches that get lost"):
+                        self._carry((PingNodes(tuple(state.doubts.forgiven(command, self._cluster()))),), state)
             case _:
                 raise NotImplementedError(repr(message))
         return NoReply(state)
@@ -216,7 +219,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             if node is not None:
                 self._tell_of(node, state.doubts.registered(command, node))
             self._registered(command, state)
-        self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False), reply_to))
+        self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
         with self._failures.of("launches that get lost"):
             for each in state.doubts.after(command, self._cluster(), self.system.env.config.beats_until_down):
                 self.cast(CONSENSUS, m.propose(each))

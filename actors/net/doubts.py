@@ -10,7 +10,7 @@ its address instead. So it is where a new daemon says unasked that it lacks jobs
 
 A launch that gets no answer, though heartbeats do, is tried for as long as a silent node is waited for. If the node
 then registers without the job, that waits again. Only another launch can show whether the node is mended: so it is
-shunned for a while, and tried anew.
+shunned for a while, and tried anew; at once where its daemon is new, or the administrator puts it into service.
 
 Methods that return a text say what the administrator is to be told.
 """
@@ -22,7 +22,10 @@ from collections.abc import Collection
 import msgspec
 
 from actors.net.agent_tasks import Kind, Sent, Task, is_wanted
-from flurm.core.commands import LaunchDone, NodesMissing, RegisterNode
+from flurm.core.commands import LaunchDone, NodesMissing, RegisterNode, UpdateNode
+from flurm.core.effects import Rejected
+from flurm.core.nodes.updates import update
+from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.nodes import Node
@@ -40,8 +43,8 @@ class Doubts(msgspec.Struct):
 
     owing: dict[str, int] = msgspec.field(default_factory=dict)
     """Heartbeats since a registration was asked for."""
-    hearsay: dict[str, int] = msgspec.field(default_factory=dict)
-    """When the daemon began whose word is being checked."""
+    hearsay: dict[str, RegisterNode] = msgspec.field(default_factory=dict)
+    """The word that is being checked."""
     lost_launches: dict[str, dict[tuple[int, int], int]] = msgspec.field(default_factory=dict)
     """By job and run whose launch has had no answer: how many heartbeats have had one since."""
     shunned: dict[str, int] = msgspec.field(default_factory=dict)
@@ -60,17 +63,29 @@ class Doubts(msgspec.Struct):
     def check(self, command: RegisterNode) -> None:
         """This hearsay has come, and its node is asked."""
         self.owing.setdefault(command.name, 0)
-        self.hearsay[command.name] = command.facts.daemon_start_s
+        self.hearsay[command.name] = command
 
     def registered(self, command: RegisterNode, node: Node) -> str | None:
         """A registration is taken."""
         self.owing.pop(node.name, None)
-        if command.startup:
+        if command.startup or _is_new(command, node):
             self.shunned.pop(node.name, None)
-        start_s = command.facts.daemon_start_s
-        if self.hearsay.pop(node.name, start_s) == start_s or command.startup:
-            return None
-        return f"a second daemon registers by its name, beside that at {_place(node)}"
+        other = self.hearsay.pop(node.name, command)
+        if other.facts.daemon_start_s == command.facts.daemon_start_s or command.startup:
+            return _left_to_slurmd(command, node)
+        where = f" at {other.sender}" if other.sender else ""
+        return f"a second daemon{where} registers by its name, beside that at {_place(node)}"
+
+    def forgiven(self, command: UpdateNode, cluster: Cluster) -> list[str]:
+        """The nodes that are shunned no longer, as this order puts them into service."""
+        if not self.shunned or command.state not in ("idle", "resume", "undrain"):
+            return []
+        names = [name for name in known_nodes(cluster, command.names) or () if name in self.shunned]
+        each_alone = (msgspec.structs.replace(command, names=name, changes={}) for name in dict.fromkeys(names))
+        taken = [each.names for each in each_alone if not isinstance(update(cluster, each).reply, Rejected)]
+        for name in taken:
+            del self.shunned[name]
+        return taken
 
     def hopeless(self, name: str, cluster: Cluster, beats: int) -> list[tuple[int, int]]:
         """Batch jobs, each with its run, whose launch has had no answer for so many heartbeats."""
@@ -132,7 +147,8 @@ class Doubts(msgspec.Struct):
         """A heartbeat goes to a node; it `asks` for a registration anyway. A text where it is to get no job."""
         if (left := self.shunned.pop(node.name, 0) - 1) > 0 and not (node.sleep or node.flags & _AWAY):
             self.shunned[node.name] = left
-            return f"a launch has never arrived, so it gets no job for a while: {_WHY_LOST}"
+            way_back = f"`scontrol update nodename={node.name} state=idle` ends that"
+            return f"a launch has never arrived, so it gets no job for a while ({way_back}): {_WHY_LOST}"
         if not (asks or node.name in self.owing):
             return None
         if not _is_awake_flurmd(node):
@@ -156,8 +172,20 @@ def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:
     joins, facts = command.joins, command.facts
     if command.drain_reason or (joins is not None and (joins.address, joins.port) != (node.address, node.port)):
         return False
-    is_new = node.facts is not None and facts.daemon_start_s != node.facts.daemon_start_s
-    return facts.is_flurm and is_new and not set(node.jobs) <= set(command.jobs)
+    return facts.is_flurm and _is_new(command, node) and not set(node.jobs) <= set(command.jobs)
+
+
+def _is_new(command: RegisterNode, node: Node) -> bool:
+    return node.facts is not None and command.facts.daemon_start_s != node.facts.daemon_start_s
+
+
+def _left_to_slurmd(command: RegisterNode, node: Node) -> str | None:
+    """Jobs outlive their flurmd, and a slurmd in its place knows nothing of them."""
+    before, now = node.facts, command.facts
+    if not node.jobs or before is None or not before.is_flurm or now.is_flurm or before.boot_s != now.boot_s:
+        return None
+    jobs = ", ".join(map(str, node.jobs))
+    return f"its slurmd cannot end what flurmd has started (job {jobs}): that may run on, so end it there by hand"
 
 
 def _is_awake_flurmd(node: Node) -> bool:

@@ -457,6 +457,8 @@ class RegisterNode(Command, frozen=True):
     """Address and host name of a CLOUD node that is wherever it has been started."""
     unheard: bool = False
     """Whether the daemon registers only because no controller has spoken to it. The log never has this."""
+    sender: str = ""
+    """The address that such a registration comes from. Nor this."""
 
 
 class NodesResponded(Command, frozen=True):

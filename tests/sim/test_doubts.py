@@ -1,5 +1,7 @@
 """Nodes that answer and do not register, or register and do not answer."""
 
+import re
+
 import pytest
 
 from actors.messages import Carry, NodeRequest
@@ -9,7 +11,7 @@ from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.tables import put_node
-from tests.core.world import World
+from tests.core.world import ROOT, World
 from tests.sim.test_found import Answering, watching
 
 BEAT_S = 7.001
@@ -26,8 +28,8 @@ class Site(Answering):
         self.job_id = self.core.start()
         self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
 
-    def registration(self, start_s=1, **said):
-        facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=self.is_flurm, daemon_start_s=start_s)
+    def registration(self, start_s=1, boot_s=0, **said):
+        facts = NodeFacts(cpus=2, real_memory_mib=1000, is_flurm=self.is_flurm, daemon_start_s=start_s, boot_s=boot_s)
         return c.RegisterNode("n1", facts, now_s=self.core.now_s, since_s=2**31, **{"jobs": self.node.jobs} | said)
 
     def says(self, **said):
@@ -64,7 +66,7 @@ class Site(Answering):
             self.system.sleep(BEAT_S)
             told = self.system.call("flurm_consensus", "told")
             for command in (each.token.command for each in told[self.committed :]):
-                assert b"unheard" not in c.encode(command), "older controllers could not read it"
+                assert not re.search(b"unheard|sender", c.encode(command)), "older controllers could not read it"
                 self.core.do(command)
             self.committed, self.system.env.published.cluster = len(told), self.core.cluster
             seen.append(self.node.is_up)
@@ -88,6 +90,21 @@ def test_a_namesake_takes_no_jobs_from_a_node(why):
     job = site.core.cluster.jobs[site.job_id]
     assert (job.state, job.restarts) == (JobState.RUNNING, 0)
     assert "a second daemon" in site.failing
+
+
+def test_the_administrator_is_told_where_the_namesake_is():
+    site = Site()
+    site.beats(2, unheard=True, sender="10.0.0.9", start_s=2, jobs=())
+    assert "a second daemon at 10.0.0.9 registers" in site.failing
+
+
+@pytest.mark.parametrize("boot_s", [0, 500])
+def test_and_of_the_jobs_that_flurmd_has_left_to_a_slurmd_unless_the_machine_has_booted(boot_s):
+    site = Site()
+    site.is_flurm = False
+    site.says(startup=True, start_s=600, boot_s=boot_s, jobs=())
+    site.beats(1)
+    assert (f"cannot end what flurmd has started (job {site.job_id})" in site.failing) is not bool(boot_s)
 
 
 def test_a_daemon_that_has_begun_anew_without_its_jobs_loses_them_when_it_has_been_asked():
@@ -136,6 +153,35 @@ def test_a_job_whose_launch_never_arrives_waits_again_and_its_node_gets_no_other
     assert site.beats(70) == [True] * 3 + [False] * 60 + [True] * 7
     jobs = site.core.cluster.jobs
     assert (jobs[job_id].state, jobs[site.job_id].state) == (JobState.PENDING, JobState.RUNNING)
+
+
+def shunned():
+    site = Site()
+    site.takes_launches, site.own_word = False, {"jobs": (site.job_id,)}
+    site.launch()
+    assert not site.beats(5)[-1]
+    return site
+
+
+@pytest.mark.parametrize(
+    ("states", "user_id", "is_back"),
+    [(["idle"], ROOT, True), (["drain", "resume"], ROOT, True), (["resume"], ROOT, False), (["idle"], 1001, False)],
+)
+def test_a_node_that_is_set_aside_is_tried_anew_when_the_administrator_puts_it_into_service(states, user_id, is_back):
+    site = shunned()
+    assert "scontrol update nodename=n1 state=idle" in site.failing
+    for state in states:
+        order = c.UpdateNode(user_id, "n1", state, reason="cable" if state == "drain" else None, now_s=site.core.now_s)
+        site.system.cast("flurm_node_manager", NodeRequest(order, None))
+        site.beats(1)
+    assert site.beats(3) == [is_back] * 3
+
+
+def test_or_when_its_daemon_is_restarted_though_that_has_to_be_asked():
+    site = shunned()
+    site.own_word = {"start_s": 2, "jobs": ()}
+    site.says(startup=True, **site.own_word)
+    assert site.beats(3) == [True] * 3
 
 
 def test_a_job_of_whose_launch_only_the_answer_is_lost_runs_on():

@@ -75,6 +75,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
     name = record.node_name or record.hostname or ""
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     said_s = min(record.timestamp or context.now_s, context.now_s)
+    is_unheard = bool(record.flags & OF_FLURM and record.flags & UNHEARD)
     return for_jobs(
         RegisterNode(
             now_s=context.now_s,
@@ -84,7 +85,8 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             steps=_steps(record) if context.cluster.machine_version >= 2 else (),
             since_s=said_s - context.config.batch_start_timeout,
             startup=bool(record.flags & RegistrationFlag.RESP),
-            unheard=bool(record.flags & OF_FLURM and record.flags & UNHEARD),
+            unheard=is_unheard,
+            sender=context.peer[0] if is_unheard else "",
             joins=_joins(name, record, context),
             reached_at=_reached_at(name, record, context),
             drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
