@@ -27,6 +27,27 @@ def test_sinfo_shows_the_cards_that_are_in_use(capsys):
     assert capsys.readouterr().out.split() == ["gpu:a100:1(IDX:0)"]
 
 
+@pytest.mark.parametrize(
+    ("words", "shown"),
+    [
+        ("-s", ["PARTITION      AVAIL", "gpu-a100-long     up", "gpu-a100-test*    up", "x                 up"]),
+        ("-p gpu-a100-long", ["PARTITION     AVAIL", "gpu-a100-long    up"]),
+        ("-N -p gpu-a100-long", ["NODELIST   NODES     PARTITION ", "n1             1 gpu-a100-long "]),
+        ("-N -p x", ["NODELIST        NODES PARTITION ", "compute-node-2      1         x "]),
+        ("-p gpu-a100-long -o %9P|", ["PARTITION|", "gpu-a100-|"]),
+    ],
+)
+def test_sinfo_cuts_no_name_unless_it_is_told_a_width(words, shown):
+    nodes = [NodeInfo(name="n1"), NodeInfo(name="compute-node-2")]
+    parts = [
+        PartitionInfo(name="gpu-a100-long", nodes="n1", state_up=3),
+        PartitionInfo(name="gpu-a100-test", nodes="n1", state_up=3, flags=1),
+        PartitionInfo(name="x", nodes="compute-node-2", state_up=3),
+    ]
+    lines = sinfo.lines(sinfo.understand(words.split()), parts, nodes)
+    assert [line[: len(shown[0])] for line in lines] == shown
+
+
 def test_tasks_on_one_line_show_all_their_reasons():
     rest = JobInfo(job_id=7, array_job_id=7, array_task_id=NO_VAL, array_task_str="0x6", state_desc="Resources")
     alone = [

@@ -18,7 +18,7 @@ from flurm.client.options import flag, parse, takes
 from flurm.client.sinfo.alike import nodes_alike, parts_alike
 from flurm.client.sinfo.chosen import Request, understood
 from flurm.client.sinfo.fields import LETTERS, WORDS
-from flurm.client.sinfo.groups import group_nodes, sort_groups
+from flurm.client.sinfo.groups import Group, group_nodes, sort_groups
 from flurm.client.texts import clock
 from protocol.constants import MessageType, ShowFlag
 from protocol.messages import (
@@ -73,11 +73,13 @@ _FORMATS = {
     "short": "%9P %.5a %.10l %.6D %.6t %N",
     "long": "%9P %.5a %.10l %.10s %.4r %.8h %.10g %.6D %.11T %N",
     "summary": "%9P %.5a %.10l %.16F %N",
-    "node": "%N|%.6D %.9P %6t",
-    "node_long": "%N|%.6D %.9P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E",
+    "node": "%9N %.6D %.9P %6t",
+    "node_long": "%9N %.6D %.9P %.11T %4c %.8z %.6m %.8d %.6w %.8f %20E",
     "reasons": "%20E %9u %19H %N",
     "reasons_long": "%20E %12U %19H %6t %N",
 }
+_NEVER_CUT = (LETTERS["P"], LETTERS["N"])
+"""In these formats: the columns grow with the names that are shown."""
 _OWN_FORMAT = ("Node", "list_reasons", "summarize", "Format")
 """Options beside which SINFO_FORMAT doesn't count."""
 Loaded = tuple[Sequence[PartitionInfo], Sequence[NodeInfo]]
@@ -163,9 +165,8 @@ def lines(request: Request, parts: Sequence[PartitionInfo], nodes: Sequence[Node
 def _lines(request: Request, by_cluster: Mapping[str | None, Loaded], *, is_federation: bool = False) -> list[str]:
     """Nodes of different clusters share no line."""
     kind = _kind(request)
-    every_node = [node for _, nodes in by_cluster.values() for node in nodes]
     usual = _FORMATS[kind].replace("%9P ", "%9P %8V ") if is_federation and kind != "summary" else _FORMATS[kind]
-    columns = _columns(request, usual, every_node)
+    columns = _columns(request, usual)
     by_node = request.has("Node")
     alike = nodes_alike(columns, by_node=by_node, exact=request.has("exact"))
     groups = []
@@ -178,6 +179,8 @@ def _lines(request: Request, by_cluster: Mapping[str | None, Loaded], *, is_fede
         groups = [group for group in groups if group.nodes]
     order = request.options.get("sort")
     ordered = sort_groups(groups, order if order is not None else "N" if by_node else "#P,-t")
+    if not (request.has("format") or request.has("Format")):
+        columns = [_widened(each, ordered) for each in columns]
     return list(render(columns, ordered, None, header=not request.has("noheader")))
 
 
@@ -192,13 +195,16 @@ def _kind(request: Request) -> str:
     return "long" if long else "short"
 
 
-def _columns(request: Request, usual: str, nodes: Sequence[NodeInfo]) -> list[Column]:
+def _columns(request: Request, usual: str) -> list[Column]:
     if (words := request.options.get("Format")) is not None:
         if words.lower() == "all":
             return every_field(LETTERS, "|")
         return long_format(words, WORDS, "sinfo: error: Invalid job format specification")
     text = request.options.get("format")
-    if text is None:
-        widest = max([len(node.name or "") for node in nodes] + [9])
-        text = usual.replace("%N|", f"%{widest}N ")
-    return short_format(text, LETTERS, _COMPLAINT)
+    return short_format(usual if text is None else text, LETTERS, _COMPLAINT)
+
+
+def _widened(column: Column, groups: Sequence[Group]) -> Column:
+    if not column.width or column.field is None or column.field not in _NEVER_CUT:
+        return column
+    return column._replace(width=max([column.width, *(len(column.field.text(each, None) or "") for each in groups)]))
