@@ -16,7 +16,7 @@ import socket
 from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
 import structlog
@@ -24,9 +24,10 @@ import structlog
 from actors.environment import ControllerEnvironment
 from actors.published import Page
 from flurm.config import Config
+from flurm.config.addresses import uses_ipv6
 from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
 from flurm.config.records import bracketed
-from flurm.net.ports import listening
+from flurm.net.ports import listening_at_all_of
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.otp.specs import resolve
 
@@ -43,6 +44,7 @@ MODES = {CONTROL_SOCKET: 0o600, USERS_SOCKET: 0o666}
 CODE = ("flurm.web.app", "flurm.web.console", "flurm.web.control", "flurm.web.page", "flurm.web.rest")
 """Modules whose functions a running application holds, which therefore go on as they were when the modules change."""
 THIS_HOST = "127.0.0.1"
+_Opened = TypeVar("_Opened")
 
 log = structlog.get_logger(__name__)
 
@@ -81,14 +83,16 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         host = config.http_host or THIS_HOST
         if config.http_port:
             where = f"{bracketed(host)}:{config.http_port}"
-            found = _tried(where, partial(listening, host, config.http_port))
+            found = _tried(
+                where, partial(listening_at_all_of, host, config.http_port, in_each_family=uses_ipv6(config))
+            )
             self.system.env.published.page = Page(where, found if isinstance(found, str) else None)
             if not isinstance(found, str):
-                yield found
+                yield from found
         for path in (Path(config.state_dir, name) for name in MODES):
-            found = _tried(str(path), partial(_unix_socket, path))
-            if not isinstance(found, str):
-                yield found
+            local = _tried(str(path), partial(_unix_socket, path))
+            if not isinstance(local, str):
+                yield local
 
     def _serve(self, sockets: Iterable[socket.socket]) -> Servers:
         from actors.net import http_servers
@@ -134,8 +138,8 @@ class PrometheusExporter(GenServer[ControllerEnvironment]):
         return {"addresses": state.addresses}
 
 
-def _tried(where: str, open_one: Callable[[], socket.socket]) -> socket.socket | str:
-    """A socket, or why it cannot be had."""
+def _tried(where: str, open_one: Callable[[], _Opened]) -> _Opened | str:
+    """What is opened, or why it cannot be had."""
     try:
         return open_one()
     except OSError as error:

@@ -25,6 +25,7 @@ from actors.net.members import Members
 from actors.net.odd_key import OddKey
 from actors.net.peers import Answer, Peers
 from flurm.config import Config, TlsFiles, tls_files
+from flurm.config.addresses import uses_ipv6
 from flurm.console import fleet
 from flurm.console.fleet import Fleet
 from flurm.raft.events import Received
@@ -67,6 +68,7 @@ class Peering:
             files,
             host.strip("[]"),
             int(port),
+            in_each_family=uses_ipv6(config),
             deliver=self._deliver,
             serve=self._serve,
         )

@@ -11,7 +11,16 @@ from pathlib import Path
 
 from flurm.net.hosts import LOCALHOST, addresses_of
 
-__all__ = ["families_of", "first_free", "listening", "local_user_between", "local_user_of", "socket_between", "to_bind"]
+__all__ = [
+    "families_of",
+    "first_free",
+    "listening",
+    "listening_at_all_of",
+    "local_user_between",
+    "local_user_of",
+    "socket_between",
+    "to_bind",
+]
 
 
 _NETLINK_SOCK_DIAG, _SOCK_DIAG_BY_FAMILY, _ESTABLISHED = 4, 20, 1
@@ -37,7 +46,26 @@ def to_bind(host: str, family: socket.AddressFamily) -> str:
 
 def listening(host: str, port: int, backlog: int | None = None) -> socket.socket:
     """A socket that listens there; `::` stands for every address, of IPv4 too. Raises OSError."""
-    family = families_of(host)[0]
+    return _listening(host, port, families_of(host)[0], backlog)
+
+
+def listening_at_all_of(
+    host: str, port: int, *, in_each_family: bool, backlog: int | None = None
+) -> list[socket.socket]:
+    """As `listening`; `in_each_family`: at a name's address of IPv6 as well, if that is this host's. Raises OSError."""
+    first = listening(host, port, backlog)
+    if not in_each_family or first.family == socket.AF_INET6 or socket.AF_INET6 not in families_of(host):
+        return [first]
+    try:
+        return [first, _listening(host, first.getsockname()[1], socket.AF_INET6, backlog)]
+    except OSError as error:
+        if error.errno in (errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT):
+            return [first]
+        first.close()
+        raise
+
+
+def _listening(host: str, port: int, family: socket.AddressFamily, backlog: int | None) -> socket.socket:
     return socket.create_server(
         (to_bind(host, family), port), family=family, backlog=backlog, dualstack_ipv6=host == "::"
     )

@@ -91,8 +91,11 @@ def test_the_controller_and_its_page_listen_at_a_name_that_has_an_address_of_ipv
     conf = slurm_conf(more=("SlurmctldHost=ctl(six)", "CommunicationParameters=EnableIPv6"))
     with Sandbox() as made:
         made.run(f"printf '%s six\\n' {addresses} >> /etc/hosts")
-        start_flurm(made, conf, nodes=(), settings='http_host = "::1"\njoin_port = 6815\n')
+        made.run(f"{PROGRAMS}/flurm cert bootstrap --cluster testc ca ctl; mkdir /mnt/cluster/flurm")
+        made.run("cp -r ca/ctl /mnt/cluster/flurm/tls")
+        start_flurm(made, conf, nodes=(), settings='http_host = "six"\njoin_port = 6815\n')
         await_up(made, foreign=False)
+        await_text(made, "/mnt/cluster/flurm.out.log", "serving")
         listening = made.run("ss -Hltn").stdout
-        assert ("[::1]:6817 " in listening, "[::1]:9090 " in listening) == (True, True)
-        assert ("127.0.0.1:6817 " in listening) == ("127.0.0.1" in addresses)
+        for port in (6815, 6816, 6817, 9090):
+            assert (f"[::1]:{port} " in listening, f"127.0.0.1:{port} " in listening) == (True, " " in addresses), port

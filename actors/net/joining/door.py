@@ -29,9 +29,10 @@ from actors.net.joining.places import Places
 from actors.net.joining.tokens import BadToken
 from flurm import tls
 from flurm.config import Config, TlsFiles
+from flurm.config.addresses import uses_ipv6
 from flurm.core.commands import UseJoinToken
 from flurm.core.effects import Rejected
-from flurm.net.ports import listening
+from flurm.net.ports import listening_at_all_of
 from flurm.otp import OtpError
 from flurm.threads import helper
 from flurm.tls.files import CA, CERTIFICATE, KEY, CertificateError, read_certificate
@@ -79,20 +80,22 @@ class JoinDoor:
         self._system = system
         self._places = Places(AT_ONCE)
         self._closed = False
-        self._socket = listening(config.slurmctld_host, config.join_port)
-        self.address: tuple[str, int] = self._socket.getsockname()[:2]
-        helper("waits for nodes that join", self._accept).start()
+        self._sockets = listening_at_all_of(config.slurmctld_host, config.join_port, in_each_family=uses_ipv6(config))
+        self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
+        for each in self._sockets:
+            helper("waits for nodes that join", partial(self._accept, each)).start()
 
     def close(self) -> None:
         """Let nobody in any more."""
         self._closed = True
-        self._socket.shutdown(socket.SHUT_RDWR)
-        self._socket.close()
+        for each in self._sockets:
+            each.shutdown(socket.SHUT_RDWR)
+            each.close()
 
-    def _accept(self) -> None:
+    def _accept(self, listening: socket.socket) -> None:
         while not self._closed:
             try:
-                plain, peer = self._socket.accept()
+                plain, peer = listening.accept()
             except OSError as error:
                 if not self._closed:
                     log.warning("accept failed", reason=str(error))

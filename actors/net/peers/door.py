@@ -16,12 +16,13 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Callable
+from functools import partial
 
 import actors.net.peers.wire as wire
 from actors.net.peers.frames import OLDEST, VERSION, FrameError, Hello, Lane, Welcome
 from actors.net.peers.identity import Stranger
 from actors.net.peers.link import Own
-from flurm.net.ports import listening
+from flurm.net.ports import listening_at_all_of
 from flurm.threads import helper
 
 MOST_STRANGERS = 32
@@ -32,9 +33,18 @@ Admit = Callable[[ssl.SSLSocket, str, Lane], None]
 
 
 class Door:
-    """A listening socket and those who have not shown yet who they are."""
+    """Listening sockets and those who have not shown yet who they are."""
 
-    def __init__(self, own: Own, host: str, port: int, members: Callable[[], frozenset[str]], admit: Admit) -> None:
+    def __init__(
+        self,
+        own: Own,
+        host: str,
+        port: int,
+        members: Callable[[], frozenset[str]],
+        admit: Admit,
+        *,
+        in_each_family: bool = False,
+    ) -> None:
         """`admit` is called for everybody who is let in, in a thread that is its own. Raises OSError."""
         self._own = own
         self._members = members
@@ -42,30 +52,32 @@ class Door:
         self._strangers: dict[socket.socket, str] = {}
         self._guard = threading.Lock()
         self._closed = False
-        self._socket = listening(host, port, BACKLOG)
-        self.address: tuple[str, int] = self._socket.getsockname()[:2]
-        self._thread = helper("waits for other controllers", self._run)
+        self._sockets = listening_at_all_of(host, port, in_each_family=in_each_family, backlog=BACKLOG)
+        self.address: tuple[str, int] = self._sockets[0].getsockname()[:2]
+        self._threads = [helper("waits for other controllers", partial(self._run, each)) for each in self._sockets]
 
     def start(self) -> None:
         """Begin to let members in."""
-        self._thread.start()
+        for thread in self._threads:
+            thread.start()
 
     def close(self) -> None:
         """Let nobody in any more."""
         self._closed = True
-        with contextlib.suppress(OSError):
-            self._socket.shutdown(socket.SHUT_RDWR)
-        if self._thread.is_alive():
-            self._thread.join(2 * wire.HANDSHAKE_S)
-        self._socket.close()
+        for listening, thread in zip(self._sockets, self._threads, strict=True):
+            with contextlib.suppress(OSError):
+                listening.shutdown(socket.SHUT_RDWR)
+            if thread.is_alive():
+                thread.join(2 * wire.HANDSHAKE_S)
+            listening.close()
         with self._guard:
             for stranger in self._strangers:
                 _hang_up(stranger)
 
-    def _run(self) -> None:
+    def _run(self, listening: socket.socket) -> None:
         while not self._closed:
             try:
-                plain, (host, *_) = self._socket.accept()
+                plain, (host, *_) = listening.accept()
             except OSError as error:
                 if not self._closed:
                     self._own.complaints.tell("peer not accepted", str(error), reason=str(error))

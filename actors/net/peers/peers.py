@@ -71,7 +71,16 @@ class Peers:
     """
 
     def __init__(
-        self, member: str, cluster: str, tls: TlsFiles, host: str, port: int, *, deliver: Deliver, serve: Serve
+        self,
+        member: str,
+        cluster: str,
+        tls: TlsFiles,
+        host: str,
+        port: int,
+        *,
+        deliver: Deliver,
+        serve: Serve,
+        in_each_family: bool = False,
     ) -> None:
         """Raises CertificateError where a certificate cannot be used, OSError where the port cannot be bound."""
         self.member, self.cluster = member, cluster
@@ -80,7 +89,9 @@ class Peers:
         self._peers: dict[str, _Peer] = {}
         self._guard = threading.Lock()
         self._started = self._closed = False
-        self._door = Door(self._own, host, port, lambda: frozenset(self._peers), self._admitted)
+        self._door = Door(
+            self._own, host, port, lambda: frozenset(self._peers), self._admitted, in_each_family=in_each_family
+        )
         self.address = self._door.address
 
     def start(self) -> None:
