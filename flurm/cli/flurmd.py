@@ -134,9 +134,13 @@ def _join(token: str, path: str | Path | None, overrides: dict[str, object]) -> 
     hide_argument(text)
     config = load(path, overrides=overrides)
     key = overrides.setdefault("munge_key", config.munge_key or f"{config.state_dir}/munge.key")
-    if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name):
-        click.echo(f"flurmd: joined cluster {claims.cluster}; its key is in {key}", err=True)
+    if ensure_key(claims, text, Path(str(key)), config.slurmd.node_name, _say):
+        _say(f"joined cluster {claims.cluster}; its key is in {key}")
     return claims
+
+
+def _say(text: str) -> None:
+    click.echo(f"flurmd: {text}", err=True)
 
 
 def _overrides(given: dict[str, Any]) -> dict[str, object]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+from collections.abc import Callable
 from pathlib import Path
 
 from actors.net.joining.asking import JoinFailed, fetch_key
@@ -35,7 +36,7 @@ def hide_argument(text: str) -> None:
             memory.write(b"x" * len(text.encode()))
 
 
-def ensure_key(claims: Claims, token: str, path: Path, node: str) -> bool:
+def ensure_key(claims: Claims, token: str, path: Path, node: str, tell: Callable[[str], None] | None = None) -> bool:
     """Have the cluster's key in the file at `path`; whether it was fetched now. Raises JoinFailed, OSError.
 
     A key that is there stays, so that a node can be restarted long after its token has expired.
@@ -51,7 +52,7 @@ def ensure_key(claims: Claims, token: str, path: Path, node: str) -> bool:
             file.flush()
             file.seek(0)
             with uninterrupted():
-                file.write(fetch_key(claims, token, node))
+                file.write(fetch_key(claims, token, node, tell=tell))
                 file.flush()
                 os.fsync(file.fileno())
                 draft.rename(path)

@@ -164,6 +164,15 @@ class Impostor:
         self.socket.close()
 
 
+def test_a_node_says_once_why_it_waits_for_the_key(controller, monkeypatch):
+    monkeypatch.setattr("actors.net.joining.asking.POLL_S", 0.01)
+    token, said = JoinTokens(controller.system).create(), []
+    claims = msgspec.structs.replace(read(token), doors=(f"127.0.0.1:{free_ports(1)[0]}",))
+    with pytest.raises(JoinFailed):
+        fetch_key(claims, token, "n", patience_s=0.2, tell=said.append)
+    assert len(said) == 1 and claims.doors[0] in said[0] and "refused" in said[0]
+
+
 @pytest.mark.parametrize("trusted", [False, True], ids=["another authority", "another cluster of that authority"])
 def test_a_token_is_shown_to_nobody_but_a_controller_of_the_cluster(controller, tmp_path, trusted):
     token = JoinTokens(controller.system).create()

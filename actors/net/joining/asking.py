@@ -6,6 +6,7 @@ import secrets
 import socket
 import ssl
 import time
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
@@ -29,8 +30,10 @@ class _Refused(Exception):
     """For good: no other controller will say otherwise."""
 
 
-def fetch_key(claims: Claims, token: str, node: str, *, patience_s: float = PATIENCE_S) -> bytes:
-    """The cluster's MUNGE key. Raises JoinFailed."""
+def fetch_key(
+    claims: Claims, token: str, node: str, *, patience_s: float = PATIENCE_S, tell: Callable[[str], None] | None = None
+) -> bytes:
+    """The cluster's MUNGE key; `tell` hears once why that is waited for. Raises JoinFailed."""
     wish = Join(token.strip(), node, secrets.token_urlsafe(24))
     deadline_s = time.monotonic() + patience_s
     while True:
@@ -44,6 +47,9 @@ def fetch_key(claims: Claims, token: str, node: str, *, patience_s: float = PATI
                 said.append(f"{door}: {error}")
         if time.monotonic() > deadline_s:
             raise JoinFailed("; ".join(said) or "the token names no controller")
+        if tell is not None:
+            tell(f"no controller gives the key yet, trying for {patience_s:.0f} s: {'; '.join(said)}")
+            tell = None
         time.sleep(POLL_S)
 
 
