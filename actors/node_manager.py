@@ -231,6 +231,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def _registered(self, command: c.RegisterNode, state: State) -> None:
         state.silences.heard(command.name)
+        self.system.env.published.registered_s[command.name] = self.now_s()
         if command.startup and command.joins is not None:
             for name, why in dynamic.left_out(self._cluster(), command.joins).items():
                 log.warning("node not in a partition that it names", node=command.name, partition=name, reason=why)
@@ -366,7 +367,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def _forget_deleted_nodes(self) -> None:
         """In a cloud no name comes twice."""
         env, nodes = self.system.env, self._cluster().nodes
-        for table in (env.published.loads, env.node_uids):
+        for table in (env.published.loads, env.published.registered_s, env.node_uids):
             for name in [name for name in list(table) if name not in nodes]:
                 del table[name]
 

@@ -109,6 +109,8 @@ class Published:
     """Wire forms of records, of the protocol encoder."""
     loads: dict[str, Load]
     """What each node has said last: of whoever has heard it, in a registration or in the answer to a ping."""
+    registered_s: dict[str, float]
+    """When each node's last registration was taken, of the node manager."""
     contacts: dict[int, Contact]
     """By the number of a sibling: of its line, and of its session."""
     job_counters: JobCounters | None = None
@@ -126,6 +128,7 @@ class Published:
     def __init__(self) -> None:
         self.written = Counters()
         self.loads = {}
+        self.registered_s = {}
         self.contacts = {}
 
     def has_vote(self, member: str) -> bool:

@@ -8,6 +8,7 @@ from pathlib import Path
 
 from actors.environment import ControllerSystem
 from actors.net.members import Members
+from flurm.accounting.errors import Away
 from flurm.storage import backup
 
 __all__ = ["Backups"]
@@ -39,7 +40,10 @@ class Backups:
         self._await_whole_state()
         config, store, published = self._system.env.config, self._system.env.store, self._system.env.published
         history = self._system.env.accounts.books.pages() if self._system.env.accounts else ()
-        manifest = backup.create(store, path, config.cluster_name, lambda: published.state, history)
+        try:
+            manifest = backup.create(store, path, config.cluster_name, lambda: published.state, history)
+        except Away as error:
+            raise Refused(f"no backup was written, as the database of the history cannot be read: {error}") from error
         return {"file": file, **manifest.summary()}
 
     def _await_whole_state(self) -> None:

@@ -12,6 +12,7 @@ import heapq
 import inspect
 import os
 import re
+import time
 from collections.abc import Callable
 from typing import Any
 
@@ -46,6 +47,7 @@ from protocol.hostlist import fold
 __all__ = ["namespace"]
 
 CALL_S = 5.0
+POLL_S = 0.1
 CYCLE_S = 35.0
 MOST_JOBS = 200
 
@@ -213,6 +215,7 @@ class NodeManagerCalls(_Part):
             raise Refused(f"no node {name} is configured{hint}")
         said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
         answers: list[agent.Sent] = []
+        before_s = self._system.env.published.registered_s.get(name)
         agent.carry_out(agent.Task(agent.Kind.REGISTER, name), 0, cluster, self._system.env, answers.append)
         if not answers[0].done:
             said.append(f"It does not answer: {answers[0].error}.")
@@ -221,8 +224,28 @@ class NodeManagerCalls(_Part):
             )
         else:
             said.append(f"It answers, and was asked to register ({answers[0].duration_us / 1000:.1f} ms).")
-            said.append(f"The controller has it as {node.shown_state.name}{f': {node.reason}' if node.reason else ''}.")
-        return "\n".join(said)
+            said.append(self._await_registration(name, before_s))
+            node = self._cluster.nodes.get(name, node)
+            said.append(
+                f"The controller has it as {_node_row(node)['state']}{f': {node.reason}' if node.reason else ''}."
+            )
+        doubt = self._system.env.failures.lasting().get("nodes", "")
+        return "\n".join([*said, f"Within the last minute: {doubt}."] if doubt.startswith(f"{name}: ") else said)
+
+    def _await_registration(self, name: str, before_s: float | None) -> str:
+        """The daemon registers by a connection of its own, which may fail where the question has not."""
+        published, deadline_s = self._system.env.published, time.monotonic() + CALL_S
+        if not published.in_charge:
+            return f"Whether it registers shows on the controller that leads ({published.leader or 'none does'})."
+        while published.registered_s.get(name) == before_s:
+            if time.monotonic() > deadline_s:
+                return (
+                    f"No registration has come in {CALL_S:.0f} s: it may not reach the controller, or be another "
+                    "node's daemon. See its log, and `flurm doctor` on both hosts."
+                )
+            time.sleep(POLL_S)
+        time.sleep(POLL_S)  # for what follows from it to be committed
+        return "It has registered."
 
 
 class JobManagerCalls(_Part):

@@ -14,8 +14,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.application.controllers import until, write_config
+from actors.net import agent
+from flurm.accounting.errors import Away
+from flurm.console import names
+from flurm.console.backups import Backups
+from tests.application.controllers import running, until, write_config
 from tests.application.test_commands import flurm
+from tests.core.world import World
+from tests.thorough import thorough_only
 
 
 @pytest.fixture(scope="module")
@@ -66,9 +72,32 @@ def test_leadership_is_not_handed_to_a_stranger(config):
 
 def test_a_node_is_asked_to_register_and_an_unknown_one_has_the_nearest_name(config):
     name = json.loads(flurm("nodes", "list", "--json", config=config).stdout)[0]["node"]
-    assert "It answers" in flurm("nodes", "register-test", name, config=config).stdout
+    said = flurm("nodes", "register-test", name, config=config).stdout
+    assert "It answers" in said and "It has registered" in said
     wrong = flurm("nodes", "register-test", name + "x", config=config)
     assert (wrong.returncode, f"did you mean {name}?" in wrong.stderr) == (1, True)
+
+
+@thorough_only
+def test_a_node_that_answers_and_does_not_register_is_not_called_well(tmp_path, monkeypatch):
+    def answered(task, attempt, cluster, env, tell):
+        tell(agent.Sent(task, attempt, reached=True, done=True))
+
+    monkeypatch.setattr(agent, "carry_out", answered)
+    monkeypatch.setattr(names, "CALL_S", 0.05)
+    with running(tmp_path) as controller:
+        monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
+        assert "No registration has come" in names.NodeManagerCalls(controller.system).register_test("n1")
+
+
+@thorough_only
+def test_a_backup_says_that_it_is_the_history_that_is_busy(tmp_path, monkeypatch):
+    def busy(books):
+        raise Away("it is busy")
+
+    with running(tmp_path) as controller, pytest.raises(Exception, match=r"no backup .* history .* it is busy"):
+        monkeypatch.setattr("flurm.accounting.books.Books.current", busy)
+        Backups(controller.system).create(str(tmp_path / "backup"))
 
 
 def test_a_job_that_waits_is_explained(config):
