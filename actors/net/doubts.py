@@ -34,7 +34,7 @@ __all__ = ["PATIENCE_BEATS", "Doubts"]
 
 PATIENCE_BEATS = 3
 SHUNNED_BEATS = 60
-_WHY_LOST = "large packets may get lost, or its user database hang"
+_WHY_LOST = "large packets may get lost, the line be too slow for MessageTimeout, or its user database hang"
 _AWAY = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.REBOOT_ISSUED
 
 

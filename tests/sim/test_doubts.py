@@ -143,6 +143,7 @@ def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
     job_id = site.launch()
     site.beats(3)
     assert (f"not the launch of job {job_id}" in site.failing) is answers
+    assert ("MessageTimeout" in site.failing) is answers
 
 
 @pytest.mark.parametrize("is_flurm", [True, False])
