@@ -7,6 +7,7 @@ from enum import Enum, auto
 
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
+from flurm.bridge.step_ids import selected
 from flurm.core.effects import CrontabSet, Done, Rejected, Reply, Reserved, Result, Results, Submitted
 from flurm.core.jobs.targets import describe, parse_target
 from flurm.core.records.cluster import Cluster
@@ -146,17 +147,10 @@ def _killed(results: tuple[Result, ...]) -> wire.KillJobsResponse:
     """Only what went wrong is told; clients print nothing of the rest."""
     jobs = []
     for each in results:
-        if each.code is None:
+        if each.code is None or (target := parse_target(each.target)) is None:
             continue
-        number, _, task = each.target.partition("_")
-        job_id = int(number) if number.isdecimal() else 0
-        chosen = wire.SelectedStep(
-            step_id=wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL),
-            array_task_id=int(task) if task.isdecimal() else NO_VAL,
-            het_job_offset=NO_VAL,
-        )
         code = code_of(each.code)
-        jobs.append(wire.KillJobResult(error_code=code, error_msg=errno_text(code), id=chosen, real_job_id=job_id))
+        jobs.append(wire.KillJobResult(code, errno_text(code), selected(target), real_job_id=target.job_id))
     return wire.KillJobsResponse(jobs=jobs)
 
 

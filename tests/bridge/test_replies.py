@@ -4,6 +4,7 @@ import pytest
 
 from flurm.bridge import replies
 from flurm.bridge.requests import find
+from flurm.bridge.step_ids import job_name
 from flurm.core.effects import Done, Rejected, Result, Results, Submitted
 from flurm.core.records.enums import Refusal
 from protocol.codec import encode_body
@@ -75,6 +76,12 @@ def test_of_many_cancelled_jobs_only_the_failures_are_told():
     msg_type, record = answer(MessageType.REQUEST_KILL_JOBS, results, "24.11")
     assert msg_type == MessageType.RESPONSE_KILL_JOBS
     assert [(job.error_code, job.id.step_id.job_id, job.id.array_task_id) for job in record.jobs] == [(2002, 6, 2)]
+
+
+@pytest.mark.parametrize("name", ["6", "6_0", "6+1", "6+0", "6_[1-3,7]"])
+def test_a_job_that_was_not_signalled_is_told_by_the_name_that_was_refused(name):
+    _, record = answer(MessageType.REQUEST_KILL_JOBS, Results((Result(name, Refusal.ACCESS_DENIED),)), "24.11")
+    assert [(job_name(job.id), job.real_job_id) for job in record.jobs] == [(name, 6)]
 
 
 @pytest.mark.parametrize("release", RELEASES)

@@ -163,7 +163,7 @@ class Holder(Submissions):
         if isinstance(record, KillJobs) and not self.knows:
             raise Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
         self.kept.append(record)
-        last = SelectedStep(step_id=StepId(job_id=len(self.jobs)), array_task_id=NO_VAL)
+        last = SelectedStep(step_id=StepId(job_id=len(self.jobs)), array_task_id=NO_VAL, het_job_offset=NO_VAL)
         if isinstance(record, KillJobs):
             found = record.jobs_array[-1] == str(len(self.jobs))
             return KillJobsResponse(jobs=[KillJobResult(error_code=Errno.ESLURM_ACCESS_DENIED, id=last)] * found)
@@ -181,6 +181,17 @@ def test_scancel_of_a_step_hits_neither_another_job_nor_all_of_its_own(words, me
     controller.jobs[1].array_job_id, controller.jobs[1].array_task_id = 1, 7
     assert scancel.run(words.split(), lambda: controller) == 0
     assert [(each.step_id.job_id, each.step_id.step_id) for each in controller.kept] == meant
+
+
+def test_scancel_names_the_part_that_was_refused_among_many_jobs(capsys):
+    controller = Holder(17, knows=True)
+    part = KillJobResult(Errno.ESLURM_ACCESS_DENIED, id=SelectedStep(StepId(job_id=3), NO_VAL, 1))
+    ask = controller.ask
+    controller.ask = lambda kind, asked=None, **how: (
+        KillJobsResponse([part]) if isinstance(asked, KillJobs) else ask(kind, asked, **how)
+    )
+    scancel.run(["-u", "5"], lambda: controller)
+    assert "job id 3+1: " in capsys.readouterr().err
 
 
 def test_scancel_picks_many_jobs_and_cancels_a_thousand_at_once(capsys):

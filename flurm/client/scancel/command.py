@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 import msgspec
 
 from flurm.bridge.states import job_state_named
+from flurm.bridge.step_ids import job_name
 from flurm.bridge.users import uid_of
 from flurm.client import clusters, federation
 from flurm.client.connection import Controller
@@ -32,7 +33,6 @@ from protocol.messages import (
     KillJobs,
     KillJobsResponse,
     KillStep,
-    SelectedStep,
     StepId,
 )
 
@@ -320,11 +320,7 @@ def _together(request: Request, targets: list[str], controller: Controller) -> i
         return max([_one(request, target, controller) for target in targets])
     for target in targets:
         _announce(request, target)
-    return max([_refused(Refused(each.error_code), _text_of(each.id), request) for each in refused], default=0)
-
-
-def _text_of(job: SelectedStep) -> str:
-    return f"{job.step_id.job_id}" + ("" if job.array_task_id == NO_VAL else f"_{job.array_task_id}")
+    return max([_refused(Refused(each.error_code), job_name(each.id), request) for each in refused], default=0)
 
 
 def _announce(request: Request, target: str) -> None:

@@ -8,6 +8,7 @@ from typing import Any
 
 from flurm.bridge.jobs.new_values import throttle
 from flurm.bridge.readable import make_readable
+from flurm.bridge.step_ids import job_name
 from flurm.bridge.task_lists import task_ids
 from flurm.core.records.bits import bits_of
 from flurm.net.persistent import TurnedDown
@@ -16,7 +17,7 @@ from flurm.rest.kinds import BOOL, LIMIT32, MOMENT, SECONDS, TEXT, TEXTS, U32, t
 from flurm.rest.scene import Failure, Remark
 from flurm.rest.shapes import Many, Row, Shape
 from flurm.rest.tables import words
-from flurm.rest.tables.common import SIGNAL, STEP, job_name, job_named
+from flurm.rest.tables.common import SIGNAL, STEP, job_named
 from flurm.rest.tables.descriptions import BATCH_JOB, CHANGE, DESCRIPTION, SIGNALLED, completed, signal_request
 from flurm.rest.tables.holdings import LAYOUT
 from flurm.rest.tables.jobs import JOB, id_of

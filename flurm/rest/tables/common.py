@@ -92,13 +92,6 @@ def step_name(step: wire.StepId) -> str:
     return f"{step.job_id}.{_STEPS.get(step.step_id, step.step_id)}{part_text(step.step_het_comp)}"
 
 
-def job_name(named: wire.SelectedStep) -> str:
-    """`17`, `17_3`, `17+1`."""
-    if named.array_task_id != NO_VAL:
-        return f"{named.step_id.job_id}_{named.array_task_id}"
-    return str(named.step_id.job_id) + ("" if named.het_job_offset == NO_VAL else f"+{named.het_job_offset}")
-
-
 def job_named(given: Any, scene: Scene | None = None) -> wire.SelectedStep:
     """The job or step that a text means. Raises ValueError."""
     if not (found := _JOB_NAME.fullmatch(str(given))) or not int(found[1]):
