@@ -108,7 +108,7 @@ def nodes_and_partitions(release: str, moment: str, version: int) -> Cluster:
         Partition("down", "n[1-4]", 0b1111, state=PartitionState.DOWN),
         Partition("drained", "n[1-4]", 0b1111, state=PartitionState.DRAIN),
     )
-    settings = Settings(cluster_name="testc", first_job_id=70000, default_memory_per_cpu_mib=100)
+    settings = Settings(cluster_name="testc", first_job_id=70000, default_memory_per_cpu_mib=100, selection=("cr_cpu",))
     return Cluster(
         settings=settings, nodes=Map(nodes), node_order=order, partitions=Map({p.name: p for p in partitions})
     )

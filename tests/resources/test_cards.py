@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.bridge.shown.resources import job_resources
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.places import demand, devices, wanted
@@ -10,7 +11,7 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.gres import Device, Grant
 from flurm.node import cpu_bind
 from flurm.sched.plan import plan
-from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, TaskDistribution
+from protocol.constants import NO_VAL, JobFlag, MessageType, ReservationFlag, SelectFlag, TaskDistribution
 from protocol.messages import ReservationUpdate
 from tests.bridge.importing import running, taken
 from tests.resources.gpu_site import CARDS, FOUND, GpuSite
@@ -231,3 +232,17 @@ def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold()
     job = site.run(2, tres_per_task="gres/gpu=2", required_nodes="g1")
     assert cards_of(site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:2")) == [0]
     assert site.step(job, tres_per_node="gres:gpu:1", tres_per_task="gres:gpu:3") is Refusal.INVALID_GRES
+
+
+@pytest.mark.parametrize(
+    ("words", "told"),
+    [
+        ("CR_Core_Memory", SelectFlag.CORE | SelectFlag.MEMORY),
+        ("CR_CPU_Memory", SelectFlag.CPU | SelectFlag.MEMORY),
+        ("CR_Socket,CR_LLN", SelectFlag.SOCKET | SelectFlag.LLN),
+        ("CR_Core,CR_ONE_TASK_PER_CORE", SelectFlag.CORE | SelectFlag.ONE_TASK_PER_CORE),
+    ],
+)
+def test_a_job_is_told_to_have_its_nodes_in_the_units_of_the_site(words, told):
+    site = GpuSite(f"SelectTypeParameters={words}")
+    assert job_resources(site.cluster, site.job(site.gres("gpu:1")), 1).cr_type == told

@@ -13,7 +13,7 @@ from typing import NamedTuple
 from flurm.core.policy.tres import Amounts
 from flurm.core.records import buffers
 from flurm.core.records.bits import bits_of
-from flurm.core.records.cluster import Cluster
+from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.gres import Devices
 from flurm.core.records.jobs import Job, NodeShare
 from flurm.core.records.nodes import Node
@@ -126,7 +126,7 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
         nodes=fold(node.name for node in nodes),
         whole_node=int(whole),
         threads_per_core=job.spec.threads_per_core or NO_VAL16,
-        cr_type=int(SelectFlag.CPU | SelectFlag.MEMORY if memory_counts else SelectFlag.CPU),
+        cr_type=_selection(cluster.settings),
         cpu_array_reps=reps,
         cpu_array_value=values,
         cpus=[share.held.cpus for share in shares],
@@ -141,6 +141,13 @@ def job_resources(cluster: Cluster, job: Job, requested_cpus: int) -> JobResourc
         node_bitmap=node_bits(cluster, job.allocation.node_mask),
         node_ranks=[share.node for share in shares],
     )
+
+
+def _selection(settings: Settings) -> int:
+    """SelectTypeParameters as it travels. Cores are the unit where no other is named."""
+    told: int = sum(SelectFlag[word.removeprefix("cr_").upper()] for word in settings.selection)
+    told |= 0 if told & (SelectFlag.CPU | SelectFlag.SOCKET) else SelectFlag.CORE
+    return int(told | SelectFlag.MEMORY * settings.memory_is_consumed | SelectFlag.LLN * settings.least_loaded)
 
 
 def _shape(node: Node, share: NodeShare) -> tuple[int, int]:
