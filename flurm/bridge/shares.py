@@ -26,7 +26,7 @@ from flurm.core.policy.usage import up_to_date
 from flurm.core.records.registry import BILLING, NODE, STANDARD_TRES, Association, Registry
 from flurm.sched.shares import ShareTree, shares_of
 from protocol import messages as wire
-from protocol.constants import INFINITE64, NO_VAL, NO_VAL64, MessageType, PrivateData
+from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
 
 __all__ = ["assoc_mgr_info", "share_info"]
 
@@ -124,11 +124,11 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 tres_run_secs=used["grp_used_tres_run_secs"],
                 tres_grp_mins=_by_id(view, view.shown.association(row).grp_tres_mins),
                 usage_efctv=usage,
-                usage_norm=NO_VAL64 if is_root else view.shares.used(row) / view.shares.total,
+                usage_norm=NO_VAL if is_root else view.shares.used(row) / view.shares.total,
                 usage_raw=min(int(view.shares.used(row)), _MOST),
                 usage_tres_raw=used["usage_tres_raw"],
                 fs_factor=view.factors.get(row.id, 0.0),
-                level_fs=NO_VAL64 if is_root else level,
+                level_fs=NO_VAL if is_root else level,
                 user=int(bool(row.user)),
             )
         )

@@ -11,6 +11,7 @@ from flurm.core.policy import limits, terms
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
 from flurm.sched.plan import plan
+from protocol.constants import NO_VAL
 from protocol.dbd_constants import QosFlag
 from protocol.messages import AssocMgrInfoRequest, DbAssocMembers, DbQos, SharesRequest
 from tests.scheduling.site import ALICE, BOB, ROWS, Site, spec_of
@@ -146,6 +147,12 @@ def test_a_qos_tells_what_each_user_and_account_has_of_it(private, users, accoun
     assert (hers.jobs, hers.submit_jobs, hers.tres[CPU - 1], hers.tres[NODE - 1]) == (2, 3, 2, 1)
     assert [each.uid for each in qos.usage.user_limit_list] == users
     assert [each.acct for each in qos.usage.acct_limit_list or ()] == accounts
+
+
+def test_the_root_account_has_no_share_of_usage_and_no_level_in_the_way_that_json_knows():
+    site = Site("PriorityType=priority/multifactor", LIMITS)
+    root = share_info(SharesRequest(), site.context(ALICE))[1].assoc_shares_list[0]
+    assert (root.name, root.usage_norm, root.level_fs) == ("root", NO_VAL, NO_VAL)
 
 
 def test_the_association_manager_tells_the_shares_and_usage_that_sshare_tells():
