@@ -331,3 +331,15 @@ def test_a_step_is_made_in_the_task_that_is_named_also_in_task_0(version, task, 
     world.schedule()
     record = wire.StepCreateRequest(step_id=wire.StepId(job_id=array), array_task_id=task)
     assert steps._job_of(record, world.cluster, version).array.task_id == meant
+
+
+@pytest.mark.parametrize(("task", "meant"), [(0, 0), (1, 1), (NO_VAL, "ESLURM_JOB_PENDING"), (4, "ESLURM_JOB_PENDING"),
+                                             (9, "ESLURM_INVALID_JOB_ID")])  # fmt: skip
+def test_the_newest_srun_joins_the_task_that_it_names_in_the_place_of_a_step(task, meant):
+    world = World()
+    array = world.submit(array="0-4%2")
+    world.schedule()
+    asking = wire.AllocationInfoRequest(step_id=wire.StepId(0, array, task, NO_VAL))
+    _, told = ask(MessageType.REQUEST_HET_JOB_ALLOC_INFO, asking, context(world.cluster, Version.V26_05))
+    is_found = isinstance(told, wire.AllocationList)
+    assert (world.job(told.msg[0].job_id).array.task_id if is_found else Errno(told.return_code).name) == meant

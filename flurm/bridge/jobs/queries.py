@@ -188,12 +188,20 @@ def allocation_info(request: wire.AllocationInfoRequest, context: Context) -> An
 
 def het_allocation_info(request: wire.AllocationInfoRequest, context: Context) -> Answer:
     """REQUEST_HET_JOB_ALLOC_INFO: the same, as a list with all parts."""
-    job = _job_seen(context, _job_id(request))
+    job = _job_seen(context, _joined(request, context.cluster))
     refusal = _no_allocation(job)
     if job is None or refusal is not None:
         return refusal or _NO_SUCH_JOB
     parts = [_allocation(each, request, context) for each in context.cluster.parts_of(job)]
     return MessageType.RESPONSE_HET_JOB_ALLOCATION, wire.AllocationList(parts)
+
+
+def _joined(request: wire.AllocationInfoRequest, cluster: Cluster) -> int:
+    """The id of the job that srun wants, 0 for none. Of `--jobid=12_3` the newest one sends the task as the step."""
+    job_id, task_id = _job_id(request), request.step_id.step_id
+    if request.job_id or task_id == NO_VAL or job_id not in cluster.arrays:
+        return job_id
+    return next((job.id for job in _task(cluster, job_id, task_id)), 0)
 
 
 def _allocation(job: Job, request: wire.AllocationInfoRequest, context: Context) -> wire.Allocation:
