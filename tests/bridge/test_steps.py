@@ -28,7 +28,7 @@ from protocol.auth import Authority
 from protocol.auth.identity import Signer
 from protocol.auth.munge import MungeKey
 from protocol.codec import decode_body, pack, unpack
-from protocol.constants import EXTERN_STEP, NO_VAL, MessageType, StepFlag
+from protocol.constants import EXTERN_STEP, NO_VAL, NO_VAL16, MessageType, StepFlag
 from protocol.credential import check_launch_credential, check_sbcast_credential
 from protocol.errno import Errno
 from protocol.frame import decode_frame
@@ -343,3 +343,9 @@ def test_the_newest_srun_joins_the_task_that_it_names_in_the_place_of_a_step(tas
     _, told = ask(MessageType.REQUEST_HET_JOB_ALLOC_INFO, asking, context(world.cluster, Version.V26_05))
     is_found = isinstance(told, wire.AllocationList)
     assert (world.job(told.msg[0].job_id).array.task_id if is_found else Errno(told.return_code).name) == meant
+
+
+@pytest.mark.parametrize(("relative", "first_node"), [(0, 0), (1, 1), (NO_VAL16, None)])
+def test_relative_0_is_not_the_same_as_none(relative, first_node):
+    cluster, _ = a_job_of_two_nodes()
+    assert steps._spec(plain(relative=relative), context(cluster)).first_node == first_node

@@ -152,6 +152,17 @@ def test_nodes_are_chosen_as_asked():
     assert places(job.step(required_nodes="n3", nodes=2, tasks=2, overlap=True)).keys() == {"n1", "n3"}
 
 
+@pytest.mark.parametrize(
+    ("asked", "nodes"),
+    [({"first_node": 0}, {"n1"}), ({"first_node": 1}, {"n2"}), ({}, {"n3"}),
+     ({"first_node": 0, "nodes": 2, "tasks": 2}, {"n1", "n2"}), ({"first_node": 0, "whole_nodes": True}, {"n3"})],
+)  # fmt: skip
+def test_a_relative_step_begins_at_its_node_if_that_has_room_beside_other_steps(asked, nodes):
+    job = Job(nodes=3)
+    job.step(required_nodes="n[1-2]", nodes=2, tasks=2)
+    assert places(job.step(**asked)).keys() == nodes
+
+
 def test_more_tasks_than_cpus_run_where_they_may():
     job = Job()
     assert places(job.step(tasks=8, nodes=2, cpus=2, overcommit=True, **WHOLE)) == {"n1": (0b11, 4), "n2": (0b11, 4)}

@@ -195,7 +195,7 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         required_nodes=record.node_list,
         excluded_nodes=record.exc_nodes,
         features=record.features,
-        first_node=_given(record.relative, 0),
+        first_node=None if record.relative in (NO_VAL16, _INFINITE16) else record.relative,
         whole_nodes=external or bool(flags & StepFlag.WHOLE),
         overlap=external or bool(flags & StepFlag.OVERLAP_FORCE) or not flags & StepFlag.EXCLUSIVE,
         external=external,

@@ -1,7 +1,8 @@
 """Where in its job a step runs, and what it gets there.
 
 Steps share what their job has: two have anything in common only where one of them wants it so (--overlap). What
-there is no room for now may wait; what the job has not at all is refused. Nodes without a step come first.
+there is no room for now may wait; what the job has not at all is refused. Nodes without a step come first, unless
+the step says at which one it begins.
 """
 
 from typing import NamedTuple
@@ -250,12 +251,13 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec, *, spreads: b
     able = [room for room in rooms if room.tasks(spec)]
     if not required <= {room.node for room in able}:
         return []
-    able.sort(key=lambda room: (room.node not in required, room.steps > 0))
+    able.sort(key=lambda room: (room.node not in required, spec.first_node is None and room.steps > 0))
     by_size = sorted(able, key=lambda room: (room.node not in required, -room.tasks(spec)))
     by_devices = sorted(able, key=lambda room: (room.node not in required, -sum(map(room.most, room.asks))))
     fewest = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
     most = min(max(fewest, spec.max_nodes), spec.num_tasks, len(able))
-    useful = min([most, sum(not room.steps for room in able), *(e.in_all for e in rooms[0].asks if e.is_dealt)])
+    idle = sum(not room.steps for room in able) if spec.first_node is None else len(able)
+    useful = min([most, idle, *(e.in_all for e in rooms[0].asks if e.is_dealt)])
     for count in range(max(fewest, useful) if spreads else fewest, most + 1):
         for order in (able, by_size, by_devices):
             if _suffice(order[:count], spec):

@@ -66,8 +66,8 @@ class StepSpec(Record, frozen=True):
     required_nodes: str | None = None
     excluded_nodes: str | None = None
     features: str | None = None
-    first_node: int = 0
-    """Of the job's nodes only those from this one on (--relative)."""
+    first_node: int | None = None
+    """Of the job's nodes only those from this one on, in their order (--relative); None: those without a step first."""
     whole_nodes: bool = False
     """All that the job has of its nodes, and not just as many CPUs as its tasks want (--exact)."""
     overlap: bool = False
