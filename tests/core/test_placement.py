@@ -15,6 +15,7 @@ from flurm.core.places.placement import (
     place,
     wanted_of,
 )
+from flurm.core.places.wanted import SPREAD_JOB
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Allocation
 from flurm.core.records.nodes import Partition
@@ -108,6 +109,20 @@ def placed(cluster: TestCluster, partition: str = "debug", **spec: Any) -> str |
 )
 def test_nodes_and_cpus_are_those_that_slurm_gives(request_, expected):
     assert placed(mixed_cluster(), **request_) == expected
+
+
+@pytest.mark.parametrize(
+    ("request_", "expected"),
+    [
+        ({"partition": "fat", "nodes": 2, "tasks": 8}, "n5:4 n6:4"),
+        ({"partition": "fat", "tasks": 7}, "n5:4 n6:3"),
+        ({"partition": "fat", "nodes": 2, "tasks": 4, "cpus_per_task": 2}, "n5:4 n6:4"),
+        ({"partition": "all", "nodes": 6, "tasks": 15}, "n1:1 n2:2 n3:2 n4:2 n5:4 n6:4"),
+        ({"partition": "ht", "tasks": 8}, "n7:4 n8:4"),
+    ],
+)
+def test_a_job_that_is_spread_has_as_many_tasks_on_each_node_as_on_the_others(request_, expected):
+    assert placed(mixed_cluster(), bit_flags=SPREAD_JOB, **request_) == expected
 
 
 @pytest.mark.parametrize(

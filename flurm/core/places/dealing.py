@@ -1,6 +1,7 @@
 """What nodes have for one demand at one moment, and how its CPUs and devices are dealt to those that are chosen."""
 
 from collections.abc import Collection, Iterator
+from heapq import heapify, heappop, heappush
 
 from flurm.core.places import devices, offers
 from flurm.core.places.asks import Ask
@@ -95,6 +96,8 @@ class Capacities(dict[int, int]):
         counts, floors = self._deal_devices(chosen)
         if self._own_floors:
             floors = [max(floor, self._own_floors.get(index, 0)) for index, floor in zip(chosen, floors, strict=True)]
+        if demand.is_even:
+            floors = _levelled(floors, list(chosen.values()), demand)
         cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
         for (index, most), own, floor in zip(chosen.items(), counts, floors, strict=True):
             later_floors, later_most = later_floors - floor, later_most - most
@@ -119,3 +122,16 @@ class Capacities(dict[int, int]):
         counts = list(zip(*(dealt.get(ask, [0] * len(chosen)) for ask in asks), strict=True))
         cpus = (sum(count * ask.cpus_each for count, ask in zip(own, asks, strict=True)) for own in counts)
         return counts, [max(floor, each) for each in cpus]
+
+
+def _levelled(floors: list[int], mosts: list[int], demand: Demand) -> list[int]:
+    """The floors, raised until they have all CPUs: each further task goes to the node that has the fewest."""
+    found, left = list(floors), demand.cpus - sum(floors)
+    fewest = [(cpus, place) for place, cpus in enumerate(floors)]
+    heapify(fewest)
+    while left > 0 and fewest:
+        cpus, place = heappop(fewest)
+        if cpus + demand.unit <= mosts[place]:
+            found[place], left = cpus + demand.unit, left - demand.unit
+            heappush(fewest, (found[place], place))
+    return found

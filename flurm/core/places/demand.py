@@ -51,6 +51,8 @@ class Demand(msgspec.Struct, frozen=True):
     max_nodes: int = UNLIMITED
     target_nodes: int = 1
     """Nodes to take where there are so many."""
+    is_even: bool = False
+    """They give equally many CPUs, as far as they have them (--spread-job)."""
     node_counts: tuple[int, ...] = ()
     """Rising: the only numbers of nodes that will do; none: any."""
     memory_per_cpu_mib: int = 0
@@ -225,6 +227,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         min_nodes=min_nodes,
         max_nodes=max_nodes,
         target_nodes=target,
+        is_even=bool(wanted.spreads),
         node_counts=wanted.node_counts,
         memory_per_cpu_mib=memory.per_cpu_mib,
         memory_per_node_mib=memory.per_node_mib,
