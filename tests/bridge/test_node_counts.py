@@ -81,3 +81,12 @@ def test_a_job_runs_on_the_nodes_of_an_update_that_names_only_the_least(least, m
     job = submitted(site, min_nodes=least, max_nodes=most, min_cpus=least, priority=0)
     job = updated(site, updated(site, job, min_nodes=wanted), priority=0xFFFFFFFF)
     assert (len(job.node_names), job.allocation.held.cpus) == (wanted, wanted)
+
+
+def test_a_range_of_nodes_may_begin_at_0():
+    assert len(submitted(Site(nodes=4), min_nodes=0, max_nodes=2).node_names) == 2
+
+
+def test_no_node_at_all_is_refused():
+    answer = Site(nodes=4).ask(M.REQUEST_SUBMIT_BATCH_JOB, description(min_nodes=0))
+    assert answer.code is Refusal.INVALID_NODE_COUNT

@@ -227,6 +227,8 @@ def given(record: JobDescription) -> Changes:
         found["tres_per_node"] = None
     if found.get("max_nodes") == 0:
         found["max_nodes"] = None
+    if record.min_nodes == 0 and found.get("max_nodes"):  # -N 0-2
+        found["min_nodes"] = 1
     return found
 
 
