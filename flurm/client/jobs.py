@@ -7,7 +7,7 @@ import os
 from flurm.bridge.task_lists import as_written, ranges, task_ids
 from flurm.client.texts import amount
 from protocol.constants import INFINITE, MEM_PER_CPU, NO_VAL, JobReason, JobShared, JobState, JobStateFlag
-from protocol.hostlist import count, expand
+from protocol.hostlist import expand
 from protocol.messages import JobInfo
 
 __all__ = [
@@ -116,7 +116,7 @@ def first_node(nodes: str | None) -> tuple[str, int] | None:
 
 def node_count(job: JobInfo) -> int:
     """The nodes that the job has, or at least wants."""
-    return max(job.num_nodes, count(job.req_nodes)) if is_pending(job) else job.num_nodes
+    return max(job.num_nodes, len(set(expand(job.req_nodes)))) if is_pending(job) else job.num_nodes
 
 
 def minimum_memory(job: JobInfo) -> str:

@@ -4,10 +4,13 @@ import pytest
 
 from flurm.client.errors import CommandError
 from flurm.client.hostfiles import with_hostfiles
+from flurm.client.job_fields import sizes
+from flurm.client.jobs import node_count
 from flurm.client.srun.launch import with_tasks_of_programs
 from flurm.client.srun.options import in_force
 from flurm.client.steps.voice import Voice
 from protocol.constants import TaskDistribution
+from protocol.messages import JobInfo
 from tests.client.test_habits import submitted
 
 
@@ -72,3 +75,8 @@ def test_a_script_whose_lines_end_in_returns_alone_is_refused(tmp_path):
     (tmp_path / "job").write_bytes(b"#!/bin/sh\r#SBATCH -n 4\rtrue\r")
     with pytest.raises(CommandError, match="one line"):
         submitted(str(tmp_path / "job"))
+
+
+def test_a_waiting_job_wants_a_node_once_however_many_tasks_go_there():
+    job = JobInfo(num_nodes=2, req_nodes="n[2,1-2]")
+    assert (node_count(job), sizes._node_numbers(job, None)) == (2, "2")

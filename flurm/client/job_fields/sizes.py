@@ -14,7 +14,6 @@ from flurm.client.job_fields.writing import or_na16, plain
 from flurm.client.options import flag, maybe, takes
 from flurm.client.texts import amount, memory, span, star
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
-from protocol.hostlist import count as count_nodes
 from protocol.messages import JobInfo
 from protocol.messages.common import MultiCoreData
 
@@ -52,7 +51,7 @@ def _shared(given: str, now_s: float) -> int:
 def _node_numbers(job: JobInfo, view: View) -> str:
     if not jobs.is_pending(job):
         return str(job.num_nodes)
-    least = max(job.num_nodes, count_nodes(job.req_nodes))
+    least = jobs.node_count(job)
     if job.max_nodes and job.max_nodes != NO_VAL:
         return f"{least}-{max(job.max_nodes, least)}"
     return str(least)
