@@ -7,8 +7,11 @@ import pytest
 from flurm.client.errors import CommandError
 from flurm.client.srun import files, mpi, parts, step, whole
 from flurm.client.steps import groups
+from flurm.client.steps.asking import described
 from flurm.client.steps.names import step_id
 from flurm.client.steps.voice import Voice
+from flurm.core.jobs import step_tasks
+from flurm.core.records.steps import StepSpec
 from flurm.node.launch_tasks import launch_tasks
 from protocol import messages as wire
 from protocol.constants import NO_VAL
@@ -148,3 +151,38 @@ def test_parts_that_name_their_nodes_leave_the_others_to_each_other(monkeypatch)
     monkeypatch.setenv("SLURM_JOB_NUM_NODES", "2")
     got = [wire.Allocation(job_id=7, node_list="n[1-2]", node_cnt=2)]
     assert [each.options["nodes"] for each in parts_of("-w n1 a : -w n2 b", got)] == ["1", "1"]
+
+
+def test_a_hint_is_handed_on_to_the_parts_of_a_new_job_and_not_to_those_of_a_step():
+    lines = ("--hint=nomultithread a : b", None), ("--jobid=7 --hint=nomultithread a : b", OF_TWO)
+    assert ["hint" in parts_of(*each)[1].options for each in lines] == [True, False]
+
+
+@pytest.mark.parametrize(("tasks", "tasks_on"), [(4, [2, 2]), (8, [4, 4]), (11, [6, 5])])
+@pytest.mark.parametrize("packs", [False, True])
+def test_fewer_tasks_than_the_job_has_on_each_node_are_spread_evenly(tasks, tasks_on, packs, monkeypatch):
+    monkeypatch.setenv("SLURM_NTASKS_PER_NODE", "6")
+    got = wire.Allocation(job_id=7, node_list="n[1-2]", node_cnt=2)
+    options = parts_of(f"-n{tasks} a", [got])[0].options
+    asked = step.request_for(described(options, "a", [], VOICE), got, options, VOICE)
+    spec = StepSpec(num_tasks=tasks, distribution=asked.task_dist, plane_size=asked.plane_size)
+    assert step_tasks.counts(tasks, [8, 8], step_tasks.turn_of(spec, packs=packs)) == tasks_on
+
+
+@pytest.mark.parametrize(
+    ("typed", "per_node"),
+    [("-G1", None), ("-G0", None), ("--gres=gpu:1", None), ("--gres=nic,gpu:0", None), ("--gres=nic", "a100:4"),
+     ("-G2 --gpus-per-node=1", "1"), ("-n1", "a100:4")],
+)  # fmt: skip
+def test_the_cards_that_a_step_asks_for_count_and_not_those_of_its_jobs_variable(typed, per_node, monkeypatch):
+    monkeypatch.setenv("SLURM_GPUS_PER_NODE", "a100:4")
+    assert parts_of(f"{typed} a", PLAIN)[0].options.get("gpus_per_node") == per_node
+
+
+@pytest.mark.parametrize(
+    ("typed", "cpus"), [("--exact", "4"), ("--exclusive", "4"), ("--exact -c2", "2"), ("--exact -O", None), ("", None)]
+)
+def test_a_step_with_just_what_its_tasks_want_has_the_cpus_that_they_are_told(typed, cpus, monkeypatch):
+    monkeypatch.setenv("SLURM_CPUS_PER_TASK", "4")
+    assert parts_of(f"-n1 {typed} a", PLAIN)[0].options.get("cpus_per_task") == cpus
+    assert "cpus_per_task" not in parts_of("--exclusive a")[0].options

@@ -11,7 +11,7 @@ from flurm.client.job_fields.told import tell
 from protocol.constants import NO_VAL, JobFlag
 from protocol.messages import JobDescription
 
-__all__ = ["gpus_in", "put_gpus", "read_bind", "read_flags", "read_frequency", "tasks_of_gpus"]
+__all__ = ["gpus_in", "gpus_of_gres", "put_gpus", "read_bind", "read_flags", "read_frequency", "tasks_of_gpus"]
 
 _BIND = re.compile(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
 _LEVEL = r"(low|medium|high|highm1|\d+)"
@@ -28,11 +28,15 @@ def gpus_in(given: str | None) -> int:
     return sum(int(each) if each.isdecimal() else 1 for each in counts)
 
 
+def gpus_of_gres(options: Options) -> str:
+    """What --gres says of GPUs."""
+    return ",".join(each for each in (options.get("gres") or "").split(",") if _GPU.match(each))
+
+
 def tasks_of_gpus(options: Options, nodes: int, *, is_fixed: bool) -> int | None:
     """The tasks that a number of GPUs stands for, where there are so many to each task or the reverse. `nodes` are the
     fewest; without a number of GPUs they count only where theirs `is_fixed`."""
-    in_gres = ",".join(each for each in (options.get("gres") or "").split(",") if _GPU.match(each))
-    in_all, on_a_node = gpus_in(options.get("gpus")), gpus_in(options.get("gpus_per_node") or in_gres)
+    in_all, on_a_node = gpus_in(options.get("gpus")), gpus_in(options.get("gpus_per_node") or gpus_of_gres(options))
     if per_gpu := options.get("ntasks_per_gpu"):
         return (in_all or nodes * (on_a_node or is_fixed)) * count(per_gpu, 0) or None
     if per_task := gpus_in(options.get("gpus_per_task")):

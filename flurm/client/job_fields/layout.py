@@ -14,12 +14,13 @@ from protocol.constants import NO_VAL, MemBind, ProfileFlag, TaskDistribution
 from protocol.hostlist import expand, fold
 from protocol.messages import JobDescription, JobInfo, StepInfo
 
-__all__ = ["FIELDS", "Shape", "is_arbitrary", "shape_of", "speed_text", "speeds_asked"]
+__all__ = ["FIELDS", "NO_PACK", "Shape", "is_arbitrary", "shape_of", "speed_text", "speeds_asked"]
 
 _NODES = {"block": int(TaskDistribution.BLOCK), "cyclic": int(TaskDistribution.CYCLIC)}
 _SOCKETS = {"cyclic": 0x10, "block": 0x20, "fcyclic": 0x30}
 _CORES = {name: value << 4 for name, value in _SOCKETS.items()}
-_ALIKE = {"pack": 0x800000, "nopack": 0x400000}
+NO_PACK = 0x400000
+_ALIKE = {"pack": 0x800000, "nopack": NO_PACK}
 
 
 class Shape(NamedTuple):

@@ -7,13 +7,13 @@ import re
 from collections.abc import Mapping, Sequence
 
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.job_fields.gpus import gpus_in
+from flurm.client.job_fields.gpus import gpus_in, gpus_of_gres
 from flurm.client.options import Given, flag, maybe, takes
 from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import options_with
 
-__all__ = ["OF_ALL_PARTS", "OPTIONS", "in_force"]
+__all__ = ["OF_ALL_PARTS", "OPTIONS", "in_force", "with_the_jobs_cpus"]
 
 _OF_SRUN = (
     maybe("bcast", variable="SLURM_BCAST"),
@@ -81,13 +81,25 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
     told = _told_by_newer(variables) | dict(_meant(from_environment(variables, OPTIONS)))
     if told.get("distribution") == "plane":
         told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
+    if "gpus" in dict(given) or gpus_of_gres(dict(given)):
+        told.pop("gpus_per_node", None)
     kept: dict[str, str | None] = {}
     for own in (*map(dict, before), told | dict(given)):
         handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}
         kept = handed | own
+    if "jobid" in told | dict(given):
+        handed.pop("hint", None)  # it was about the cores of another part of the job
     options = settled(handed | told, gathered(given), "srun")
     are_the_jobs_tasks = "jobid" in options and "ntasks" not in dict(given)
     return with_hostfiles(options, "srun", variables.get(VARIABLE), may_have_fewer=are_the_jobs_tasks)
+
+
+def with_the_jobs_cpus(options: Options, variables: Mapping[str, str]) -> dict[str, str | None]:
+    """A step that is to have no more than its tasks want has the job's --cpus-per-task, as in Slurm 26.05:
+    tasks start as many threads as that variable says. Other steps have all CPUs anyway."""
+    is_exact = ("exact" in options or "exclusive" in options) and "overcommit" not in options
+    each = variables.get("SLURM_CPUS_PER_TASK")
+    return {"cpus_per_task": each, **options} if each and is_exact and not options.get("cpus_per_gpu") else {**options}
 
 
 def _meant(given: Given) -> Given:

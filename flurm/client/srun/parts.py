@@ -20,7 +20,7 @@ from flurm.client.job_fields.layout import is_arbitrary
 from flurm.client.options import Given, parse
 from flurm.client.sbatch.request import Options
 from flurm.client.srun import launch, step
-from flurm.client.srun.options import OF_ALL_PARTS, OPTIONS, in_force
+from flurm.client.srun.options import OF_ALL_PARTS, OPTIONS, in_force, with_the_jobs_cpus
 from flurm.client.steps import allocation, groups
 from flurm.client.steps.asking import number, with_enough_tasks
 from flurm.client.steps.voice import Voice
@@ -83,6 +83,7 @@ def within(written: list[Written], got: list[wire.Allocation], job_id: int, voic
                 raise voice.failure(f"Part {group} of the job has ended")
             variables = groups.seen_by(group, os.environ) if got[1:] else os.environ
             options = {**in_force(given, variables, [one.given for one in written[:place]]), "jobid": str(job_id)}
+            options = with_the_jobs_cpus(options, variables)
             own = step.within(got[group], options, dict(given), voice, is_part=len(written) > len(got) == 1)
             parts.append(Part(own, command, variables, group))
     if got[1:] and len({each.group for each in parts}) < len(parts):

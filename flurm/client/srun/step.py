@@ -10,7 +10,7 @@ from collections.abc import Collection, Sequence
 
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.job_fields.layout import is_arbitrary
+from flurm.client.job_fields.layout import NO_PACK, is_arbitrary
 from flurm.client.sbatch.request import Options
 from flurm.client.steps.allocation import AWAY_S, ENDING, cpus_of
 from flurm.client.steps.asking import number
@@ -120,13 +120,20 @@ def request_for(
         asked.exc_nodes, asked.features = job.exc_nodes, job.features
         if (options.get("gres") or "").lower() == "none":  # a step that says nothing has all of its job's
             asked.tres_per_node, asked.tres_per_step, asked.tres_per_task = "none", None, None
-    if asked.task_dist == TaskDistribution.UNKNOWN and tasks <= nodes:
-        asked.task_dist = int(TaskDistribution.CYCLIC)
-    elif asked.task_dist == TaskDistribution.UNKNOWN and per_node:
-        asked.task_dist, asked.plane_size = int(TaskDistribution.PLANE), per_node
-    elif asked.task_dist == TaskDistribution.UNKNOWN:
-        asked.task_dist = int(TaskDistribution.BLOCK)
+    if asked.task_dist == TaskDistribution.UNKNOWN:
+        _distribute(asked, per_node)
     return asked
+
+
+def _distribute(asked: wire.StepCreateRequest, per_node: int | None) -> None:
+    """Where nobody has said how. Tasks that leave the nodes short of `per_node` are spread evenly, also at a site that
+    packs them: there a node might get more."""
+    if asked.num_tasks <= asked.min_nodes:
+        asked.task_dist = int(TaskDistribution.CYCLIC)
+    elif per_node and asked.num_tasks > (per_node - 1) * asked.min_nodes:
+        asked.task_dist, asked.plane_size = int(TaskDistribution.PLANE), per_node
+    else:
+        asked.task_dist = TaskDistribution.BLOCK | (NO_PACK if per_node else 0)
 
 
 def _flags(options: Options) -> int:
