@@ -376,9 +376,10 @@ def test_a_wait_outlasts_a_controller_that_does_not_answer(tmp_path, monkeypatch
     monkeypatch.chdir(tmp_path)
     with flurm.testing.cluster(toml="message_timeout = 1") as cluster:
         job = flurm.submit(UNTIL_GO)
+        own = {each.pid for each in psutil.Process().children(recursive=True)}
         (controller,) = (
-            each for each in psutil.Process().children(recursive=True)
-            if each.is_running() and {"foreground", str(cluster.config)} <= set(each.cmdline())
+            each for each in psutil.process_iter(["cmdline"])
+            if each.pid in own and {"foreground", str(cluster.config)} <= set(each.info["cmdline"] or ())
         )  # fmt: skip
         controller.suspend()
         try:

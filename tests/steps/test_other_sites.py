@@ -56,10 +56,12 @@ def test_swait_is_for_the_owner_also_at_a_node_that_has_not_heard_of_his_job():
 
 def test_swait_waits_for_steps_that_run_or_are_queued_also_off_the_first_node():
     need("26.05")
+    # Now and then this srun hangs among its own threads, when it has handed its step over and closed the connection.
     script = """
-        for i in 1 2 3; do srun --async -w n2 -N1 -n1 -o none sh -c "sleep 0.3; echo $i >> log"; done > /dev/null
+        queue() { timeout -s KILL 8 srun --async "$@" || [ $? = 137 ]; }
+        for i in 1 2 3; do queue -w n2 -N1 -n1 -o none sh -c "sleep 0.3; echo $i >> log"; done > /dev/null
         swait && cat log && swait -Q
-        srun --async -K sh -c "[ \\$SLURM_PROCID = 0 ] && sleep 60" > /dev/null; swait --timeout 20
+        queue -K sh -c "[ \\$SLURM_PROCID = 0 ] && sleep 60" > /dev/null; swait --timeout 20
     """
     with FlurmCluster("26.05", ("SlurmctldParameters=enable_stepmgr", "PrologFlags=Contain")) as cluster:
         done = cluster.client(f"salloc -Q -w n[1-2] sh -ec '{script}'", "alice")
