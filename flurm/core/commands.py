@@ -129,7 +129,7 @@ class RequeueJob(Command, frozen=True):
     special_exit: bool = False
     """Held, and shown as SPECIAL_EXIT until it is released."""
     incomplete: bool = False
-    """Those that have ended stay so."""
+    """Those that have ended stay so, and those that wait are no fault."""
     launch_failed: bool = False
     """A node daemon asks: it could not start the job."""
 

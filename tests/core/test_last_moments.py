@@ -119,6 +119,13 @@ def test_a_running_job_that_is_released_no_longer_says_that_it_is_held():
     assert world.job(job).reason is Reason.NONE
 
 
+def test_who_requeues_what_is_incomplete_leaves_alone_what_waits():
+    world = World()
+    before = world.job(job := world.submit())
+    assert world.requeue(job, incomplete=True, hold=True) == Done()
+    assert world.job(job) == before
+
+
 def test_a_job_that_is_requeued_after_its_end_is_on_no_node():
     world = World()
     world.end(job := world.start())

@@ -22,7 +22,7 @@ def _requeue_one(cluster: Cluster, job: Job, command: RequeueJob) -> Outcome:
         return rejected(cluster, Refusal.NOT_HET_JOB_LEADER)  # the work of all parts would be lost
     if not job.may_begin_anew:
         return rejected(cluster, Refusal.BATCH_ONLY if job.is_awaited else Refusal.DISABLED)
-    if command.incomplete and job.state.is_finished:
+    if command.incomplete and (job.state.is_finished or job.state is JobState.PENDING):
         return Outcome(cluster)
     if job.is_completing and (cluster.machine_version < 2 or command.launch_failed):
         return rejected(cluster, Refusal.TRANSITION_STATE_NO_UPDATE)
