@@ -29,6 +29,7 @@ from protocol.messages.nodes import NodeAliasAddrs
 from protocol.versions import Version, is_supported
 
 __all__ = [
+    "SLUID",
     "NodeCores",
     "check_launch_credential",
     "check_sbcast_credential",
@@ -40,6 +41,7 @@ __all__ = [
     "open_net_credential",
     "open_sbcast_credential",
     "sbcast_credential",
+    "sluid_number",
     "sluid_text",
     "unsigned",
     "unsigned_or_token",
@@ -157,7 +159,7 @@ def open_sbcast_credential(
     told = claims.sbcast
     if told is None:
         raise MalformedCredential("an sbcast token that does not say what it is for")
-    step = StepId(_sluid_number(told.sluid), told.job_id, told.step_id, NO_VAL)
+    step = StepId(sluid_number(told.sluid), told.job_id, told.step_id, NO_VAL)
     return SbcastCredential(
         step=step, id=_identity(claims, UserIdentity()), ctime=claims.iat, expiration=claims.exp, job_id=told.job_id,
         het_job_id=told.het_job_id, step_id=told.step_id, nodes=told.nodes, token=credential.token,
@@ -236,6 +238,8 @@ def _sbcast_claims(credential: SbcastCredential, version: int) -> SbcastClaims:
 
 
 _BASE32 = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
+SLUID = f"s[{_BASE32}]{{13}}"
+"""As a pattern."""
 
 
 def sluid_text(sluid: int) -> str:
@@ -243,7 +247,8 @@ def sluid_text(sluid: int) -> str:
     return "s" + "".join(_BASE32[sluid >> shift & 31] for shift in range(60, -1, -5))
 
 
-def _sluid_number(text: str | None) -> int:
+def sluid_number(text: str | None) -> int:
+    """The other way. Raises MalformedCredential."""
     number = 0
     for digit in (text or "")[1:]:
         if digit not in _BASE32:

@@ -12,6 +12,7 @@ from enum import Enum
 from typing import NamedTuple
 
 from flurm.client.hints import meant
+from flurm.client.lacked import LACKED
 
 __all__ = ["DOCUMENTS", "Argument", "Option", "UsageError", "flag", "maybe", "parse", "takes"]
 
@@ -56,9 +57,6 @@ def maybe(dest: str, short: str = "", *longs: str, variable: str = "") -> Option
 
 DOCUMENTS = (maybe("json"), maybe("yaml"))
 """Options for `flurm.client.documents`; the argument is a version."""
-
-_LACKED = {("srun", "threads")}
-"""Options of Slurm's commands that ours lack, and that would pass for the beginning of another."""
 
 Given = list[tuple[str, str | None]]
 
@@ -108,8 +106,10 @@ class _Parser:
         self.given.append((option.dest, value if equals else None))
 
     def _shortened(self, name: str, text: str) -> Option:
+        if name in LACKED.get(self.program, ()):
+            raise self._error(f"option '--{name}' is one that Slurm's {self.program} has and FLURM's has not")
         found = [each for each in self.longs if each.startswith(name)]
-        if not found or (self.program, name) in _LACKED:
+        if not found:
             hint = meant(f"--{name}", (f"--{each}" for each in self.longs))
             raise self._error(f"unrecognized option '--{text}'{hint}")
         if len({self.longs[each].dest for each in found}) > 1:

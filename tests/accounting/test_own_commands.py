@@ -35,6 +35,7 @@ OTHERS = (
     "sacct -j 1 --env-vars",
     "sacct -j 99 -o all",
     "sacct -e",
+    "sshare -e",
     f"sacct -aX {THEN} -F schedmain,SchedSubmit --whole-hetjob=no --use-local-uid -o jobid,uid",
     f"sacct -Xv -j 1 {THEN} 2>&1 | grep -v 'plugin loaded'",
     "sacctmgr list user",
@@ -68,6 +69,7 @@ OTHERS = (
     f"sreport -t minper -T cpu,mem user top {SPAN} group",
     f"sreport -nP user top {SPAN} topcount=2 format=login,used",
     f"sreport user top {SPAN} account=physics group",
+    f"sreport -v user top {SPAN}",
     "sreport -a -T mem user top start=2024-01-30T01:29:40 end=2024-01-30T10:29:10 alice users=bob",
     f"sreport -t percent -T all cluster utilization {SPAN}",
     f"sreport cluster utilization {SPAN} all_clusters format=cluster,trescount,overcommitted,planneddown",
@@ -152,6 +154,18 @@ def test_our_sstat_and_sdiag_tell_of_a_running_job_what_slurms_tell():
         assert '"jobs_running": 1' in office.does("flurm sdiag --json")
         assert "Jobs started:   0" in office.does("flurm sdiag -r && sdiag")
         office.does("flurm sbcast -f -j 70000_1 job copy && cmp job copy", "alice")
+
+
+@thorough_only
+def test_our_sacct_has_the_newer_fields_and_takes_a_sluid():
+    with Office(Cast("embedded", "sqlite", "flurm")) as office:
+        office.does("sbatch -W -q normal --exclusive=user --wrap true; sbatch -W -s --wrap true", "alice")
+        office.until("[ $(sacct -anX -s CD -S now-1hour -E now | wc -l) = 2 ]")
+        shown = office.does("flurm sacct -anXP -o qosreq,exclusive,oversubscribe,segmentsize,failednode")
+        assert shown.split() == ["normal|USER|NO||", "|NO|YES||"]
+        sluid, original = office.does("flurm sacct -nX -j 70001 -o sluid,originalsluid").split()
+        assert sluid == original and len(sluid) == 14
+        assert office.does(f"flurm sacct -nP -j {sluid} -o jobid").split() == ["70001", "70001.batch"]
 
 
 @thorough_only

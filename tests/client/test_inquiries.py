@@ -4,6 +4,8 @@ import pytest
 
 from flurm.client.help import inquiry
 from flurm.client.main import COMMANDS, run
+from flurm.client.sinfo import command as sinfo
+from flurm.client.squeue import command as squeue
 from flurm.client.version import VERSION_TEXT
 
 
@@ -43,3 +45,22 @@ def test_every_command_helps(capsys, name):
 def test_only_an_option_of_the_command_itself_asks(line, asked):
     name, *words = line.split()
     assert inquiry(name, words) == asked
+
+
+@pytest.mark.parametrize(
+    ("line", "some"),
+    [("squeue --helpformat", "%i %R"), ("squeue --helpFormat", "jobid tres-alloc"), ("squeue --helpstate", "pending"),
+     ("sinfo --helpformat", "%N"), ("sinfo --helpFormat", "gresused"), ("sinfo --helpstate", "idle reboot^"),
+     ("sacct --helpstate", "PENDING OUT_OF_MEMORY"), ("sacct --helpreason", "Priority"), ("sstat -e", "MaxRSS")],
+)  # fmt: skip
+def test_a_command_lists_the_words_that_it_takes(capsys, line, some):
+    name, option = line.split()
+    assert run(name, [option]) == 0
+    assert set(some.split()) <= set(capsys.readouterr().out.split())
+
+
+@pytest.mark.parametrize("command", [sinfo, squeue])
+def test_every_state_that_is_listed_is_taken(capsys, command):
+    command.run(["--helpstate"], None)
+    states = capsys.readouterr().out.split()
+    assert len(states) > 20 and all(command.understand(["-t", each]) for each in states)

@@ -1,5 +1,6 @@
 """What Slurm has learnt after 22.05 is sent in a version that can say it."""
 
+import os
 import time
 
 import pytest
@@ -8,16 +9,16 @@ from flurm.client.any_release import _as_of, _first_for
 from flurm.client.errors import CommandError
 from flurm.client.job_fields.row import View
 from flurm.client.layout import render
-from flurm.client.options import UsageError, parse
 from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, Line
-from flurm.client.sbatch.options import settled
+from flurm.client.salloc.command import OPTIONS as SALLOC
+from flurm.client.sbatch.options import from_environment, settled
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
+from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
-from flurm.client.srun import options as srun
-from protocol.constants import NO_VAL, JobState, ReservationFlag
-from protocol.messages import DbJob, DbStep, JobDescriptionList, JobInfo, StepInfo
+from protocol.constants import NO_VAL, NO_VAL16, JobShared, JobState, NodeState, NodeStateFlag, ReservationFlag
+from protocol.messages import DbJob, DbStep, JobDescriptionList, JobInfo, NodeInfo, StepInfo
 from protocol.versions import Version
 from tests.client.test_habits import submitted
 
@@ -77,9 +78,11 @@ def test_cards_are_reserved_in_all():
     assert change([Pair("TRES", "gres/gpu=4,node=2")]).tres_str == "gres/gpu=4"
 
 
-def test_sruns_threads_are_not_taken_for_those_of_a_core():
-    with pytest.raises(UsageError, match="unrecognized option '--threads=4'"):
-        parse("srun", srun.OPTIONS, ["--threads=4"])
+def test_a_variable_says_what_each_task_wants(monkeypatch):
+    monkeypatch.setenv("SBATCH_TRES_PER_TASK", "cpu=3")
+    assert (submitted("--wrap=true").cpus_per_task, submitted("-c2", "--wrap=true").cpus_per_task) == (3, 2)
+    told = dict(from_environment({"SALLOC_TRES_PER_TASK": "cpu=3", "SALLOC_TRES_BIND": "gres/gpu:none"}, SALLOC))
+    assert settled(told, {}) == {"cpus_per_task": "3", "gpu_bind": "none"}
 
 
 def listed(*words):
@@ -110,6 +113,47 @@ def listed(*words):
 )
 def test_squeue_chooses_and_shows_as_the_newer_one(words, lines):
     assert listed(*words.split()) == lines
+
+
+def test_squeue_shows_the_jobs_and_steps_of_others():
+    users = (os.getuid(), os.getuid() + 1)
+    jobs = [JobInfo(job_id=7 + at, user_id=user, array_task_id=NO_VAL) for at, user in enumerate(users)]
+    steps = [StepInfo(user_id=user) for user in users]
+    assert [job.job_id for job in squeue.job_lines(squeue.understand(["--notme"]), jobs, View(0))[1]] == [8]
+    assert list(squeue.step_lines(squeue.understand(["-s", "--notme"]), steps, View(0))[1]) == steps[1:]
+
+
+@pytest.mark.parametrize(
+    ("fields", "shown"),
+    [({"shared": JobShared.NONE, "exc_nodes": "n3"}, "NODE No 2 n3"), ({"shared": JobShared.USER}, "USER No 2"),
+     ({"shared": JobShared.OK, "cronspec": "@daily"}, "NO Yes 2"), ({"shared": NO_VAL16}, "NO No 2")],
+)  # fmt: skip
+def test_squeue_has_the_newer_columns(fields, shown):
+    job = JobInfo(job_id=7, array_task_id=NO_VAL, cpus_per_task=2, **fields)
+    request = squeue.understand(["-O", "Exclusive,CronJob,CPUsPerTask,ExcNodes"])
+    assert [line.split() for line in render(*squeue.job_lines(request, [job], View(0)), header=False)] == [
+        shown.split()
+    ]
+
+
+@pytest.mark.parametrize(
+    ("states", "nodes"),
+    [("~idle", "c"), ("idle+drain", "b"), ("idle+~drain", "a,d"), ("~idle,drain", "b,c"), ("~idle&~down", ""),
+     ("reboot_issued", "d"), ("reboot_requested", "c"), ("maintenance", ""), ("inval", "b")],
+)  # fmt: skip
+def test_sinfo_chooses_by_states_in_the_newer_words(states, nodes):
+    flags = NodeStateFlag
+    having = {
+        "a": NodeState.IDLE, "b": NodeState.IDLE | flags.DRAIN | flags.INVALID_REG,
+        "c": NodeState.DOWN | flags.REBOOT_REQUESTED, "d": NodeState.IDLE | flags.REBOOT_ISSUED,
+    }  # fmt: skip
+    request = sinfo.understand(["-t", states])
+    assert ",".join(name for name, state in having.items() if request.shows(NodeInfo(node_state=state))) == nodes
+
+
+def test_the_opposite_of_no_state_is_refused():
+    with pytest.raises(CommandError, match="Bad state string"):
+        sinfo.understand(["-t", "~"])
 
 
 def test_squeue_chooses_steps_by_their_time_too():

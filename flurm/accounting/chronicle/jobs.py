@@ -36,7 +36,7 @@ from flurm.core.records.statuses import NO_SUCCESS
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
 from flurm.node.filenames import usual_output
-from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobReason, JobStateFlag
+from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobFlag, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
 from protocol.hostlist import fold
@@ -156,6 +156,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         partition=",".join(spec.partitions),
         priority=job.priority,
         qos_id=qos.id if qos else NORMAL,
+        qos_req=None if spec.bit_flags & JobFlag.USE_DEFAULT_QOS else spec.qos,
         req_cpus=cpus,
         req_mem=requested.requested_memory(spec),
         restart_cnt=min(job.restarts, 0xFFFF),

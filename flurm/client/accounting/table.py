@@ -8,10 +8,11 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from flurm.client.accounting.asking import parts
+from flurm.client.name_lists import NameList
 from flurm.client.options import Given, flag
 from flurm.console.visible import visible
 
-__all__ = ["LAYOUTS", "Column", "chosen", "named", "options_of", "show", "show_titles"]
+__all__ = ["LAYOUTS", "Column", "chosen", "named", "options_of", "show", "titles"]
 
 T = TypeVar("T")
 LAYOUTS = (flag("noheader", "n"), flag("parsable", "p"), flag("parsable2", "P"))
@@ -81,11 +82,9 @@ def show(columns: Sequence[Column], rows: Iterable[Any], options: Mapping[str, s
         line((each.value(row) for each in columns), "+")
 
 
-def show_titles(columns: Iterable[Column], width: int = 19) -> None:
-    """Print which there are, four on a line."""
-    titles = sorted((each.title for each in columns), key=str.lower)
-    for first in range(0, len(titles), 4):
-        print(" ".join(title.ljust(width) for title in titles[first : first + 4]))
+def titles(columns: Iterable[Column], width: int = 19) -> NameList:
+    """Which there are, for `-e`."""
+    return NameList("helpformat", sorted((each.title for each in columns), key=str.lower), 4, width, "e")
 
 
 def _fitted(text: str, width: int, mark: str) -> str:

@@ -42,7 +42,7 @@ FIELDS = (
         show=line("ReqNodeList")),
     JobField("req_nodes", option=takes("nodefile", "F"), read=if_any(_nodes_in_file)),
     JobField("exc_nodes", option=takes("exclude", "x"), update=Update("Exc[NodeList]"),
-        squeue=Column("EXC_NODES", "x", or_empty, words=""), show=also("ExcNodeList")),
+        squeue=Column("EXC_NODES", "x", or_empty), show=also("ExcNodeList")),
     JobField("nodes",
         squeue=Column("NODELIST", "N", or_empty, order=lambda job, view: jobs.first_node(job.nodes), cut="nothing"),
         show=line("NodeList", or_empty)),

@@ -44,6 +44,10 @@ def _exclusive(given: str, now_s: float) -> int:
     return int(_EXCLUSIVE[given])
 
 
+def _exclusive_word(shared: int) -> str:
+    return next((word.upper() or "NODE" for word, its in _EXCLUSIVE.items() if its == shared), "NO")
+
+
 def _shared(given: str, now_s: float) -> int:
     return 1 if given.lower() == "ok" else yes(given, now_s)
 
@@ -126,7 +130,7 @@ FIELDS = (
         show=also("NumTasks", lambda tasks: "N/A" if tasks == NO_VAL else str(tasks))),
     JobField("cpus_per_task", option=takes("cpus_per_task", "c"), put=put_counts,
         update=Update("CPUsPerTa[sk]", count),
-        squeue=Column("CPUS_PER_TASK", write=or_na16, words="cpus-per-task"),
+        squeue=Column("CPUS_PER_TASK", write=or_na16, words="cpus-per-task cpuspertask"),
         show=also("CPUs/Task", lambda cpus: "N/A" if cpus == NO_VAL16 else str(cpus))),
     JobField("boards_per_node", squeue=Column("S:C:T", "z", _sockets_cores_threads, words="sct",
             order=_by_shape),
@@ -196,7 +200,8 @@ FIELDS = (
         update=Update("Ov[erSubscribe] Sh[ared]", _shared),
         squeue=Column("OVER_SUBSCRIBE", "h", jobs.share_word, order=True),
         show=line("OverSubscribe", jobs.share_word)),
-    JobField("shared", option=maybe("exclusive", variable="SBATCH_EXCLUSIVE"), read=_exclusive),
+    JobField("shared", option=maybe("exclusive", variable="SBATCH_EXCLUSIVE"), read=_exclusive,
+        squeue=Column("EXCLUSIVE", write=_exclusive_word)),
     JobField("contiguous", option=flag("contiguous"), read=always(1), update=Update("Con[tiguous]", yes),
         squeue=Column("CONTIGUOUS", "O", order=True), show=also("Contiguous")),
     JobField("licenses", option=takes("licenses", "L"), update=Update("L[icenses]"),

@@ -12,13 +12,15 @@ from msgspec.structs import replace
 
 from flurm.accounting.periods import day_of
 from flurm.bridge import states, users
+from flurm.bridge.states import job_state
 from flurm.bridge.times import parse_minutes
-from flurm.client import clusters, texts
+from flurm.client import clusters, name_lists, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.amounts import unit_named
 from flurm.client.accounting.asking import Accounts, accounts, gid_of, moment, parts, uid_of
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError
+from flurm.client.name_lists import NameList
 from flurm.client.options import DOCUMENTS, Given, UsageError, flag, maybe, parse, takes
 from flurm.client.sacct import completion
 from flurm.client.sacct.fields import COLUMNS, FLAGS, LONG, NEWER, Line, job_name, state_named
@@ -26,15 +28,23 @@ from flurm.client.steps.names import selected
 from flurm.client.texts import clock
 from flurm.core.records.bits import bits_of
 from protocol import messages as wire
+from protocol.constants import JOB_STATE_END, NO_VAL, JobReason, JobState
 from protocol.constants import DbdMessageType as Dbd
-from protocol.constants import JobReason
+from protocol.credential import SLUID, sluid_number
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
+from protocol.versions import Version
 
 __all__ = ["OPTIONS", "run"]
 
+_NAME_LISTS = (
+    table.titles(COLUMNS),
+    NameList("helpstate", [job_state(each) for each in JobState if each < JOB_STATE_END], 4, 19),
+    NameList("helpreason", [each.text for each in JobReason], 2, 39),
+)
 OPTIONS = (
     *table.LAYOUTS, takes("delimiter"), takes("format", "o", "format", "fields"), flag("brief", "b"),
-    flag("helpformat", "e"), flag("allusers", "a"), flag("allclusters", "L"), flag("allocations", "X"),
+    *name_lists.options_for(_NAME_LISTS),
+    flag("allusers", "a"), flag("allclusters", "L"), flag("allocations", "X"),
     flag("duplicates", "D"), flag("truncate", "T"), flag("batch_script", "B"), flag("env_vars"), takes("jobs", "j"),
     takes("user", "u", "user", "uid"), takes("accounts", "A"), takes("partition", "r"), takes("name"),
     takes("state", "s"), takes("qos", "q"), takes("nodelist", "N"), takes("clusters", "M"), takes("wckeys", "W"),
@@ -66,8 +76,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if operands:
         raise UsageError(f"sacct: error: Unknown arguments: {' '.join(operands)}")
     options = table.options_of(_of_whom(given), *_LISTS)
-    if "helpformat" in options:
-        table.show_titles(COLUMNS)
+    if name_lists.told(_NAME_LISTS, options):
         return 0
     if options.keys() & {"completion", "file"}:
         try:
@@ -172,7 +181,7 @@ def _filter(options: dict[str, str | None], asked: Accounts) -> wire.DbJobCond:
         jobname_list=parts(options.get("name")),
         partition_list=parts(options.get("partition")),
         qos_list=[str(asked.id_of("qos", each)) for each in parts(options.get("qos"))],
-        step_list=[selected(each) for each in parts(options.get("jobs"))] or None,
+        step_list=[_selected(each, asked) for each in parts(options.get("jobs"))] or None,
         state_list=[str(state_named(each)) for each in parts(options.get("state"))] or None,
         usage_start=moment(options.get("starttime") or (None if options.keys() & _OWN_START else "00:00")),
         usage_end=moment(options.get("endtime")),
@@ -224,6 +233,18 @@ def _span(text: str | None) -> tuple[int, int]:
 
 def _minutes(text: str | None) -> int:
     return parse_minutes(text) if text else 0
+
+
+def _selected(text: str, asked: Accounts) -> wire.SelectedStep:
+    """A job by its number or its SLUID, or a step of it. Raises ValueError."""
+    job, dot, step = text.partition(".")
+    if not re.fullmatch(SLUID, job):
+        return selected(text)
+    if asked.version < Version.V26_05:
+        raise ValueError(f"{job}: a slurmdbd before 26.05 knows jobs by their numbers alone")
+    found = selected(f"1{dot}{step}")
+    found.step_id.job_id, found.step_id.sluid = NO_VAL, sluid_number(job)
+    return found
 
 
 def _reason(word: str) -> str:

@@ -17,6 +17,7 @@ from flurm.client.accounting.measured import MEASURED, SPEEDS, disks
 from flurm.client.accounting.table import Column
 from flurm.core.records.registry import CPU, ENERGY, MEMORY, NODE
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, TaskDistribution
+from protocol.credential import sluid_text
 from protocol.dbd_constants import DbJobFlag
 from protocol.job_ids import part_text
 from protocol.messages import DbJob, DbStep
@@ -242,5 +243,12 @@ NEWER = (
     _of_job("Licenses", 10, "licenses"),
     _of_job("ReqReservation", 20, "resv_req"),
     _of_job("Restarts", 8, "restart_cnt"),
+    _of_job("Exclusive", 14, "exclusive"),
+    _of_job("OverSubscribe", 14, "oversubscribe"),
+    _of_job("FailedNode", 8, "failed_node"),
+    _of_job("QOSREQ", 10, "qos_req"),
+    _of_job("SegmentSize", 11, "segment_size", lambda size: size or None),
+    Column("SLUID", 14, lambda line: sluid_text(line.job.db_index) if line.job.sluid else None),
+    Column("OriginalSLUID", 14, lambda line: sluid_text(line.job.sluid) if line.job.sluid else None),
 )
 """Of releases after 22.05, whose `ALL` programs count the places of."""

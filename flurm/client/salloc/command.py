@@ -14,7 +14,7 @@ from flurm.client import clusters, plugins
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused, with_exit_variables
 from flurm.client.hostfiles import VARIABLE, with_hostfiles
-from flurm.client.options import Given, flag, maybe, parse
+from flurm.client.options import Given, flag, maybe, parse, takes
 from flurm.client.sbatch.options import from_environment, gathered, handed_on, settled
 from flurm.client.sbatch.request import Options
 from flurm.client.steps import allocation, groups
@@ -36,6 +36,8 @@ OPTIONS = options_with(
         maybe("kill_command", "K", variable="SALLOC_KILL_CMD"),
         flag("no_bell", variable="SALLOC_NO_BELL"),
         flag("no_shell"),
+        takes("tres_bind", variable="SALLOC_TRES_BIND"),
+        takes("tres_per_task", variable="SALLOC_TRES_PER_TASK"),
     ),
     "SALLOC",
 )

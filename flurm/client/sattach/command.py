@@ -32,6 +32,7 @@ OPTIONS = (
     takes("output_filter"),
     flag("pty"),
     flag("quiet", "Q"),
+    flag("verbose", "v"),
 )
 ENDS_S = 10.0
 """How often it is asked whether the step is still there."""
@@ -41,7 +42,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """The exit status of the step's tasks."""
     given, operands = parse("sattach", OPTIONS, argv)
     options = dict(given)
-    voice = Voice("sattach", "quiet" in options)
+    voice = Voice("sattach", "quiet" in options, "verbose" in options)
+    voice.tell_options(options)
     step = step_named(operands[0]) if len(operands) == 1 else None
     if step is None or step.step_id == NO_VAL:
         raise voice.failure("expected one step, as JOB.STEP")

@@ -38,7 +38,7 @@ _OF_SBATCH = (
     flag("quiet", "Q"),
     flag("test_only"),
     takes("tres_bind", variable="SBATCH_TRES_BIND"),
-    takes("tres_per_task"),
+    takes("tres_per_task", variable="SBATCH_TRES_PER_TASK"),
     takes("uid"),
     flag("usage"),
     flag("verbose", "v"),

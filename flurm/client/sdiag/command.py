@@ -17,6 +17,7 @@ __all__ = ["OPTIONS", "run"]
 
 OPTIONS = (
     flag("all", "a"),
+    flag("no_trunc"),  # no list of hosts is cut anyway
     flag("reset", "r"),
     flag("sort_by_id", "i"),
     flag("sort_by_time", "t"),

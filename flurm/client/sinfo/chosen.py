@@ -13,7 +13,7 @@ from protocol.constants import NODE_STATE_BASE, NodeState, NodeStateFlag
 from protocol.hostlist import expand
 from protocol.messages import NodeInfo
 
-__all__ = ["Request", "understood"]
+__all__ = ["STATE_WORDS", "Request", "understood"]
 
 Test = Callable[[int], bool]
 _N, _F = NodeState, NodeStateFlag
@@ -59,12 +59,16 @@ def understood(options: dict[str, str | None]) -> Request:
 
 
 def _tests(text: str) -> list[list[Test]] | None:
-    """`idle,alloc`: one of them; `idle&planned`: both; None: any state. Raises CommandError."""
-    words = [word.strip() for word in re.split("[,&]", text) if word.strip()]
+    """`idle,alloc`: one of them; `idle+planned` and `idle&planned`: both; None: any state. Raises CommandError."""
+    words = [word.strip() for word in re.split("[,&+]", text) if word.strip()]
     if "all" in (word.lower() for word in words):
         return None
-    tests = [_test(word) for word in words]
-    return [tests] if tests and "&" in text else [[test] for test in tests]
+    tests = [_not(_test(word[1:])) if word.startswith("~") else _test(word) for word in words]
+    return [tests] if tests and re.search("[&+]", text) else [[test] for test in tests]
+
+
+def _not(test: Test) -> Test:
+    return lambda state: not test(state)
 
 
 def _base(*states: int) -> Test:
@@ -95,7 +99,7 @@ _STATES: tuple[tuple[str, Test], ...] = (
     ("draining drng", _draining),
     ("completing", _flag(_F.COMPLETING)),
     ("cloud", _flag(_F.CLOUD)),
-    ("npc perfctrs", _base()),
+    ("perfctrs npc", _base()),
     ("no_respond", _flag(_F.NO_RESPOND)),
     ("reserved resv", _flag(_F.RES)),
     ("planned plnd", _flag(_F.PLANNED)),
@@ -103,15 +107,23 @@ _STATES: tuple[tuple[str, Test], ...] = (
     ("powered_down", _flag(_F.POWERED_DOWN)),
     ("power_down", _flag(_F.POWER_DOWN)),
     ("powering_up", _flag(_F.POWERING_UP)),
-    ("failing", _flag(_F.FAIL)),
-    ("maint", _flag(_F.MAINT)),
-    ("reboot boot", _flag(_F.REBOOT_REQUESTED)),
+    ("fail failing", _flag(_F.FAIL)),
+    ("maint maintenance", _flag(_F.MAINT)),
+    ("reboot boot reboot_requested", _flag(_F.REBOOT_REQUESTED)),
+    ("reboot^ boot^ reboot_issued", _flag(_F.REBOOT_ISSUED)),
+    ("power_up", _flag(_F.POWER_UP)),
+    ("inval invalid_reg", _flag(_F.INVALID_REG)),
+    ("blocked", _flag(_F.BLOCKED)),
+    ("external", _flag(_F.EXTERNAL)),
+    ("dynamic_future", _flag(_F.DYNAMIC_FUTURE)),
+    ("dynamic_norm", _flag(_F.DYNAMIC_NORM)),
 )
 """The words of `-t`, which may be shortened: the first that fits counts."""
+STATE_WORDS = tuple(names.split()[0] for names, _ in _STATES)
 
 
 def _test(word: str) -> Test:
     for names, test in _STATES:
-        if any(name.startswith(word.lower()) for name in names.split()):
+        if word and any(name.startswith(word.lower()) for name in names.split()):
             return test
     raise CommandError(f'sinfo: error: Bad state string: "{word}"\nsinfo: error: valid states: {NODE_STATE_WORDS}')

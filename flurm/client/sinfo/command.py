@@ -9,14 +9,15 @@ from functools import partial
 
 from msgspec.structs import replace
 
-from flurm.client import clusters, federation
+from flurm.client import clusters, federation, name_lists
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.layout import Column, every_field, long_format, render, short_format
+from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import flag, parse, takes
 from flurm.client.sinfo.alike import nodes_alike, parts_alike
-from flurm.client.sinfo.chosen import Request, understood
+from flurm.client.sinfo.chosen import STATE_WORDS, Request, understood
 from flurm.client.sinfo.fields import LETTERS, WORDS
 from flurm.client.sinfo.groups import Group, group_nodes, sort_groups
 from flurm.client.texts import clock
@@ -30,6 +31,11 @@ from protocol.messages import (
 
 __all__ = ["OPTIONS", "lines", "run", "understand"]
 
+_NAME_LISTS = (
+    NameList("helpformat", [f"%{letter}" for letter in LETTERS], 8, 5),
+    NameList("helpFormat", sorted(WORDS), 4, 19),
+    NameList("helpstate", STATE_WORDS),
+)
 OPTIONS = (
     flag("all", "a"),
     flag("dead", "d"),
@@ -39,6 +45,7 @@ OPTIONS = (
     takes("Format", "O", "Format"),
     flag("future", "F"),
     flag("help", ""),
+    *name_lists.options_for(_NAME_LISTS),
     flag("hide", ""),
     takes("iterate", "i"),
     flag("json", ""),
@@ -89,6 +96,8 @@ _COMPLAINT = "Invalid node format specification"
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print what was asked for and return the exit status."""
     request = understand(argv)
+    if name_lists.told(_NAME_LISTS, request.options):
+        return 0
     while True:
         if named := clusters.named("sinfo", request.options, controller):
             header = not any(map(request.has, ("noheader", "json", "yaml")))

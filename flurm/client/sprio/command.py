@@ -33,6 +33,7 @@ OPTIONS = (
     flag("long", "l"),
     flag("noheader", "h"),
     flag("norm", "n"),
+    flag("verbose", "v"),
     takes("partition", "p"),
     takes("sort", "S"),
     takes("user", "u", "user", "users"),

@@ -57,6 +57,7 @@ class Filter(msgspec.Struct):
     selectors: list[JobSelector] | None = None
     states: list[int] | None = None
     users: set[int] | None = None
+    not_of_user: int | None = None
     partitions: set[str] | None = None
     names: set[str] | None = None
     accounts: set[str] | None = None
@@ -74,7 +75,7 @@ class Filter(msgspec.Struct):
     def _admits(self, job: JobInfo) -> bool:
         return (
             self._state_fits(job.job_state)
-            and _has(self.users, job.user_id)
+            and self._user_fits(job.user_id)
             and (self.partitions is None or not self.partitions.isdisjoint((job.partition or "").split(",")))
             and _has(self.names, _lowered(job.name))
             and _has(self.accounts, _lowered(job.account))
@@ -89,11 +90,14 @@ class Filter(msgspec.Struct):
         """Whether the step is shown."""
         return (
             (self.selectors is None or any(_picks_step(each, step) for each in self.selectors))
-            and _has(self.users, step.user_id)
+            and self._user_fits(step.user_id)
             and _has(self.partitions, step.partition)
             and (self.nodes is None or jobs.on_node(step.nodes, self.nodes))
             and self._is_between(step.run_time)
         )
+
+    def _user_fits(self, user_id: int) -> bool:
+        return _has(self.users, user_id) and user_id != self.not_of_user
 
     def _time_fits(self, job: JobInfo) -> bool:
         if self.running_over_s is None and self.running_under_s is None:

@@ -12,12 +12,14 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
+from flurm.bridge.states import JOB_STATE_WORDS
 from flurm.bridge.times import parse_seconds
-from flurm.client import clusters, federation
+from flurm.client import clusters, federation, name_lists
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_pending
 from flurm.client.layout import Column, Field, long_format, render, short_format
+from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import Given, flag, maybe, parse, takes
 from flurm.client.squeue.arrays import expand_arrays, join_tasks
@@ -48,6 +50,11 @@ from protocol.messages import (
 
 __all__ = ["OPTIONS", "run"]
 
+_NAME_LISTS = (
+    NameList("helpformat", [f"%{letter}" for letter in JOB_LETTERS], 8, 5),
+    NameList("helpFormat", sorted(JOB_WORDS), 4, 19),
+    NameList("helpstate", JOB_STATE_WORDS.lower().split(",")),
+)
 OPTIONS = (
     takes("accounts", "A", "accounts", "account"),
     flag("all", "a"),
@@ -59,6 +66,7 @@ OPTIONS = (
     takes("format", "o"),
     takes("Format", "O", "Format"),
     flag("help", ""),
+    *name_lists.options_for(_NAME_LISTS),
     flag("hide", ""),
     takes("iterate", "i"),
     maybe("jobs", "j", "jobs", "job"),
@@ -71,6 +79,7 @@ OPTIONS = (
     flag("noconvert", ""),
     takes("nodes", "w", "nodelist", "node", "nodes"),
     flag("noheader", "h"),
+    flag("notme"),
     flag("only_job_state"),
     takes("partitions", "p", "partitions", "partition"),
     flag("priority", "P"),
@@ -135,6 +144,8 @@ class Request(msgspec.Struct):
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print what was asked for and return the exit status."""
     request = understand(argv)
+    if name_lists.told(_NAME_LISTS, request.options):
+        return 0
     period_s = request.text("iterate")
     while True:
         if named := clusters.named("squeue", request.options, controller):
@@ -185,6 +196,8 @@ def _filter(options: dict[str, str | None], given: Given) -> Filter:
         found.users = {os.getuid()}
     elif (users := options.get("users")) is not None:
         found.users = parse_users(users, lambda word: print(f"squeue: error: Invalid user: {word}\n", file=sys.stderr))
+    if "notme" in options:
+        found.not_of_user = os.getuid()
     for name in ("partitions", "reservations", "licenses"):
         if (text := options.get(name)) is not None:
             setattr(found, name, set(text.split(",")))

@@ -26,6 +26,7 @@ OPTIONS = (
     flag("federation"),
     flag("local"),
     flag("quiet", "Q"),
+    flag("verbose", "v"),
 )
 _WIDTHS = {
     "Cluster": 9, "Account": 15, "Login": 9, "Proper Name": 15, "WCKey": 15, "TRES Name": 14, "Name": 9, "Start": 19,

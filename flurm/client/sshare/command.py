@@ -6,7 +6,7 @@ import os
 from collections.abc import Callable, Iterable
 from functools import partial
 
-from flurm.client import clusters, texts
+from flurm.client import clusters, name_lists, texts
 from flurm.client.accounting import table
 from flurm.client.accounting.asking import parts
 from flurm.client.accounting.table import Column
@@ -82,8 +82,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     if operands:
         raise UsageError(f"sshare: error: Unknown arguments: {' '.join(operands)}; -u names users, -A accounts")
     options = table.options_of(given, "users", "accounts", "format")
-    if "helpformat" in options:
-        table.show_titles(_columns(SharesResponse()), 17)
+    if name_lists.told([table.titles(_columns(SharesResponse()), 17)], options):
         return 0
     if "accounts" in options and not parts(options["accounts"]):
         raise CommandError("sshare: error: --accounts names no account")

@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from flurm.accounting import measured
-from flurm.client import federation
+from flurm.client import federation, name_lists
 from flurm.client.accounting import table
 from flurm.client.accounting.amounts import amount, unit_named
 from flurm.client.accounting.asking import parts
@@ -72,8 +72,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
     """Print a line for each step, with --pidformat for each of its nodes."""
     given, operands = parse("sstat", OPTIONS, argv)
     options = table.options_of(given)
-    if "helpformat" in options:
-        table.show_titles(COLUMNS)
+    if name_lists.told([table.titles(COLUMNS)], options):
         return 0
     formats = [_OF_PIDS if name == "pidformat" else text for name, text in given if name in ("pidformat", "format")]
     try:

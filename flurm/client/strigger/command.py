@@ -60,7 +60,7 @@ _EVENTS = {
 OPTIONS = (
     flag("set"), flag("get"), flag("clear"), takes("id", "i"), takes("jobid", "j"), maybe("node", "n"),
     takes("offset", "o"), takes("program", "p"), takes("flags"), takes("user"), flag("noheader", "N"),
-    flag("quiet", "Q"), takes("clusters", "M", "clusters", "cluster"),
+    flag("quiet", "Q"), flag("verbose", "v"), takes("clusters", "M", "clusters", "cluster"),
     *(flag(name, event.letter, name) for name, event in _EVENTS.items()),
 )  # fmt: skip
 _ZERO_OFFSET, _FARTHEST_S = 0x8000, 32000

@@ -31,6 +31,7 @@ from flurm.rest.tables.common import (
 from flurm.rest.tables.registry import PLACE
 from protocol import hostlist
 from protocol.constants import NO_VAL, TaskDistribution
+from protocol.credential import sluid_text
 from protocol.field_constants import CpuFrequency
 from protocol.messages import DbAssocMembers, DbJob, DbStep
 
@@ -42,7 +43,6 @@ _GOVERNORS = {
     for name in ("Conservative", "OnDemand", "Performance", "PowerSave", "UserSpace", "SchedUtil")
 }
 _SPREADS = {"CYCLIC": "Cyclic", "BLOCK": "Block", "CFULL": "CFull", "ARBITRARY": "Arbitrary", "PLANE": "Plane"}
-_SLUID_DIGITS = "0123456789ABCDEFGHJKMNPQRSTVWXYZ"
 
 
 def _times(key: str) -> Iterator[Row]:
@@ -150,7 +150,7 @@ def _stream(field: str) -> Callable[[DbJob], str]:
 
 
 def _sluid(number: int, scene: Scene) -> str:
-    return "s" + "".join(_SLUID_DIGITS[number >> shift & 31] for shift in range(60, -1, -5)) if number else ""
+    return sluid_text(number) if number else ""
 
 
 _SLUID = TEXT._replace(write=_sluid)

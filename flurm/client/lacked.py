@@ -1,0 +1,24 @@
+"""Options of Slurm's commands that FLURM's own do not have.
+
+Each is refused as such: its user has made no slip, and it must not pass for the beginning of another, as `--threads`
+would. tests/client/test_lacked.py holds that Slurm's commands have no further ones.
+"""
+
+__all__ = ["LACKED"]
+
+_OF_JOBS = (
+    "consolidate-segments", "container-id", "container-type", "mem-update", "resources", "resv-ports", "segment",
+    "spread-segments", "stepmgr",
+)  # fmt: skip
+LACKED: dict[str, tuple[str, ...]] = {
+    "salloc": (*_OF_JOBS, "get-user-env", "gid", "uid"),
+    "sbatch": _OF_JOBS,
+    "sbcast": ("exclude", "fanout", "no-allocation", "nodelist", "send-libs", "treewidth"),
+    "scancel": ("admin-comment",),
+    "srun": (
+        *_OF_JOBS, "accel-bind", "async", "bcast-exclude", "compress", "external-launcher", "ignore-signals",
+        "msg-timeout", "no-allocate", "parsable", "send-libs", "slurmd-debug", "threads", "treewidth", "uid",
+        "wait-for-children",
+    ),
+    "strigger": ("front_end",),
+}  # fmt: skip
