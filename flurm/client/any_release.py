@@ -17,7 +17,7 @@ from flurm.client import clusters
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
-from protocol.constants import NO_VAL, NO_VAL16, NOBODY, MessageType
+from protocol.constants import NO_VAL, NO_VAL16, NOBODY, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import (
@@ -26,6 +26,7 @@ from protocol.messages import (
     JobDescription,
     JobDescriptionList,
     NodeUpdate,
+    PartitionUpdate,
     Reroute,
     ReservationUpdate,
     ReturnCode,
@@ -45,6 +46,7 @@ _NOT_UNDERSTOOD = (
 )
 _MOST_DETOURS = 4
 _UNSAID = NO_VAL, None, None
+_POWER_DOWN_ON_IDLE = PartitionFlag.PDOI | PartitionFlag.PDOI_CLR
 _COUNTED = ("cpus_per_tres", "mem_per_tres", "tres_per_job", "tres_per_node", "tres_per_socket", "tres_per_task")
 
 
@@ -151,17 +153,29 @@ def _has_hung_up(error: Exception) -> bool:
 
 def _first_for(record: Record | None) -> int:
     """The first version that is spoken in which nothing of a request is lost."""
-    if isinstance(record, NodeUpdate) and (record.resume_after, record.instance_id, record.instance_type) != _UNSAID:
-        return Version.V23_11
-    if isinstance(record, JobDescriptionList):
-        return max(map(_first_for, record.job_req_list), default=VERSION)
-    if isinstance(record, JobDescription) and record.oom_kill_step != NO_VAL16:
-        return Version.V24_11
-    if isinstance(record, JobDescription) and record.job_size_str:
-        return Version.V23_11
-    if isinstance(record, ReservationUpdate) and record.tres_str:
-        return Version.V24_11
+    match record:
+        case NodeUpdate() if (record.resume_after, record.instance_id, record.instance_type) != _UNSAID:
+            return Version.V23_11
+        case JobDescriptionList():
+            return max(map(_first_for, record.job_req_list), default=VERSION)
+        case JobDescription() if record.oom_kill_step != NO_VAL16 or _changes(record, "mcs_label"):
+            return Version.V24_11
+        case JobDescription() if record.job_size_str or _changes(record, "extra"):
+            return Version.V23_11
+        case ReservationUpdate() if (record.qos, record.allowed_parts) != (None, None):
+            return Version.V25_11
+        case ReservationUpdate() if record.tres_str or record.comment is not None:
+            return Version.V24_11
+        case PartitionUpdate() if record.flags & PartitionFlag.EXC_TOPO_CLR:
+            return Version.V26_05
+        case PartitionUpdate() if record.max_cpus_per_socket != NO_VAL or record.flags & _POWER_DOWN_ON_IDLE:
+            return Version.V23_11
     return VERSION
+
+
+def _changes(job: JobDescription, field: str) -> bool:
+    """Older releases have the field for submissions, and pass it over in an update."""
+    return bool(job.job_id_str) and getattr(job, field) is not None
 
 
 def _as_of(version: int, record: Record | None) -> Record | None:

@@ -78,7 +78,9 @@ class Printer:
             if self._is_yaml:
                 sys.stdout.write(b"".join(answers.as_yaml(document)).decode())
             else:
-                print(msgspec.json.format(b"".join(answers.as_json(document))).decode())
+                line = b"".join(answers.as_json(document))
+                is_compact = os.environ.get("SLURM_JSON") == "compact"
+                print((line.rstrip() if is_compact else msgspec.json.format(line)).decode())
         finally:
             self._call.close()
         return int(bool(self._call.scene.errors))

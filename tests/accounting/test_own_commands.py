@@ -1,5 +1,7 @@
 """FLURM's own sacct, sacctmgr, sreport, sshare, sstat and sdiag beside Debian's."""
 
+import json
+
 import pytest
 
 from flurm.client.sacct.fields import COLUMNS
@@ -166,6 +168,21 @@ def test_our_sacct_has_the_newer_fields_and_takes_a_sluid():
         sluid, original = office.does("flurm sacct -nX -j 70001 -o sluid,originalsluid").split()
         assert sluid == original and len(sluid) == 14
         assert office.does(f"flurm sacct -nP -j {sluid} -o jobid").split() == ["70001", "70001.batch"]
+
+
+@thorough_only
+def test_our_sacctmgr_comments_an_association(office):
+    shown = "flurm sacctmgr -nP list assoc user=bob account=physics format=lineage,comment"
+    office.does("flurm sacctmgr -i modify user bob set comment='Leaves in May'")
+    assert office.does(shown) == "/physics/0-bob/|leaves in may\n"
+    office.does("flurm sacctmgr -i modify user bob set comment=")
+    assert office.does(shown) == "/physics/0-bob/|\n"
+
+
+@thorough_only
+def test_a_compact_document_is_one_line(office):
+    compact = office.does("SLURM_JSON=compact flurm sacctmgr --json list tres")
+    assert compact.count("\n") == 1 and json.loads(compact)["TRES"]
 
 
 @thorough_only

@@ -2,6 +2,7 @@
 
 import os
 import time
+from types import SimpleNamespace
 
 import pytest
 
@@ -13,11 +14,22 @@ from flurm.client.sacct import command as sacct
 from flurm.client.sacct.fields import COLUMNS, Line
 from flurm.client.salloc.command import OPTIONS as SALLOC
 from flurm.client.sbatch.options import from_environment, settled
+from flurm.client.scontrol import command as scontrol
 from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
-from protocol.constants import NO_VAL, NO_VAL16, JobShared, JobState, NodeState, NodeStateFlag, ReservationFlag
+from protocol.constants import (
+    NO_VAL,
+    NO_VAL16,
+    JobFlag,
+    JobShared,
+    JobState,
+    NodeState,
+    NodeStateFlag,
+    PartitionFlag,
+    ReservationFlag,
+)
 from protocol.messages import DbJob, DbStep, JobDescriptionList, JobInfo, NodeInfo, StepInfo
 from protocol.versions import Version
 from tests.client.test_habits import submitted
@@ -173,3 +185,54 @@ def test_sacct_shows_no_exit_code_of_a_step_whose_end_nobody_has_told():
     (column,) = (each for each in COLUMNS if each.title == "ExitCode")
     steps = (None, DbStep(exitcode=NO_VAL), DbStep(exitcode=9))
     assert [column.value(Line(DbJob(exitcode=NO_VAL), each, None)) for each in steps] == ["0:0", "", "0:9"]
+
+
+def sent_by_scontrol(line):
+    sent = []
+    controller = SimpleNamespace(ask=lambda msg_type, record: sent.append(record))
+    assert scontrol.run(line.split(), lambda: controller) == 0
+    return sent[0]
+
+
+@pytest.mark.parametrize(
+    ("line", "fields", "version"),
+    [
+        ("update job=7 extra=x", {"extra": "x"}, Version.V23_11),
+        ("update job=7 mcslabel=lab", {"mcs_label": "lab"}, Version.V24_11),
+        ("update job=7 clusters=a,b", {"clusters": "a,b"}, Version.V22_05),
+        ("update partition=p MaxCPUsPerSocket=4", {"max_cpus_per_socket": 4}, Version.V23_11),
+        ("update partition=p PowerDownOnIdle=yes", {"flags": PartitionFlag.PDOI}, Version.V23_11),
+        ("update partition=p Exclusive=node", {"max_share": 0, "flags": PartitionFlag.EXC_USER_CLR}, Version.V22_05),
+        ("update partition=p Exclusive=yes", {"flags": PartitionFlag.EXCLUSIVE_USER}, Version.V22_05),
+        ("update partition=p Exclusive=user", {"flags": PartitionFlag.EXCLUSIVE_USER | PartitionFlag.EXC_TOPO_CLR},
+         Version.V26_05),
+        ("update res=r comment=", {"comment": ""}, Version.V24_11),
+        ("update res=r qos+=a,b allowedpartitions=p", {"qos": "+a,+b", "allowed_parts": "p"}, Version.V25_11),
+    ],
+)  # fmt: skip
+def test_scontrol_changes_what_later_releases_have_in_a_version_that_can_say_it(line, fields, version):
+    sent = sent_by_scontrol(line)
+    assert ({name: getattr(sent, name) for name in fields}, _first_for(sent)) == (fields, version)
+
+
+def test_a_jobs_age_is_reset_by_a_word_alone():
+    flags = sent_by_scontrol("update job=7 ResetAccrueTime").bitflags
+    assert flags == sent_by_scontrol("update job=7 nice=1").bitflags | JobFlag.RESET_ACCRUE_TIME
+
+
+@pytest.mark.parametrize(
+    ("newer", "older"),
+    [("up n[1-2]", "nodename=n[1-2] state=power_up"), ("DOWN ALL", "nodename=ALL state=power_down"),
+     ("down asap n1 Reason=hot", "nodename=n1 state=power_down_asap reason=hot"),
+     ("down force n1", "nodename=n1 state=power_down_force")],
+)  # fmt: skip
+def test_power_is_another_word_for_an_update(newer, older):
+    assert sent_by_scontrol(f"power {newer}") == sent_by_scontrol(f"update {older}")
+
+
+@pytest.mark.parametrize(
+    "words", ["", "up", "down force", "up asap n1", "up n1 reason=x", "down n1 n2", "down n1 action=a"]
+)
+def test_power_switches_nothing_for_a_slip(words):
+    with pytest.raises(CommandError, match="expected `power up NODES`"):
+        sent_by_scontrol(f"power {words}")

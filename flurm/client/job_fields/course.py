@@ -55,6 +55,12 @@ def _change_limit(change: Change, value: str) -> None:
         change.record.time_limit = found  # type: ignore[attr-defined]
 
 
+def _reset_age(change: Change, value: str) -> None:
+    if value:
+        raise ValueError(value)
+    change.record.bitflags |= int(JobFlag.RESET_ACCRUE_TIME)  # type: ignore[attr-defined]
+
+
 def _exit_text(status: int) -> str:
     status &= 0xFFFF  # slurmctld has NO_VAL for an allocation that was given up
     if os.WIFSIGNALED(status):
@@ -155,7 +161,8 @@ FIELDS = (
     JobField("eligible_time", "begin_time", option=takes("begin", "b"), read=moment,
         update=Update("St[artTime] El[igibleTime]", moment),
         squeue=Column("ELIGIBLE_TIME", write=when), show=also("EligibleTime", moment_text)),
-    JobField("accrue_time", squeue=Column("ACCRUE_TIME", write=when),
+    JobField("accrue_time", update=Update("ResetA[ccrueTime]", put=_reset_age),
+        squeue=Column("ACCRUE_TIME", write=when),
         show=line("AccrueTime", moment_text)),
     JobField("resize_time", squeue=Column("RESIZE_TIME", write=when),
         show=line("ResizeTime", lambda time_s: moment_text(time_s) if time_s else None)),

@@ -140,7 +140,7 @@ FIELDS = (
         show=_comment_line("SystemComment")),
     JobField("comment", option=takes("comment"), update=Update("Com[ment]"),
         squeue=Column("COMMENT", "k"), show=_comment_line("Comment")),
-    JobField("extra", option=takes("extra")),
+    JobField("extra", option=takes("extra"), update=Update("Ext[ra]")),
     JobField("std_err", option=takes("error", "e", variable="SBATCH_ERROR"), put=_put_streams, update=Update("StdErr"),
         squeue=Column("STDERR", text=lambda job, view: job.std_err or _output(job, view)),
         show=_stream_line("StdErr", lambda job: job.std_err or _output_pattern(job))),

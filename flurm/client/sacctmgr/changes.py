@@ -42,6 +42,8 @@ def change(verb: str, words: list[str], asked: Accounts) -> str:
     said = Sentence(verb, words, asked)
     if said.kind == "association" or not (said.thing.names in said.which or _are_users_of_accounts(said, verb)):
         raise ValueError(f"name the accounts, users, QOS, clusters or federations to {verb}")
+    if said.limits.comment is not None and asked.version < Version.V23_02:
+        raise ValueError("a comment needs a slurmdbd of 23.02 or newer")
     return {"add": _add, "modify": _modify, "delete": _delete}[verb](said)
 
 

@@ -52,10 +52,9 @@ def _some(values: Iterable[v.Value], words: str) -> list[v.Value]:
 
 
 LIMITS = (
-    v.Value("Comment", "comment"),
     *_some(
         v.OF_ASSOCIATIONS,
-        "DefaultQOS FairShare GrpTRESMins GrpTRESRunMins GrpTRES GrpJobs GrpJobsAccrue GrpSubmitJobs GrpWall "
+        "Comment DefaultQOS FairShare GrpTRESMins GrpTRESRunMins GrpTRES GrpJobs GrpJobsAccrue GrpSubmitJobs GrpWall "
         "MaxTRESMinsPerJob",
     ),
     v.Value("MaxTRESRunMins", "max_tres_run_mins", v.TRES),

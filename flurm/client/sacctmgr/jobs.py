@@ -16,7 +16,7 @@ __all__ = ["modify"]
 _FILTERS = {"jobid": "jobs", "cluster": "clusters"}
 _NOTES = {
     "comment": "derived_es", "admincomment": "admin_comment", "systemcomment": "system_comment",
-    "derivedexitcode": "derived_ec", "newwckey": "wckey",
+    "derivedexitcode": "derived_ec", "newwckey": "wckey", "extra": "extra",
 }  # fmt: skip
 
 

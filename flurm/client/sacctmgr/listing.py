@@ -18,7 +18,7 @@ Row = tuple[Any, Any]
 
 _ID = Value("ID", "id", width=6)
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
-_ONLY_SHOWN = _ID, Value("ParentID", "parent_id", width=8)
+_ONLY_SHOWN = _ID, Value("ParentID", "parent_id", width=8), Value("Lineage", "lineage", width=-20)
 """Of associations."""
 _OF_CLUSTERS = (
     Value("ControlHost", "control_host", width=15),

@@ -250,6 +250,7 @@ OF_ASSOCIATIONS = (
     Value("MaxJobsAccrue", "max_jobs_accrue", COUNT, 13),
     Value("MinPrioThreshold", "min_prio_thresh", COUNT, 12, "MinPrioThres"),
     *OF_ONE_TRES,
+    Value("Comment", "comment", TEXT, 20),
 )
 OF_ACCOUNTS = _DESCRIPTION, Value("Organization", "organization", TEXT, 20, "Org")
 OF_USERS = (

@@ -13,7 +13,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.options import flag, maybe, parse, takes
-from flurm.client.scontrol import completing, entities, logs, reboot
+from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
 from flurm.client.scontrol.jobs import JOB_COMMANDS
 from flurm.client.scontrol.pairs import at_most_one
@@ -207,6 +207,7 @@ _COMMANDS: dict[str, Callable[[list[str], Callable[[], Controller]], int]] = {
     "lists[teps]": partial(_list, "steps"),
     "pid[info]": _pidinfo,
     "pin[g]": ping,
+    "pow[er]": power.switch,
     "reb[oot] reboot_[nodes]": _reboot,
     "rec[onfigure]": _reconfigure,
     "sch[edloglevel]": logs.set_scheduler_level,

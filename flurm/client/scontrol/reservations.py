@@ -31,7 +31,7 @@ _FLAGS = {
     "USER_DELETE": (F.USER_DEL, F.NO_USER_DEL), "FORCE_START": (F.FORCE_START, 0),
 }  # fmt: skip
 """What sets each and what clears it, in the order in which they are shown."""
-_LISTS = {"Accounts", "Features", "Groups", "Licenses", "Nodes", "Users"}
+_LISTS = {"Accounts", "Features", "Groups", "Licenses", "Nodes", "QOS", "Users"}
 """Of `Users+=ann Users-=ben` a request could hold only the last."""
 _NONE = "No reservations in the system"
 
@@ -128,12 +128,15 @@ _KEYS: dict[str, Setter] = {
     "TRESP[erNode]": _tres_per_node,
     "M[axStartDelay]": _read("max_start_delay", lambda pair: _seconds(pair.value)),
     "Sk[ip]": _skip,
+    "Com[ment]": text("comment"),
+    "All[owedPartitions]": text("allowed_parts"),
 }
 _SIGNED: dict[str, Setter] = {
     "Node[s]": _read("node_list", lambda pair: pair.sign + pair.value),
     "U[sers]": _read("users", _signed),
     "G[roups]": _read("groups", _signed),
     "A[ccounts]": _read("accounts", _signed),
+    "Q[OS]": _read("qos", _signed),
     "D[uration]": _duration,
     "Fl[ags]": _flags,
 }

@@ -102,6 +102,18 @@ def _put_sharing(part: PartitionUpdate, pair: Pair, key: str) -> None:
     part.max_share = shares[word]
 
 
+def _put_exclusive(part: PartitionUpdate, pair: Pair, key: str) -> None:
+    """One of three ways, each in the place of the others. YES is from when the key was short for ExclusiveUser."""
+    word = pair.value.lower()
+    if word not in (*_YES, *_NO, "none", "node", "user"):
+        raise _wrong(pair, key, "NO, NODE and USER")
+    part.flags |= int(PartitionFlag.EXCLUSIVE_USER if word in (*_YES, "user") else PartitionFlag.EXC_USER_CLR)
+    if word == "node":
+        part.max_share = 0
+    elif word not in _YES:
+        part.flags |= int(PartitionFlag.EXC_TOPO_CLR)
+
+
 def _put_preemption(part: PartitionUpdate, pair: Pair, key: str) -> None:
     try:
         part.preempt_mode = int(sum(PreemptMode[word] for word in set(pair.value.upper().split(",")) - {"OFF"}))
@@ -129,12 +141,14 @@ _KEYS: dict[str, Setter] = {
     "DenyA[ccounts]": text("deny_accounts"),
     "DenyQ[OS]": text("deny_qos"),
     "D[isableRootJobs]": _flag(PartitionFlag.NO_ROOT, PartitionFlag.NO_ROOT_CLR),
+    "Exclusive": _put_exclusive,
     "E[xclusiveUser]": _flag(PartitionFlag.EXCLUSIVE_USER, PartitionFlag.EXC_USER_CLR),
     "Grace[Time]": integer("grace_time", NO_VAL - 1),
     "H[idden]": _flag(PartitionFlag.HIDDEN, PartitionFlag.HIDDEN_CLR),
     "JobD[efaults]": text("job_defaults_str"),
     "L[LN]": _flag(PartitionFlag.LLN, PartitionFlag.LLN_CLR),
     "MaxC[PUsPerNode]": limit("max_cpus_per_node", INFINITE),
+    "MaxCPUsPerS[ocket]": limit("max_cpus_per_socket", INFINITE),
     "MaxMemPerC[PU]": _memory("max_mem_per_cpu", MEM_PER_CPU),
     "MaxMemPerN[ode]": _memory("max_mem_per_cpu", 0),
     "MaxN[odes]": _put_nodes_count("max_nodes"),
@@ -143,6 +157,7 @@ _KEYS: dict[str, Setter] = {
     "Nodes": text("nodes"),
     "OverS[ubscribe] Sh[ared]": _put_sharing,
     "OverT[imeLimit]": limit("over_time_limit", INFINITE16),
+    "Po[werDownOnIdle]": _flag(PartitionFlag.PDOI, PartitionFlag.PDOI_CLR),
     "Pre[emptMode]": _put_preemption,
     "PriorityJ[obFactor]": _JOB_FACTOR,
     "PriorityT[ier]": _TIER,
