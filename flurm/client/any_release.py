@@ -17,7 +17,7 @@ from flurm.client import clusters
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
-from protocol.constants import NO_VAL, NO_VAL16, NOBODY, MessageType, PartitionFlag
+from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.messages import (
@@ -158,7 +158,9 @@ def _first_for(record: Record | None) -> int:
             return Version.V23_11
         case JobDescriptionList():
             return max(map(_first_for, record.job_req_list), default=VERSION)
-        case JobDescription() if record.oom_kill_step != NO_VAL16 or _changes(record, "mcs_label"):
+        case JobDescription() if record.oom_kill_step != NO_VAL16 or record.shared == JobShared.TOPO:
+            return Version.V24_11
+        case JobDescription() if _changes(record, "mcs_label"):
             return Version.V24_11
         case JobDescription() if record.job_size_str or _changes(record, "extra"):
             return Version.V23_11

@@ -19,18 +19,30 @@ from flurm.client.scontrol.pairs import Pair
 from flurm.client.scontrol.reservations import change
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
+from flurm.client.srun.launch import launch_request
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,
     JobFlag,
     JobShared,
     JobState,
+    LaunchFlag,
     NodeState,
     NodeStateFlag,
     PartitionFlag,
     ReservationFlag,
 )
-from protocol.messages import DbJob, DbStep, JobDescriptionList, JobInfo, NodeInfo, StepInfo
+from protocol.messages import (
+    DbJob,
+    DbStep,
+    JobDescriptionList,
+    JobInfo,
+    NodeInfo,
+    StepCreateResponse,
+    StepId,
+    StepInfo,
+    StepLayout,
+)
 from protocol.versions import Version
 from tests.client.test_habits import submitted
 
@@ -88,6 +100,21 @@ def test_cards_are_reserved_on_each_of_so_many_nodes(cards):
 
 def test_cards_are_reserved_in_all():
     assert change([Pair("TRES", "gres/gpu=4,node=2")]).tres_str == "gres/gpu=4"
+
+
+def test_flags_of_cards_are_a_list_without_contradictions():
+    wanted = JobFlag.GRES_ENFORCE_BIND | JobFlag.GRES_ALLOW_TASK_SHARING
+    job = submitted("--gres-flags=enforce-binding,allow-task-sharing", "--wrap=true")
+    assert job.bitflags & wanted == wanted
+    made = StepCreateResponse(step_layout=StepLayout())
+    assert launch_request(StepId(), made, job, {}).flags & LaunchFlag.GRES_ALLOW_TASK_SHARING
+    with pytest.raises(CommandError, match="gres-flags"):
+        submitted("--gres-flags=enforce-binding,disable-binding", "--wrap=true")
+
+
+def test_a_job_asks_for_its_part_of_the_topology_alone():
+    job = submitted("--exclusive=topo", "--wrap=true")
+    assert (job.shared, _first_for(job)) == (JobShared.TOPO, Version.V24_11)
 
 
 def test_a_variable_says_what_each_task_wants(monkeypatch):

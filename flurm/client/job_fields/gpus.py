@@ -16,7 +16,17 @@ __all__ = ["gpus_in", "gpus_of_gres", "put_gpus", "read_bind", "read_flags", "re
 _BIND = re.compile(r"(verbose,)?(closest|none|(single|per_task):\d+|(map|mask)_gpu:[\dxa-f*,]+)", re.IGNORECASE)
 _LEVEL = r"(low|medium|high|highm1|\d+)"
 _FREQUENCY = re.compile(rf"({_LEVEL}(,memory={_LEVEL})?|memory={_LEVEL})(,verbose)?", re.IGNORECASE)
-_FLAGS = {"enforce-binding": JobFlag.GRES_ENFORCE_BIND, "disable-binding": JobFlag.GRES_DISABLE_BIND}
+_FLAGS = {
+    "enforce-binding": JobFlag.GRES_ENFORCE_BIND,
+    "disable-binding": JobFlag.GRES_DISABLE_BIND,
+    "allow-task-sharing": JobFlag.GRES_ALLOW_TASK_SHARING,
+    "one-task-per-sharing": JobFlag.GRES_ONE_TASK_PER_SHARING,
+    "multiple-tasks-per-sharing": JobFlag.GRES_MULT_TASKS_PER_SHARING,
+}
+_RIVALS = (
+    JobFlag.GRES_ENFORCE_BIND | JobFlag.GRES_DISABLE_BIND,
+    JobFlag.GRES_ONE_TASK_PER_SHARING | JobFlag.GRES_MULT_TASKS_PER_SHARING,
+)
 _GPU = re.compile(r"(gres[:/])?gpu(:|$)")
 _NOT_WITH_TASKS_PER_GPU = ("gpus_per_task", "gpus_per_socket", "ntasks_per_node")
 _TOLD = ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task", "cpus_per_gpu", "ntasks_per_gpu")
@@ -96,5 +106,8 @@ def read_frequency(given: str, now_s: float) -> str:
 
 
 def read_flags(given: str, now_s: float) -> JobFlag:
-    """--gres-flags."""
-    return _FLAGS[given.lower()]
+    """--gres-flags, with commas between."""
+    flags = JobFlag(sum({_FLAGS[word] for word in given.lower().split(",")}))
+    if any(both in flags for both in _RIVALS):
+        raise ValueError(given)
+    return flags

@@ -19,7 +19,7 @@ from protocol.messages.common import MultiCoreData
 
 __all__ = ["FIELDS"]
 
-_EXCLUSIVE = {"": JobShared.NONE, "user": JobShared.USER, "mcs": JobShared.MCS}
+_EXCLUSIVE = {"": JobShared.NONE, "user": JobShared.USER, "mcs": JobShared.MCS, "topo": JobShared.TOPO}
 
 
 def _change_range(least_field: str, most_field: str) -> Callable[[Change, str], None]:

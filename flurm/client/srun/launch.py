@@ -15,7 +15,7 @@ from flurm.client.text_files import text_of
 from flurm.node.launch_tasks import launch_tasks
 from flurm.node.multi_prog import command_of, tasks_named
 from protocol import messages as wire
-from protocol.constants import NO_VAL16, CpuBindType, LaunchFlag
+from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag
 
 __all__ = ["cpu_bind_of", "launch_request", "program_of", "with_tasks_of_programs"]
 
@@ -104,6 +104,7 @@ def launch_request(
 ) -> wire.LaunchTasks:
     """The request, as far as the step and the options decide it."""
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
+    flags |= int(LaunchFlag.GRES_ALLOW_TASK_SHARING) if job.bitflags & JobFlag.GRES_ALLOW_TASK_SHARING else 0
     return launch_tasks(
         step, made.step_layout, uid=os.getuid(), gid=os.getgid(), cred=made.slurm_cred,
         cpus_per_task=1 if job.cpus_per_task == NO_VAL16 else job.cpus_per_task,
