@@ -49,6 +49,12 @@ def test_a_step_is_killed_when_the_reader_of_its_output_leaves(site):
     assert (done.stdout, done.exit) == ("y\n", 137)
 
 
+@thorough_only
+def test_srun_in_an_overcommitted_task_may_overcommit_too(site):
+    inner = "sh -c '[ $SLURM_PROCID != 0 ] || flurm srun echo a'"
+    assert site.does(f"flurm srun -N1 -O -n40 {inner}", timeout_s=40) == "a\n" * 40
+
+
 def test_an_array_is_waited_for_whole_and_read_by_task(site):
     job = batch(site, "-a 0-2%1 --wrap 'echo task $SLURM_ARRAY_TASK_ID; exit $SLURM_ARRAY_TASK_ID'")
     assert site.does(f"flurm logs -f {job}_2") == "task 2\n"

@@ -215,6 +215,7 @@ class _Srun:
         found = {name: value for name, value in asked.items() if name not in _OF_SBATCH}
         found = groups.for_tasks(found, os.environ, part.variables)
         found |= allocation.variables_of(got, self._controller)
+        found |= {"SLURM_OVERCOMMIT": "1"} if job.overcommit == 1 else {}
         if "jobid" in part.options:
             found |= {name: part.variables[name] for name in (*_OF_THE_JOB, *_OF_SBATCH) if name in part.variables}
         return found | ({"SLURM_JOB_NAME": name} if (name := part.options.get("job_name")) else {})
