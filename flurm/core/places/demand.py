@@ -140,13 +140,13 @@ def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
     spared = _spared_cores(cluster, wanted)
     is_by_cards = any(ask.memory_each_mib for ask in asks)
     memory = Memory() if is_by_cards else memory_of(cluster, wanted, partition)
-    demand = _of_tasks(cluster, wanted._replace(exclusive=0) if spared else wanted, partition, memory)
+    demand = _of_tasks(cluster, wanted if spared is None else wanted._replace(exclusive=0), partition, memory)
     fills = _fills_sockets(words, wanted)
     likes_near = bool(asks) and not wanted.bit_flags & DISABLE_BINDING
     is_bound = likes_near and bool(wanted.bit_flags & ENFORCE_BINDING or "enforce_binding_gres" in words)
     most_nodes = min([demand.max_nodes, *(min(e.in_all, wanted.num_tasks or e.in_all) for e in asks if e.in_all)])
     return msgspec.structs.replace(
-        demand, gres=asks, likes_near=likes_near, stays_near=is_bound, is_bound=is_bound, spared_cores=spared,
+        demand, gres=asks, likes_near=likes_near, stays_near=is_bound, is_bound=is_bound, spared_cores=spared or 0,
         fills_sockets=fills, goes_round=not fills and (wanted.cpus_per_task or 1) == 1,
         counts_threads="cr_cpu" in words, whole_sockets="cr_socket" in words,
         tasks_apart=wanted.ntasks_per_core == 1 and not wanted.overcommit,
@@ -181,9 +181,10 @@ def _sized_for(wanted: Wanted, ask: Ask) -> Wanted:
     return wanted._replace(min_cpus_per_node=max(wanted.min_cpus_per_node or 1, on_a_node * ask.cpus_each))
 
 
-def _spared_cores(cluster: Cluster, wanted: Wanted) -> int:
-    if not (wanted.core_spec and cluster.settings.jobs_may_spare_cores):
-        return 0
+def _spared_cores(cluster: Cluster, wanted: Wanted) -> int | None:
+    """None where the job has no say. One that has gets whole nodes, also if it spares none."""
+    if wanted.core_spec is None or not cluster.settings.jobs_may_spare_cores:
+        return None
     threads = max((each.cpus_per_core for each in cluster.nodes.values()), default=1)
     return -(-(wanted.core_spec ^ _OF_THREADS) // threads) if wanted.core_spec & _OF_THREADS else wanted.core_spec
 
