@@ -61,6 +61,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
 - `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
+- such a special exit of a job or a task fulfils `afternotok` (`flurm.core.jobs.dependencies`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
   (`flurm.core.jobs.defaults`);
 - a job that names a reservation and no partition goes to the reservation's (the same);

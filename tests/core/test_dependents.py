@@ -134,3 +134,29 @@ def test_whatever_happens_nobody_waits_for_what_has_been(seed):
         again, _ = look_again(w.cluster, sorted(w.cluster.dependent), w.now_s)
         assert [i for i in again.jobs if again.jobs[i] != w.job(i)] == []
     assert load(dump(w.cluster)) == w.cluster
+
+
+def set_aside_by_its_code(**asked):
+    """A world with a job, or an array's task, that runs; and one that will follow it in each way."""
+    w = World(settings=Settings(default_memory_per_cpu_mib=100, requeue_exit_hold=(86,)))
+    first = w.submit(**asked)
+    (job,) = w.schedule()
+    named = f"{first}_1" if asked else first
+    return w, job, [w.submit(dependency=f"{kind}:{named}") for kind in ("afternotok", "afterok", "afterany")]
+
+
+@pytest.mark.parametrize("asked", [{}, {"array": "1"}])
+def test_a_special_exit_is_a_failure_for_afternotok_and_no_end_for_the_others(asked):
+    w, job, (rescue, *others) = set_aside_by_its_code(**asked)
+    w.end(job, 86 << 8)
+    assert w.schedule() == [rescue]
+    assert [w.job(each).dependencies[0].state for each in others] == [dependencies.UNFULFILLED] * 2
+
+
+@pytest.mark.parametrize("is_special", [True, False])
+def test_so_is_one_by_scontrol_once_the_nodes_are_clean(is_special):
+    w, job, (rescue, *_) = set_aside_by_its_code()
+    w.requeue(job, hold=True, special_exit=is_special)
+    assert w.schedule() == []
+    w.clean(job)
+    assert w.schedule() == [rescue] * is_special

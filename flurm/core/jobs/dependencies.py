@@ -11,7 +11,7 @@ from flurm.core.records.awaiting import SINGLETON, Awaited, awaited_by
 from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobFlag, JobState
 from flurm.core.records.jobs import Dependency, Job
 from flurm.core.records.members import NO_MEMBERS, tasks_of
 from flurm.core.records.ties import Phase, bit, origin_of
@@ -191,6 +191,8 @@ class Look:
 
     def verdicts(self, dependency: Dependency) -> set[str]:
         """Of the jobs that are meant, as far as it takes to know the state."""
+        if dependency.kind == "afternotok" and not dependency.whole_array and self._has_exited_specially(dependency):
+            return {FULFILLED}
         is_of_tasks = dependency.whole_array or dependency.task_id is not None
         if is_of_tasks and dependency.kind not in ("after", "afterburstbuffer"):  # these ask for more than an end
             meant = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
@@ -202,6 +204,13 @@ class Look:
             if UNFULFILLED in found:
                 break
         return found
+
+    def _has_exited_specially(self, dependency: Dependency) -> bool:
+        """Whether the job or task is held as SPECIAL_EXIT: it has not ended, but its run has failed."""
+        return self._cluster.machine_version >= 2 and any(
+            other.flags & JobFlag.SPECIAL_EXIT and other.is_pending and not other.completing
+            for other in self.targets(dependency)
+        )
 
     def _is_by_task(self, job: Job, dependency: Dependency) -> bool:
         by_task = dependency.kind == AFTERCORR and dependency.whole_array and job.array is not None
