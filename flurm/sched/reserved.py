@@ -130,6 +130,12 @@ class Calendar:
         window = (self._now_s, 0) if its.has("FLEX") else its.window(self._now_s)
         return max(self._now_s, window[0]) if window else None
 
+    def cuts_short(self, name: str, duration_s: int) -> bool:
+        """Whether the end of a reservation would end a run in it that starts now, before its time limit."""
+        its = self.booked[name].reservation
+        window = None if its.has("FLEX") else its.window(self._now_s)
+        return window is not None and self._now_s + duration_s > window[1] + self._cluster.scheduling.over_run_s
+
     def licenses_for(self, fence: Fence, duration_s: int) -> Resources:
         """Those that a job could have which starts now."""
         left = self._free_licenses

@@ -26,7 +26,7 @@ from flurm.sched.limits import Standing
 from flurm.sched.reserved import OPEN, Calendar, Fence
 from flurm.sched.roster import Entry, Roster
 from flurm.sched.shapes import Shape
-from flurm.sched.timeline import ClosedAt, Timeline
+from flurm.sched.timeline import YEAR_S, ClosedAt, Timeline
 from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
@@ -78,7 +78,14 @@ class Screen:
         )
         if spec.time_min_min:
             shape = self.shortened(spec, shape, standing)
+        if not spec.reservation and self._outlasts_its_reservation(shape):  # a MAGNETIC one does not draw it then
+            return Verdict(Reason.RESERVATION, reservation=reservation)
         return standing.refused or shape.standing or self._kept_back(job, shape, standing) or (shape, standing)
+
+    def _outlasts_its_reservation(self, shape: Shape) -> bool:
+        """By its time limit; of a job without one nobody knows."""
+        name, duration_s = shape.reservation, shape.duration_s
+        return name is not None and duration_s != YEAR_S and self.calendar.cuts_short(name, duration_s)
 
     def shortened(self, spec: JobSpec, shape: Shape, standing: Standing, place: Allocation | None = None) -> Shape:
         """For no longer than the partition and the limits allow, if --time-min is content with that."""

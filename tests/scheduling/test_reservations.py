@@ -10,6 +10,7 @@ from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.reservations import Wish
 from flurm.sched.forecast import will_run
 from flurm.sched.plan import plan
@@ -294,3 +295,25 @@ def test_a_job_that_was_drawn_in_and_then_moved_is_requeued_to_where_it_was_move
     assert site.job(job).is_drawn and moved(site, job, "s") == Done()
     site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
     assert site.job(job).spec.reservation == "s"
+
+
+@pytest.mark.parametrize(
+    ("flags", "minutes", "drawn"), [("", 60, True), ("", 61, False), ("FLEX", 61, True), ("", UNLIMITED, True)]
+)
+def test_a_job_is_not_drawn_into_a_reservation_whose_end_would_cut_it_short(flags, minutes, drawn):
+    site = Site()
+    site.reserve(nodes="n1", flags=f"MAGNETIC {flags}", minutes=60)
+    job = site.run(1, minutes)
+    assert (site.states(job), site.job(job).is_drawn) == ("RUNNING", drawn)
+
+
+def test_a_job_that_names_it_may_be_longer():
+    site = Site()
+    site.reserve(nodes="n1", flags="MAGNETIC", minutes=60)
+    assert site.states(site.run(1, 61, reservation="r")) == "RUNNING"
+
+
+def test_a_longer_one_is_drawn_in_where_jobs_may_run_over():
+    site = Site("ResvOverRun=10")
+    site.reserve(nodes="n1", flags="MAGNETIC", minutes=60)
+    assert [site.job(site.run(1, minutes)).is_drawn for minutes in (71, 70)] == [False, True]
