@@ -69,3 +69,20 @@ def test_the_shards_of_a_type_are_shown_for_its_cards_alone():
     site = site_with("gpu:a:1,gpu:b:1,shard:8", tuple(found))
     site.gres("shard:3")
     assert used_on(site.cluster.nodes["g1"]).endswith("shard:a:3(3/4),shard:b:0(0/4)")
+
+
+@pytest.mark.parametrize(
+    ("gres", "found", "asked", "shown"),
+    [
+        ("gpu:2", TWO_CARDS, "gpu:1", "gpu:1"),
+        ("gpu:2", tuple(each.with_(cores=0xF) for each in TWO_CARDS), "gpu:1", "gpu:1(IDX:0)"),
+        (
+            "gpu:2,shard:8", (*TWO_CARDS, *(each.with_(name="shard", count=4) for each in TWO_CARDS)),
+            "shard:3", "gpu:0(IDX:N/A),shard:3(3/4,0/4)",
+        ),
+    ],
+)  # fmt: skip
+def test_cards_without_a_type_are_told_apart_where_they_have_cores_or_parts(gres, found, asked, shown):
+    site = site_with(gres, found)
+    site.gres(asked)
+    assert used_on(site.cluster.nodes["g1"]) == shown

@@ -8,7 +8,7 @@ from typing import TypeVar
 from flurm.core.jobs.targets import describe
 from flurm.core.places.devices import as_declared
 from flurm.core.places.quotas import sockets_of
-from flurm.core.records.gres import COUNTED, PARTS, Device, Grant, Grants
+from flurm.core.records.gres import COUNTED, GPU, PARTS, Device, Grant, Grants
 from flurm.core.records.nodes import Node
 from protocol.versions import Version
 
@@ -40,7 +40,7 @@ def used_on(node: Node) -> str | None:
     used = _grouped(e.with_(type=types.get((e.name, e.index), e.type)) for e in as_declared(every, node.used_gres))
     for label, alike in _grouped(every).items():
         grants = used.get(label, [])
-        detail = _which(alike, alike[0].name, grants) if alike[0].type and alike[0].index != COUNTED else ""
+        detail = _which(alike, alike[0].name, grants) if _is_told_apart(alike[0], every) else ""
         words.append(f"{label}:{sum(each.count for each in grants)}{detail}")
     return ",".join(words) or None
 
@@ -57,6 +57,12 @@ def held_on(node: Node, grants: Grants, version: int) -> str:
 def in_all(first: Node, grants: Grants) -> str:
     """And on all of them."""
     return ",".join(f"{label}:{sum(e.count for e in alike)}" for label, alike in _of_a_job(first, grants).items())
+
+
+def _is_told_apart(device: Device, every: Sequence[Device]) -> bool:
+    """Whether Slurm says which are in use: of cards that have a type, cores or parts, and of those parts."""
+    has_parts = device.name in (GPU, *PARTS) and any(each.name in PARTS for each in every)
+    return device.index != COUNTED and bool(device.type or device.cores or has_parts)
 
 
 def _of_a_job(node: Node, grants: Grants) -> dict[str, list[Grant]]:
