@@ -86,3 +86,15 @@ def test_cards_without_a_type_are_told_apart_where_they_have_cores_or_parts(gres
     site = site_with(gres, found)
     site.gres(asked)
     assert used_on(site.cluster.nodes["g1"]) == shown
+
+
+@pytest.mark.parametrize(("asked", "count"), [("50GB", 50 * 10**9), ("5GiB", 5 << 30), ("2kb", 2000), ("3G", 3 << 30)])
+def test_an_amount_may_have_a_unit_of_bytes(asked, count):
+    site = site_with("scratch:200GB")
+    assert [each.count for each in site.cluster.nodes["g1"].devices] == [200 * 10**9]
+    assert [each.count for each in site.job(site.gres(f"scratch:{asked}")).allocation.gres] == [count]
+
+
+def test_of_a_gpu_such_a_word_is_the_type():
+    site = site_with("gpu:80gb,gpu:40gb:2")
+    assert [(each.type, each.count) for each in site.job(site.gres("gpu:80gb")).allocation.gres] == [("80gb", 1)]

@@ -77,7 +77,7 @@ def counts_in(text: str | None) -> dict[tuple[str, str], int]:
     for item in (text or "").split(","):
         if item.startswith(("gres:", "gres/")) and item[5:].lower() != "none":
             name, *rest = item[5:].replace("=", ":").split(":")
-            count = count_in(rest[-1]) if rest else None
+            count = count_in(rest[-1], name) if rest else None
             kind = rest if count is None else rest[:-1]
             if not name or len(kind) > 1:
                 raise BadGres

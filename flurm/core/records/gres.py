@@ -16,7 +16,7 @@ GPU, MPS, SHARD = "gpu", "mps", "shard"
 PARTS = (MPS, SHARD)
 COUNTED = -1
 """In the place of an index."""
-_COUNT = re.compile(r"([0-9]{1,18})([kmgtp]?)", re.IGNORECASE)
+_COUNT = re.compile(r"([0-9]{1,18})(?:([kmgtp])(b|ib)?)?")
 _SOCKETS = re.compile(r"\([^)]*\)")
 
 
@@ -57,11 +57,14 @@ Devices = tuple[Device, ...]
 Grants = tuple[Grant, ...]
 
 
-def count_in(word: str) -> int | None:
-    """`4` or `4K`; None for any other word, and for more than any machine has."""
-    found = _COUNT.fullmatch(word)
-    count = int(found[1]) << 10 * " kmgtp".index(found[2].lower()) if found else None
-    return count if count is not None and count < 1 << 53 else None
+def count_in(word: str, name: str = "") -> int | None:
+    """How much of the resource of this name: `4`, `4K` or `4KiB` (4096), `4KB` (4000). None for any other word, for
+    more than any machine has, and for bytes of GPUs: `80gb` is a type there."""
+    found = _COUNT.fullmatch(word.lower())
+    if found is None or (found[3] and name == GPU):
+        return None
+    count: int = int(found[1]) * (1000 if found[3] == "b" else 1024) ** " kmgtp".index(found[2] or " ")
+    return count if count < 1 << 53 else None
 
 
 @lru_cache(1024)
@@ -71,7 +74,7 @@ def declared(text: str | None) -> Devices:
     for part in _SOCKETS.sub("", text or "").split(","):
         words = part.strip().split(":")
         name, *rest = [word for word in words if word and word != "no_consume"] or [""]
-        count = count_in(rest[-1]) if rest else None
+        count = count_in(rest[-1], name) if rest else None
         kind = "".join(rest[:1] if count is None else rest[:-1][:1])
         counts[name, kind, "no_consume" not in words] += 1 if count is None else count
     return tuple(Device(n, COUNTED, kind, count, is_consumed=c) for (n, kind, c), count in counts.items() if n)
