@@ -36,7 +36,7 @@ from flurm.core.records.statuses import NO_SUCCESS
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
 from flurm.node.filenames import usual_output
-from protocol.constants import INFINITE, NO_VAL, NO_VAL16, JobFlag, JobReason, JobStateFlag
+from protocol.constants import INFINITE, NO_VAL, JobFlag, JobReason, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag
 from protocol.hostlist import fold
@@ -173,8 +173,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         work_dir=script.work_dir,
     )
     told.script_hash, told.env_hash = stored(cluster, script)
-    shared = requested.shared(partition, NO_VAL16 if spec.exclusive is None else spec.exclusive)
-    told.exclusive, told.oversubscribe = requested.SHARED_APART.get(shared, (0, 0))
+    told.exclusive, told.oversubscribe = requested.SHARED_APART.get(requested.sharing_of(job, cluster), (0, 0))
     if spec.reservation and (reservation := cluster.reservations.get(spec.reservation)):
         told.resv_id, told.resv_req = reservation.id, spec.reservation
     if job.parts:

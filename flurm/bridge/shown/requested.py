@@ -22,7 +22,6 @@ __all__ = [
     "requested_cpus",
     "requested_memory",
     "requested_memory_mib",
-    "shared",
     "sharing_of",
     "show_request",
 ]
@@ -48,7 +47,7 @@ def show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition
     info.num_nodes = max(_expected_nodes(spec, cpus, of_nodes.most_cpus), needed)
     info.num_tasks = spec.num_tasks or max(spec.min_nodes, 1)
     info.cpus_per_task = spec.cpus_per_task or 1
-    info.shared = shared(partition, info.shared)
+    info.shared = _shared(partition, _asked(spec, cluster))
     info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
     if partition and partition.over_subscribe.upper() == "YES" and info.shared not in (JobShared.NONE, JobShared.OK):
         info.oversubscribe = int(JobOversubscribe.OK)
@@ -81,10 +80,17 @@ def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
 
 def sharing_of(job: Job, cluster: Cluster) -> int:
     """How a job shares its nodes, as a `JobShared`; NO_VAL16 where nobody says it."""
-    return shared(cluster.partitions.get(job.partition), NO_VAL16 if job.spec.exclusive is None else job.spec.exclusive)
+    return _shared(cluster.partitions.get(job.partition), _asked(job.spec, cluster))
 
 
-def shared(partition: Partition | None, asked: int) -> int:
+def _asked(spec: JobSpec, cluster: Cluster) -> int:
+    """A job that has a say in the system's cores has its nodes alone."""
+    if spec.core_spec is not None and cluster.settings.jobs_may_spare_cores:
+        return int(JobShared.NONE)
+    return NO_VAL16 if spec.exclusive is None else spec.exclusive
+
+
+def _shared(partition: Partition | None, asked: int) -> int:
     """How a job shares its nodes, as its partition has it, else as it was asked for."""
     match partition.over_subscribe.upper() if partition else "NO":
         case "FORCE":
