@@ -24,10 +24,15 @@ from flurm.bridge.jobs.owner import doubt, doubted
 from flurm.bridge.readable import as_given, make_readable
 from flurm.core import machine
 from flurm.core.apply import apply
+from flurm.core.around import programs
+from flurm.core.buffers import stages
 from flurm.core.commands import Configure
 from flurm.core.nodes.numbering import with_members
+from flurm.core.nodes.power.jobs import await_nodes
+from flurm.core.outcome import Outcome
+from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, Reason
+from flurm.core.records.enums import JobState, NodeFlag
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job
 from flurm.core.records.occupancy import mark_completing, occupy
 from flurm.core.records.tables import put, put_node
@@ -123,12 +128,12 @@ def _take_nodes(build: _Building, answers: Answers) -> None:
         if known is None:
             build.left.append(Note(f"node {name}", "slurm.conf does not name it"))
             continue
-        node = states.node_of(info, known)
+        node = states.node_of(info, known, build.cluster)
         build.cluster = put_node(build.cluster, node)
         if node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL) or node.state.name == "DOWN":
             words = [node.state.name.lower()] + [str(f.name).lower() for f in NodeFlag if f and node.flags & f]
             build.taken.append(f"node {name}: {'+'.join(words)}, reason {node.reason!r}")
-        if flags := states.uncarried_flags(info):
+        if flags := states.uncarried_flags(info, build.cluster):
             build.differs.append(Note(f"node {name}", f"{', '.join(flags)}: does not go on"))
     for name in build.cluster.node_order:
         if name not in told:
@@ -171,6 +176,22 @@ def _take_jobs(build: _Building, answers: Answers, user_name: UserName) -> None:
         else:
             _take_job(build, answers, info, arrays.get(info.array_job_id, 0), user_name)
     build.cluster = _without_missing_parts(with_forgotten_failures(build.cluster, answers))
+    for info in answers.jobs:
+        if info.job_state & JobStateFlag.CONFIGURING and job_id_of(info) in build.cluster.active:
+            _take_configuring(build, build.cluster.jobs[job_id_of(info)])
+
+
+def _take_configuring(build: _Building, job: Job) -> None:
+    """A job that has not been launched yet waits on for nodes that are to come, and is made ready anew: by
+    PrologSlurmctld, and by the script of its burst buffer."""
+    if job.state is JobState.RUNNING:
+        of_parts = [part.allocation for part in build.cluster.parts_of(job) if part.allocation is not None]
+        job = stages.before_start(job) if job.buffer_stage is Stage.RUNNING else job
+        build.cluster, job = await_nodes(build.cluster, job, of_parts)
+        build.cluster, job = programs.before_start(build.cluster, job, build.cluster.configured_s)
+        build.cluster = stages.settle(Outcome(put(build.cluster, job)), build.cluster.configured_s).cluster
+    if job.launch == "wanted":
+        build.differs.append(Note(f"job {job.id}", "was about to be launched, and is launched again"))
 
 
 def _without_missing_parts(cluster: Cluster) -> Cluster:
@@ -314,6 +335,4 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
         notes.append("an allocation of salloc or srun: they are not told when another ends it")
     elif runs and runs_script(info) and job.script.digest is None:
         notes.append("slurmctld does not give its script: it runs on, and is not requeued")
-    if runs and job.reason is Reason.NONE and job.launch == "wanted":
-        notes.append("was about to be launched, and is launched again")
     return notes

@@ -10,11 +10,12 @@ import re
 from collections.abc import Callable, Iterator
 
 from flurm.bridge.importing.holdings import names_of
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.nodes import NEXT_STATES, node_info
 from flurm.bridge.shown.partitions import partition_info
+from flurm.core.nodes.power.states import powered_down
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
-from flurm.core.records.nodes import Node, NodeFacts, Partition
+from flurm.core.records.nodes import Node, NodeFacts, Partition, Reboot
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import (
     INFINITE16,
@@ -35,22 +36,27 @@ __all__ = ["changed_partition", "is_dynamic", "joined", "node_of", "uncarried_fl
 _BASE = 0xF
 _CARRIED = (
     NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.NO_RESPOND | NodeFlag.INVALID_REG | NodeFlag.DYNAMIC_NORM
-    | NodeFlag.POWERED_DOWN
+    | NodeFlag.POWERED_DOWN | NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED
 )  # fmt: skip
+_OF_POWER = (
+    NodeFlag.POWERING_UP | NodeFlag.POWERING_DOWN | NodeFlag.POWER_UP | NodeFlag.POWER_DOWN | NodeFlag.POWER_DRAIN
+)
+"""Carried where there is power saving to go on with them."""
 _PASSING = NodeStateFlag.COMPLETING | NodeStateFlag.PLANNED | NodeStateFlag.CLOUD | NodeStateFlag.RES
 """Flags that come from elsewhere: jobs, plans, the configuration, reservations."""
 _RELEASE = re.compile(r"(\d+)\.(\d+)")
 
 
-def node_of(info: NodeInfo, node: Node) -> Node:
+def node_of(info: NodeInfo, node: Node, cluster: Cluster) -> Node:
     """The node as it stands; `node` is what is configured. What runs there is not in it yet."""
     base = NodeState(info.node_state & _BASE)
     state = NodeState.IDLE if base in (NodeState.ALLOCATED, NodeState.MIXED) else base
-    flags = NodeFlag(info.node_state & _CARRIED) | node.flags & NodeFlag.CLOUD
+    flags = NodeFlag(info.node_state & _carried(cluster)) | node.flags & NodeFlag.CLOUD
     changed = node.with_(
         state=state,
         flags=flags,
-        sleep=Sleep.AWAKE,  # the first round of power saving goes by the flags
+        sleep=Sleep.AWAKE,
+        reboot=_reboot(info, cluster.configured_s),
         reason=info.reason or None,
         reason_s=info.reason_time,
         reason_uid=info.reason_uid if info.reason else 0xFFFFFFFE,
@@ -62,7 +68,45 @@ def node_of(info: NodeInfo, node: Node) -> Node:
         last_busy_s=info.last_busy,
         facts=_facts(info),
     )
-    return changed.with_(**_run_time_changes(info, changed))
+    if cluster.settings.power is not None:
+        changed = _with_power(changed, cluster.configured_s)
+    return changed.with_(**_run_time_changes(info, changed), **_place(info, changed))
+
+
+def _carried(cluster: Cluster) -> int:
+    return int(_CARRIED if cluster.settings.power is None else _CARRIED | _OF_POWER)
+
+
+def _with_power(node: Node, now_s: int) -> Node:
+    """Since when it powers up or down is not told: it has all its time again."""
+    if node.flags & NodeFlag.POWERING_UP:
+        return node.with_(flags=node.flags & ~NodeFlag.POWERED_DOWN, sleep=Sleep.WAKING, power_s=now_s)
+    if node.flags & NodeFlag.POWERING_DOWN:
+        return node.with_(flags=node.flags & ~NodeFlag.POWERED_DOWN, power_s=now_s)
+    return powered_down(node) if node.flags & NodeFlag.POWERED_DOWN else node
+
+
+def _reboot(info: NodeInfo, now_s: int) -> Reboot | None:
+    """Only its reason tells that a node was drained for its reboot, and when it was told."""
+    is_issued = bool(info.node_state & NodeFlag.REBOOT_ISSUED)
+    if not is_issued and not info.node_state & NodeFlag.REBOOT_REQUESTED:
+        return None
+    return Reboot(
+        asap=(info.reason or "").startswith("Reboot ASAP"),
+        next_state=next((word for word, number in NEXT_STATES.items() if number == info.next_state), None),
+        issued_s=info.reason_time or now_s if is_issued else 0,
+        told=is_issued,
+    )
+
+
+def _place(info: NodeInfo, node: Node) -> dict[str, object]:
+    """Where ResumeProgram, an administrator or its daemon has said that the node is. A CLOUD node of which slurm.conf
+    does not say it is there only until it is powered down."""
+    told = {"address": info.node_addr, "hostname": info.node_hostname}
+    place: dict[str, object] = {key: text for key, text in told.items() if text and text != node.name}
+    if place and node.flags & NodeFlag.CLOUD and node.address == node.name:
+        place["has_told_address"] = True
+    return place
 
 
 def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
@@ -118,9 +162,9 @@ def _releases() -> Iterator[tuple[int, tuple[int, int]]]:
         yield int(version), (int(year), int(month))
 
 
-def uncarried_flags(info: NodeInfo) -> list[str]:
-    """What goes on with the node that FLURM does not take over: powering up or down, reboots, maintenance."""
-    left = info.node_state & ~_BASE & ~int(_CARRIED) & ~int(_PASSING)
+def uncarried_flags(info: NodeInfo, cluster: Cluster) -> list[str]:
+    """What goes on with the node that FLURM does not take over, such as maintenance."""
+    left = info.node_state & ~_BASE & ~_carried(cluster) & ~int(_PASSING)
     return [str(flag.name) for flag in NodeStateFlag if left & flag]
 
 

@@ -27,7 +27,16 @@ from protocol.messages import ExtSensorsData, NodeInfo, NodeInfoResponse, Select
 from protocol.versions import Version
 from protocol.wire import Bits
 
-__all__ = ["Load", "aliases", "hidden_nodes", "node_info", "nodes_response", "one_node_response", "state_word"]
+__all__ = [
+    "NEXT_STATES",
+    "Load",
+    "aliases",
+    "hidden_nodes",
+    "node_info",
+    "nodes_response",
+    "one_node_response",
+    "state_word",
+]
 
 
 class Load(NamedTuple):
@@ -39,7 +48,7 @@ class Load(NamedTuple):
 
 Loads = Callable[[str], Load | None]
 
-_NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
+NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
 _MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD
 _SHOWN_FLAGS = ~int(NodeFlag.POWER_DRAIN)
 _NO_CLUSTER = Cluster()
@@ -168,7 +177,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         node_hostname=node.hostname or node.name,
         node_addr=node.address or node.name,
         port=node.port,
-        next_state=_NEXT_STATES.get(node.reboot.next_state, NO_VAL) if node.reboot is not None else NO_VAL,
+        next_state=NEXT_STATES.get(node.reboot.next_state, NO_VAL) if node.reboot is not None else NO_VAL,
         node_state=state_word(node),
         version=(facts.version or None) if facts else None,
         cpus=node.cpus,
