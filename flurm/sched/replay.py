@@ -1,5 +1,6 @@
 """A cluster run ahead on virtual time, by the very rules and policy that run it for real, with nodes that do at once
-what they are told. Jobs that were there before run to their time limits."""
+what they are told, programs that end well at once, and nodes that come as soon as they are sent for. Jobs
+that were there before run to their time limits."""
 
 from __future__ import annotations
 
@@ -9,18 +10,26 @@ from typing import NamedTuple
 
 from flurm.core import commands as c
 from flurm.core.apply import apply
+from flurm.core.around.programs import RESUME, RESUME_FAIL, SUSPEND
 from flurm.core.effects import Effect, LaunchBatch, Rejected, Reply, RuleFailed, Submitted, TerminateJob
 from flurm.core.jobs import acceptance, deadlines
+from flurm.core.nodes import reboots
+from flurm.core.nodes.power import rounds, states
+from flurm.core.records.buffers import Function
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, NodeFlag, Reason, Sleep
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
+from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding
 from flurm.sched import calendars, reckoning
 from flurm.sched.admission import GroupsOf, admitted
 from flurm.sched.plan import LOOK_AGAIN_S, Plan
 from flurm.sched.policies import Backfill, Policy
 from flurm.sched.queue import queue_order
+
+_AWAITED = {RESUME, SUSPEND, RESUME_FAIL, *(each.value for each in Function)}
+"""The kinds of programs that jobs or nodes wait for, of those that are begun here."""
 
 
 class Arrival(NamedTuple):
@@ -49,8 +58,7 @@ class Replay:
         self._policies, self._groups_of, self._dampening = (*policies, Backfill()), groups_of, dampening
         self._needs_s: dict[int, int] = {}
         self._obey(outstanding(cluster))
-        for number in sorted(cluster.programs):
-            self.do(c.ProgramDone(number, now_s=now_s))
+        self._end_programs({run.kind for run in cluster.programs.values()})
 
     def moments(self, arrivals: Iterable[Arrival] = (), until_s: int = UNLIMITED) -> Iterator[int]:
         """Go from one moment to the next at which something happens, until nothing does any more."""
@@ -59,7 +67,8 @@ class Replay:
             self._let_time_act()
             while coming and coming[0].submit_s <= self.now_s:
                 self._submit(coming.popleft())
-            while self._schedule():
+            self._let_others_act()
+            while self._schedule() | self._let_others_act():
                 pass
             yield self.now_s
             later = [
@@ -119,17 +128,50 @@ class Replay:
             for command in commands:
                 self.do(command)
 
+    def _let_others_act(self) -> bool:
+        """Programs end, nodes come and go; whether anything has."""
+        before = self.cluster
+        for name in sorted(before.rebooting):
+            if (node := before.nodes[name]).flags & NodeFlag.REBOOT_ISSUED:
+                self.cluster = put_node(self.cluster, reboots.come_back(node, self.now_s))
+        while self._end_programs(_AWAITED) | self._move_nodes():
+            pass
+        return self.cluster is not before
+
+    def _end_programs(self, kinds: set[str]) -> bool:
+        """Whether there were any. The pools of burst buffers stay as they are known: that question is left open."""
+        runs = [run for _, run in sorted(self.cluster.programs.items()) if run.kind in kinds - {Function.POOLS.value}]
+        for run in runs:
+            done = c.BufferCallDone if run.kind in tuple(Function) else c.ProgramDone
+            self.do(done(run.id, now_s=self.now_s))
+        return bool(runs)
+
+    def _move_nodes(self) -> bool:
+        """A round of power saving, after those have come that were sent for; whether one was due."""
+        if self.cluster.settings.power is None:
+            return False
+        for node in [node for node in self.cluster.nodes.values() if node.sleep is Sleep.WAKING]:
+            there = node.with_(flags=node.flags & ~NodeFlag.NO_RESPOND, found=node.found or node.devices)
+            self.cluster = put_node(self.cluster, states.awake(there, self.now_s))
+        if is_due := rounds.due(self.cluster, self.now_s):
+            self.do(c.LookAtPower(now_s=self.now_s))
+        return is_due
+
     def _schedule(self) -> bool:
         """One pass; whether it has made room for another."""
         cluster, order, _ = admitted(self.cluster, queue_order(self.cluster, self.now_s), self._groups_of)
         self.plan = next(filter(None, (policy.plan(cluster, order, self.now_s) for policy in self._policies)))
         before = self.cluster.jobs
-        self.do(self.plan.command(cluster, self.now_s).with_(outlooks=()))
+        command = self.plan.command(cluster, self.now_s)
+        staged = (each for each in command.outlooks if each.reason is Reason.BURST_BUFFER_STAGE_IN)
+        self.do(command.with_(outlooks=tuple(staged)))
         return bool(self.plan.preemptions) and self.cluster.jobs is not before
 
     def _events_s(self) -> Iterator[int]:
         cluster, rules = self.cluster, self.cluster.scheduling
         yield from (end_s for _, end_s in self._ends())
+        yield from rounds.moments_s(cluster)
+        yield from (node.resume_s for node in (cluster.nodes.values() if cluster.pending else ()))
         timed = [cluster.jobs[job_id] for job_id in cluster.timed]
         yield from (moment_s for job in timed for moment_s in (job.spec.begin_s, job.spec.deadline_s))
         has_delays = any(each.delay_min for job in timed for each in job.dependencies)

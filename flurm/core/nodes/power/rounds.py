@@ -4,7 +4,7 @@
 before still runs for it: a late SuspendProgram would take away what ResumeProgram has just brought.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from flurm.core.around.programs import RESUME, RESUME_FAIL, SUSPEND, decide, forget
@@ -43,6 +43,20 @@ def due(cluster: Cluster, now_s: int) -> bool:
     """Whether `LookAtPower` would do anything."""
     power = cluster.settings.power
     return power is not None and (any(_round(cluster, power, now_s)) or bool(_ready(cluster)))
+
+
+def moments_s(cluster: Cluster) -> Iterator[int]:
+    """When time alone may make nodes go, or let a rate allow more, for those who skip the seconds in between."""
+    power = cluster.settings.power
+    if power is None:
+        return
+    resting, (_, suspending) = idle.Span(cluster, "suspend_time_s", power.suspend_time_s), _timeouts(cluster, power)
+    for node in cluster.nodes.values():
+        if node.flags & NodeFlag.POWERING_DOWN:
+            yield node.power_s + suspending.of(node)
+        elif not (node.jobs or node.sleep):
+            yield (node.last_busy_s or cluster.configured_s) + resting.of(node)
+    yield from (begun_s + _MINUTE_S for begun_s, _ in (*cluster.resumed, *cluster.suspended))
 
 
 def _round(cluster: Cluster, power: PowerSaving, now_s: int) -> Round:
