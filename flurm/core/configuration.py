@@ -11,7 +11,7 @@ from immutables import Map
 from flurm.core.around.trigger_events import note
 from flurm.core.commands import Configure
 from flurm.core.effects import Effect, PingNodes, ScheduleSoon
-from flurm.core.jobs import lifecycle, open_times
+from flurm.core.jobs import accounts, lifecycle, open_times
 from flurm.core.nodes import redeclared
 from flurm.core.nodes import registration as node_rules
 from flurm.core.nodes.numbering import is_dynamic, members, renumbered
@@ -88,6 +88,7 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
         cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
     cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s)
     cluster, failed = _fail_displaced(cluster, command.now_s)
+    cluster = accounts.caught_up(cluster, command.now_s)
     cluster = open_times.retimed(cluster, command.now_s).with_(
         nodes_changed_s=command.now_s, partitions_changed_s=command.now_s, jobs_changed_s=command.now_s
     )

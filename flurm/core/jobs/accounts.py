@@ -1,5 +1,7 @@
 """Whom a job is charged to: its association, its QOS and its key."""
 
+from functools import cache, partial
+
 from flurm.core.commands import ChangeRegistry, Reported
 from flurm.core.effects import ScheduleSoon
 from flurm.core.jobs.open_times import retimed
@@ -12,6 +14,8 @@ from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.registry import NORMAL, Association, WcKey
+from flurm.core.records.sharing import keep_once
+from flurm.core.records.tables import put_changed
 
 DECIDING = frozenset({"account", "wckey", "partitions", "qos"})
 """Who changes one of these in a job has it checked anew."""
@@ -37,6 +41,20 @@ def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
         qos=(spec.qos or "").lower() or next((each.name for each in registry.qos.values() if each.id == qos_id), None),
         wckey=(spec.wckey or "").lower() or (f"*{wckey}" if cluster.accounting.tracks_wckeys else None),
     )
+
+
+def caught_up(cluster: Cluster, now_s: int) -> Cluster:
+    """Jobs that were taken while no accounts were known get their defaults, once their associations are. Without a
+    QOS one would escape its limits, and never start where AccountingStorageEnforce has `qos`."""
+    if not (cluster.accounting.is_named and cluster.registry.qos):
+        return cluster
+    anew, jobs = cache(partial(filled_in, cluster)), map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active))
+    changed = {
+        job.id: keep_once(job.with_(spec=anew(job.spec), revision=job.revision + 1))
+        for job in jobs
+        if job.spec.qos is None and association_of(cluster, job.spec, job.spec.partitions[0]) is not None
+    }
+    return put_changed(cluster, changed.values()).with_(jobs_changed_s=now_s) if changed else cluster
 
 
 def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
@@ -100,6 +118,8 @@ def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:
     registry = cluster.registry.with_rows(command.rows).with_(version=command.based_on + 1)
     which = "copied_registry" if cluster.accounting.keeper == "daemon" else "own_registry"
     cluster = usage.without_removed(cluster.with_(**{which: registry}), cluster.registry, command.rows)
+    if any(isinstance(row, Association) for row in command.rows):
+        cluster = caught_up(cluster, command.now_s)
     cluster = with_deficits(cluster, command.rows)
     if cluster.accounting.has_limits and (changes or any(getattr(row, "limits", None) for row in command.rows)):
         cluster = retimed(cluster, command.now_s)
