@@ -61,6 +61,8 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
         yield "page", where
     if awaited := what_for(status, config):
         yield "waits", awaited
+    if keys := status.get("awaits_restart"):
+        yield "restart", f"is needed for what was changed of {', '.join(keys)}"
     if ending := of_certificate(status):
         yield "certificate", ending
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))

@@ -45,6 +45,11 @@ def validate_for_reconfigure(old: Config, new: Config) -> list[Change]:
     return changes
 
 
+def awaiting_restart(running: Config, read: Config) -> list[str]:
+    """Return the keys that the files have otherwise than a running controller, and that take a restart."""
+    return [change.key for change in validate_for_reconfigure(running, read) if change.needs_restart]
+
+
 def in_force(old: Config, new: Config) -> Config:
     """Return what holds in a running controller once new has been read: what takes a restart stays as it was."""
     old = _with_heartbeat_of(new, old)

@@ -21,6 +21,7 @@ from starlette.routing import Route
 
 from actors.environment import ControllerSystem
 from actors.tracer import TRACER, Recent
+from flurm.config.reconfigure import awaiting_restart
 from flurm.config.records import bracketed
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
@@ -73,6 +74,7 @@ def _reading(system: ControllerSystem, viewer: Viewer) -> list[Route]:
             "serves": system.env.listener.is_open,
             "awaits_own_node": _is_awaited(cluster, config.embedded_node_name),
             "certificate_until_s": system.env.peers.certificate_until_s if system.env.peers else None,
+            "awaits_restart": awaiting_restart(config, system.env.reading.config) if system.env.reading else [],
             "waits_for": system.env.published.waits_for(config.member_name),
         }
         return {

@@ -246,6 +246,9 @@ def test_what_takes_a_restart_stays_until_then_and_is_told(tmp_path):
         assert (application.config.http_host, application.config.kill_wait) == (before, 9)
         told = [each["key"] for each in logs if each["event"] == "takes a restart of this controller"]
         assert told == ["http_host"]
+        assert ask(application.config, "/api/status?now")["awaits_restart"] == ["http_host"]
+        assert reconfigured(application, "") == Done()
+        assert ask(application.config, "/api/status?now")["awaits_restart"] == []
 
 
 def test_an_unknown_scheduler_plugin_is_refused_with_the_nearest_name(tmp_path):
