@@ -159,7 +159,10 @@ class Scheduler(_Part):
 
     def status(self) -> dict[str, Any]:
         """The plugin in use and the figures of its cycles."""
-        return plain(self._system.call(SCHEDULER, "status", CALL_S))
+        status, published = plain(self._system.call(SCHEDULER, "status", CALL_S)), self._system.env.published
+        if not published.in_charge:
+            status["note"] = f"only the leader plans: ask {published.leader or 'it'}"
+        return status
 
     def run_cycle(self) -> dict[str, Any]:
         """Plan now, whether anything changed or not."""
@@ -213,6 +216,8 @@ class NodeManagerCalls(_Part):
             near = difflib.get_close_matches(name, cluster.nodes, 1)
             hint = f"; did you mean {near[0]}?" if near else ""
             raise Refused(f"no node {name} is configured{hint}")
+        if node.is_off:
+            return f"{name} is powered down: `scontrol update nodename={name} state=power_up` sends for it."
         said = [f"{name} is configured at {node.address or node.hostname or name}, port {node.port}."]
         answers: list[agent.Sent] = []
         before_s = self._system.env.published.registered_s.get(name)

@@ -21,6 +21,7 @@ from flurm.console.backups import Backups
 from tests.application.controllers import running, until, write_config
 from tests.application.test_commands import flurm
 from tests.core.world import World
+from tests.power.site import Cloud
 from tests.thorough import thorough_only
 
 
@@ -88,6 +89,11 @@ def test_a_node_that_answers_and_does_not_register_is_not_called_well(tmp_path, 
     with running(tmp_path) as controller:
         monkeypatch.setattr(names.NodeManagerCalls, "_cluster", World(nodes=1).cluster)
         assert "No registration has come" in names.NodeManagerCalls(controller.system).register_test("n1")
+
+
+def test_a_node_that_is_powered_down_is_not_taken_for_broken(monkeypatch):
+    monkeypatch.setattr(names.NodeManagerCalls, "_cluster", Cloud().cluster)
+    assert "powered down" in names.NodeManagerCalls(None).register_test("c1")
 
 
 @thorough_only
