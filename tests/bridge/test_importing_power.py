@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from msgspec.structs import replace
 
 from flurm.bridge import configure
@@ -13,7 +14,7 @@ from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
-from protocol.constants import NodeStateFlag
+from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.versions import Version
 from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, running
 from tests.power.site import Cloud
@@ -78,6 +79,15 @@ def test_reboots_go_on_and_end_as_they_were_to():
     for name, boot_s in (("n1", NOW_S + 2), ("n2", NOW_S - 5)):
         site.comes(name, facts=NodeFacts(cpus=2, real_memory_mib=1000, boot_s=boot_s))
     assert (site.shown("n1", "n2"), site.notes) == ("idle idle", [])
+
+
+@pytest.mark.parametrize(("then", "shown"), [(0x40, "idle"), (0x41, "down"), (NO_VAL, "drain")])
+def test_the_drain_of_a_reboot_ends_with_it_where_the_next_state_says_so(then, shown):
+    state = NodeState.IDLE | NodeFlag.DRAIN | NodeFlag.REBOOT_REQUESTED
+    site = Imported(n1={"node_state": state, "reason": "new kernel", "next_state": then})
+    site.after(1)
+    site.comes("n1", facts=NodeFacts(cpus=2, real_memory_mib=1000, boot_s=NOW_S + 2))
+    assert site.shown("n1") == shown
 
 
 def test_a_prolog_of_the_controller_that_had_not_ended_is_run_anew():

@@ -87,13 +87,15 @@ def _with_power(node: Node, now_s: int) -> Node:
 
 
 def _reboot(info: NodeInfo, now_s: int) -> Reboot | None:
-    """Only its reason tells that a node was drained for its reboot, and when it was told."""
+    """That a node was drained for it, newer releases tell by UNDRAIN in its next state, older ones by its reason."""
     is_issued = bool(info.node_state & NodeFlag.REBOOT_ISSUED)
     if not is_issued and not info.node_state & NodeFlag.REBOOT_REQUESTED:
         return None
+    then = 0 if info.next_state == NO_VAL else info.next_state
+    undrain = int(NodeStateFlag.UNDRAIN)
     return Reboot(
-        asap=(info.reason or "").startswith("Reboot ASAP"),
-        next_state=next((word for word, number in NEXT_STATES.items() if number == info.next_state), None),
+        asap=bool(then & undrain) or (info.reason or "").startswith("Reboot ASAP"),
+        next_state=next((word for word, number in NEXT_STATES.items() if number == then & ~undrain), None),
         issued_s=info.reason_time or now_s if is_issued else 0,
         told=is_issued,
     )
