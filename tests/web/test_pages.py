@@ -136,6 +136,17 @@ def test_the_map_has_load_gpus_and_reasons_and_many_nodes_become_squares(strange
     assert stranger.get("/nodes").html.count('class="square good idle" data-line') == 252
 
 
+def test_a_node_that_takes_jobs_again_is_not_out_of_service_for_the_reason_of_its_last_power_down(stage, stranger):
+    site = site_of("ResumeProgram=/up", "SuspendProgram=/down", "SuspendTime=100")
+    site.do(c.UpdateNode(0, "n1", "power_down_asap", "thrift", now_s=site.now_s))
+    for later_s in (0, 30):
+        site.do(c.LookAtPower(now_s=site.now_s + later_s))
+        for number in site.cluster.programs:
+            site.do(c.ProgramDone(number, now_s=site.now_s))
+    stage.show(site)
+    assert site.node("n1").is_schedulable and "Out of service" not in stranger.get("/nodes").text
+
+
 def test_partitions_reservations_and_accounts_add_up(stranger, busy):
     runs = [job for job in busy.cluster.jobs.values() if job.spec.account == "ml" and job.allocation]
     waits = sum(job.spec.account == "ml" and job.is_pending for job in busy.cluster.jobs.values())

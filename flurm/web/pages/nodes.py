@@ -61,6 +61,7 @@ def view(visit: Visit) -> dict[str, Any]:
     if wanted := query.get("state"):
         nodes = [node for node in nodes if _group(node) == wanted]
     before = visit.before(len(nodes), PAGE)
+    away = [node for node in nodes if node.reason and not node.is_schedulable]
     return {
         "sees_nodes": visit.viewer.sees_nodes(),
         "load": load,
@@ -68,7 +69,7 @@ def view(visit: Visit) -> dict[str, Any]:
         "counts": counts,
         "cards": [Card(node) for node in nodes[before : before + PAGE]],
         "are_many": len(nodes) > MOST_CARDS,
-        "away": [Card(node) for node in [node for node in nodes if node.reason][:MOST_REASONS]],
+        "away": [Card(node) for node in away[:MOST_REASONS]],
         "before": before,
         "total": len(nodes),
         "per_page": PAGE,
