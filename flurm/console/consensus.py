@@ -106,7 +106,7 @@ _OUTSIDE = (
 )
 _DIFFERING = (
     "the configuration files of {} are not what the cluster runs: make them what the others have, then "
-    "`scontrol reconfigure`"
+    "`scontrol reconfigure`. Where they are the same already, the log there says why they are not followed"
 )
 
 
