@@ -17,7 +17,14 @@ import click
 
 from flurm.config import Config, ConfigError, find_file, load
 from flurm.config.load import MACHINE_STATE
-from flurm.config.nearby import CONTROL_SOCKET, is_slurm_conf, is_started, load_controllers, others_slurm_conf
+from flurm.config.nearby import (
+    CONTROL_SOCKET,
+    is_slurm_conf,
+    is_started,
+    load_controllers,
+    of_slurmctld,
+    others_slurm_conf,
+)
 from flurm.os_errors import told
 from flurm.portable.sockets import LONGEST_PATH
 from flurm.raft.records import Configuration
@@ -44,9 +51,15 @@ DIRECTORY = _Directory(file_okay=False, path_type=Path)
 def read_config(path: Path | None, *, to_start: bool = False) -> Config:
     """The configuration, or a clean error on the terminal; `to_start` a controller, never that of a slurmctld."""
     try:
-        return load(path or find_file()) if path or to_start else load_controllers()
+        config = load(path or find_file()) if to_start else load_controllers(path)
     except ConfigError as error:
         raise click.ClickException(config_error_text(error, path)) from error
+    if to_start and (sites := of_slurmctld(config)) is not None:
+        raise click.ClickException(
+            f"the state in {config.state_dir} is that of {sites.cluster_name}, whose nodes and controllers stand in "
+            f"{sites.slurm_conf}: start it with `slurmctld`, or name that file as slurm_conf in {config.source}"
+        )
+    return config
 
 
 def config_error_text(error: ConfigError, path: Path | None) -> str:

@@ -35,6 +35,7 @@ __all__ = [
     "is_started",
     "load_controllers",
     "load_nearest",
+    "of_slurmctld",
     "others_slurm_conf",
 ]
 
@@ -46,6 +47,7 @@ USERS_SOCKET = "rest.sock"
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
 HOME_PATIENCE_S = 3.0
+_NAME = re.compile(r"^ClusterName=(.+)$", re.M)
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 
 
@@ -64,21 +66,42 @@ def load_nearest() -> Config:
     return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug")
 
 
-def load_controllers() -> Config:
+def load_controllers(named: Path | None = None) -> Config:
     """Return the configuration of the controller on this machine, for who manages it. Raises ConfigError.
 
     That is flurm.toml's, unless the cluster here is one that `slurmctld` has started, which takes no such file: one
-    that runs counts before one that was stopped, and only for who may read its state.
+    that runs counts before one that was stopped, and only for who may read its state. A file that is `named`
+    settles which state is meant.
     """
-    own = load(find_file())
-    if own.slurm_conf is not None or is_started(own.state_dir):
-        return own
-    try:
-        sites = load_drop_in(path, "SlurmctldDebug") if os.access(path := slurm_conf_path(None), os.R_OK) else own
-    except ConfigError:
+    own = load(named or find_file())
+    if (sites := of_slurmctld(own)) is not None:
+        return sites
+    if named or own.slurm_conf is not None or is_started(own.state_dir) or (sites := _sites()) is None:
         return own
     is_meant = is_started(sites.state_dir) or not _has_state(own)
     return sites if sites.state_dir != own.state_dir and _has_state(sites) and is_meant else own
+
+
+def of_slurmctld(own: Config) -> Config | None:
+    """Return the site's configuration where the state that flurm.toml names is that of its `slurmctld`, which reads
+    slurm.conf as well: the controller that was there last has left the site's name, and not flurm.toml's."""
+    if own.source is None or own.slurm_conf is not None:
+        return None
+    try:
+        left = _NAME.search(Path(own.state_dir, CLIENT_CONF).read_text(errors="replace"))
+    except OSError:
+        return None
+    if left is None or left[1] == own.cluster_name or (sites := _sites()) is None:
+        return None
+    return sites if (sites.state_dir, sites.cluster_name) == (own.state_dir, left[1]) else None
+
+
+def _sites() -> Config | None:
+    """What `slurmctld` would go by; None where there is no such file that can be used."""
+    try:
+        return load_drop_in(path, "SlurmctldDebug") if os.access(path := slurm_conf_path(None), os.R_OK) else None
+    except ConfigError:
+        return None
 
 
 def others_slurm_conf(own: Config) -> Path | None:

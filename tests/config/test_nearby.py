@@ -6,8 +6,10 @@ import sys
 import threading
 from pathlib import Path
 
+import click
 import pytest
 
+from flurm.cli.common import read_config
 from flurm.config import nearby
 from flurm.config.nearby import CONTROL_SOCKET, load_controllers, load_nearest
 
@@ -36,6 +38,30 @@ def test_a_controller_that_slurmctld_has_started_is_found_by_its_slurm_conf(tmp_
         for name in HAS[how]:
             (tmp_path / whose / "flurm" / name).mkdir(parents=True)
     assert Path(load_controllers().state_dir) == tmp_path / meant / "flurm"
+
+
+@pytest.fixture
+def migrated(tmp_path, monkeypatch):
+    """A site whose flurm.toml says only where the state is, and the file that its controller has left there."""
+    (tmp_path / "slurm.conf").write_text("ClusterName=site\nSlurmctldHost=c1\nSlurmctldHost=c2\n")
+    (tmp_path / "flurm.toml").write_text(f'[flurm]\nstate_dir = "{tmp_path}/state"\ncontroller_name = "c1"\n')
+    (tmp_path / "state").mkdir()
+    monkeypatch.setenv("SLURM_CONF", str(tmp_path / "slurm.conf"))
+    monkeypatch.setenv("FLURM_CONF", str(tmp_path / "flurm.toml"))
+    return tmp_path / "state" / nearby.CLIENT_CONF
+
+
+@pytest.mark.parametrize(("name", "controllers"), [("site", 2), ("cluster", 0), ("other", 0)])
+def test_a_state_that_slurmctld_keeps_where_flurm_toml_says_goes_with_its_slurm_conf(migrated, name, controllers):
+    migrated.write_text(f"# for clients\nClusterName={name}\n")
+    for named in (None, migrated.parents[1] / "flurm.toml"):
+        assert len(read_config(named).controllers) == controllers
+
+
+def test_flurm_start_does_not_make_a_cluster_of_one_machine_of_such_a_state(migrated):
+    migrated.write_text("ClusterName=site\n")
+    with pytest.raises(click.ClickException, match="start it with `slurmctld`"):
+        read_config(None, to_start=True)
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ import click
 from flurm.cli.common import ask
 from flurm.client.connection import Controller, configured
 from flurm.client.errors import NotSetUp, Refused
-from flurm.config import Config, load, slurm_key_path
+from flurm.config import Config, slurm_key_path
 from flurm.config.addresses import is_loopback
 from flurm.config.nearby import load_controllers, load_nearest
 from flurm.config.records import bracketed
@@ -38,7 +38,7 @@ class Place:
     """`config` is what `flurm status` goes by, `meant` what `flurm squeue` does. Raises ConfigError."""
 
     def __init__(self, config_path: Path | None) -> None:
-        self.config: Config = load(config_path) if config_path else load_controllers()
+        self.config: Config = load_controllers(config_path)
         self.meant: Config = self.config if self.config.source else load_nearest()
 
     @property
