@@ -311,7 +311,7 @@ def test_a_job_that_a_limit_keeps_back_is_not_staged_in():
     site.limit("physics", grp_tres={site.cluster.registry.tres["bb/lua"].id: 2})
     large, small = (site.submit(buffer_pool="fast", buffer_bytes=mib * MIB) for mib in (3, 2))
     site.wait()
-    assert (site.reason(large), site.reason(small)) == ("AssocGrpBB", "BurstBufferStageIn")
+    assert (site.reason(large), list(site.cluster.buffers)) == ("AssocGrpBB", [small])
 
 
 def test_without_burst_buffers_those_that_there_are_end_and_no_job_runs_without():
