@@ -27,7 +27,10 @@ from flurm.config.nearby import CLIENT_CONF, CONTROL_SOCKET
 from flurm.node.daemon import LOG as NODE_LOG
 from flurm.storage import trusted_paths
 
-READY_TIMEOUT_S = 60.0
+READY_TIMEOUT_S = 600.0
+"""A start syncs a dozen times, and reads all of the state."""
+SLOW_S = 20.0
+"""After so long it is said that it takes long."""
 ELECTION_S = 10.0
 """So long the others may take to answer, and to elect a leader."""
 NODE_S = 10.0
@@ -145,7 +148,7 @@ def _begun(config: Config, config_path: Path | None, log_path: Path) -> _Child:
 def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
     """Wait until the controller serves, or is known to wait for others; returns its status. Raises ClickException where
     neither comes to be."""
-    began_s = time.monotonic()
+    began_s, is_told = time.monotonic(), False
     while (passed_s := time.monotonic() - began_s) < READY_TIMEOUT_S:
         if child.process.poll() is not None:
             raise click.ClickException(f"the controller did not start: {child.last_words()}")
@@ -156,8 +159,13 @@ def _up(config: Config, child: _Child, log_path: Path) -> dict[str, Any]:
             _end_without_a_socket(config, child)
         if status["pid"] == child.process.pid and (_serves(status) or _waits(status, passed_s)):
             return status
+        if passed_s > SLOW_S and not is_told:
+            is_told = True
+            click.echo(f"still starting (pid {child.process.pid}): its disk may be slow; see {log_path}", err=True)
         time.sleep(POLL_S)
-    raise click.ClickException(f"the controller does not answer after {READY_TIMEOUT_S:g} s; see {log_path}")
+    raise click.ClickException(
+        f"the controller (pid {child.process.pid}) runs, but does not serve after {READY_TIMEOUT_S:g} s; see {log_path}"
+    )
 
 
 def _end_without_a_socket(config: Config, child: _Child) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 import time
+from types import SimpleNamespace
 
 import pytest
 from click.testing import CliRunner
@@ -124,6 +125,17 @@ def test_start_of_the_first_of_several_says_that_the_others_are_missing(tmp_path
         assert "waits for a majority of the controllers: start c2, c3, too" in started.output
     finally:
         flurm("stop", path)
+
+
+def test_start_waits_for_a_controller_whose_disk_is_slow_and_says_so(tmp_path, monkeypatch, capsys):
+    clock = SimpleNamespace(now_s=0.0, monotonic=lambda: clock.now_s)
+    clock.sleep = lambda _: setattr(clock, "now_s", clock.now_s + 5)
+    child = SimpleNamespace(process=SimpleNamespace(pid=7, poll=lambda: None))
+    status = {"pid": 7, "status": "healthy", "waits_for": ""}
+    monkeypatch.setattr(start, "time", clock)
+    monkeypatch.setattr(start, "ask", lambda *_, **__: status | {"serves": clock.now_s > 150})
+    assert start._up(None, child, tmp_path)["serves"]
+    assert capsys.readouterr().err.count("still starting (pid 7)") == 1
 
 
 @thorough_only
