@@ -1,4 +1,4 @@
-"""The socket that each step has in its node's spool, for scontrol and pam_slurm_adopt (docs/protocol.md).
+"""The socket that each step has in its node's spool, for scontrol, pam_slurm_adopt and slurmd (docs/protocol.md).
 
 There are no frames and no credentials: numbers of four bytes, in the machine's own order. Who connects says his version
 and hears one; then he asks, each time by a number. Standard library only.
@@ -22,11 +22,15 @@ FAILED = 0xFFFFFFFF
 class Ask(enum.IntEnum):
     """What may be asked."""
 
+    SIGNAL = 4
+    """Its number follows, and more that differs from release to release."""
+    STATE = 5
+    TERMINATE = 12
     TASKS = 14
     PIDS = 15
     UID = 20
     ADOPT = 22
-    """The only one that a number follows: the process."""
+    """A number follows: the process."""
     DISPLAY = 23
     NAMESPACE = 26
     NAMESPACES = 28

@@ -180,12 +180,12 @@ def _is_new(command: RegisterNode, node: Node) -> bool:
 
 
 def _left_to_slurmd(command: RegisterNode, node: Node) -> str | None:
-    """Jobs outlive their flurmd, and a slurmd in its place knows nothing of them."""
+    """Jobs outlive their flurmd, and a slurmd in its place can only end them, if it has the same spool."""
     before, now = node.facts, command.facts
     if not node.jobs or before is None or not before.is_flurm or now.is_flurm or before.boot_s != now.boot_s:
         return None
     jobs = ", ".join(map(str, node.jobs))
-    return f"its slurmd cannot end what flurmd has started (job {jobs}): that may run on, so end it there by hand"
+    return f"its slurmd cannot take up what flurmd has started (job {jobs}): that is lost, so see that it has ended"
 
 
 def _is_awake_flurmd(node: Node) -> bool:

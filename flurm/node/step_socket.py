@@ -40,19 +40,21 @@ class Who(enum.Enum):
 
 class Served(NamedTuple):
     """A question: who may ask it, and the answer to him and to others (none: they are hung up on). One that
-    `takes_number` is given that. An open file follows the answer where there is a `handle`."""
+    `takes_number` is given that. An open file follows the answer where there is a `handle`. Whatever is said after
+    one that `is_last` is passed over."""
 
     who: Who
     answer: Callable[..., bytes]
     refusal: bytes = b""
     takes_number: bool = False
     handle: int | None = None
+    is_last: bool = False
 
 
 class _Caller:
     def __init__(self, connection: socket.socket) -> None:
         self.connection, self.uid = connection, peer_of(connection)[1]
-        self.is_greeted = False
+        self.is_greeted = self.is_done = False
         self.received = b""
         self.unsent = bytearray()
 
@@ -141,6 +143,8 @@ class StepSocket:
         """Takes in one number at most. Raises OSError where the caller is to be hung up on."""
         if not (more := caller.connection.recv(NUMBER.size - len(caller.received) % NUMBER.size)):
             raise ConnectionResetError
+        if caller.is_done:
+            return
         caller.received += more
         if len(caller.received) % NUMBER.size:
             return
@@ -154,6 +158,7 @@ class StepSocket:
             return
         else:
             self._answer(caller, row, given)
+            caller.is_done = row.is_last
         caller.received = b""
 
     def _answer(self, caller: _Caller, row: Served, given: list[int]) -> None:

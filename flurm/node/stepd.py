@@ -36,6 +36,7 @@ from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.loop import Loop
 from flurm.node.meter import Meter, Reading
 from flurm.node.step_socket import StepSocket
+from flurm.node.successor import questions_of_slurmd
 from flurm.portable.machine import boot_id
 from flurm.portable.processes import orphans_of
 
@@ -66,6 +67,7 @@ class StepManager:
         self.cgroup = cgroups.step_group(plan)
         self.ending = Ending(plan, self.cgroup)
         self.step_socket = StepSocket(self.loop, plan, self.tasks, lambda: self.ending.everyone())
+        self.step_socket.served |= questions_of_slurmd(self._obey, lambda: self.ending.has_begun)
         self.meter = Meter()
         self.course = Course(directory.parent, plan["job_id"])
         self.announced = self.unkillable = False

@@ -83,6 +83,26 @@ def test_a_step_tells_its_processes_for_as_long_as_it_runs(node):
     assert not path.exists()
 
 
+def test_a_slurmd_in_flurmds_place_ends_a_step_and_waits_for_that(node):
+    up, path = node.fifo("up"), node.spool / name_of("n1", 4, BATCH_STEP)
+    node.launcher.launch(batch(4, "trap '' TERM; echo > up; sleep 600", node.work))
+    up.read_text()
+    assert [ask(path, Ask.SIGNAL, signal.SIGCONT, Ask.TERMINATE, 0), ask(path, Ask.STATE)] == [
+        numbers(0, 0),
+        numbers(0),
+    ]
+    assert [ask(path, Ask.SIGNAL, signal.SIGTERM, 0, 0), ask(path, Ask.STATE)] == [numbers(0, 0), numbers(2)]
+    assert ask(path, Ask.TERMINATE) == numbers(0, 0)
+    assert node.wait_for(StepEnded, 4).wait_status == signal.SIGKILL
+
+
+@as_root
+@pytest.mark.parametrize("uid", [USER.pw_uid, STRANGER])
+def test_nobody_else_ends_a_step_there(extern, uid):
+    assert [ask(extern, Ask.SIGNAL, signal.SIGKILL, uid=uid), ask(extern, Ask.TERMINATE, uid=uid)] == [b"", b""]
+    assert ask(extern, Ask.STATE) == numbers(0)
+
+
 def test_an_adopted_process_is_bound_listed_and_ended_with_the_job(node, login):
     cpu = max(os.sched_getaffinity(0)) if IS_LINUX else 0
     path = begin_extern(node, 3, cpu_ids=(cpu,))
@@ -115,7 +135,7 @@ def test_only_root_has_processes_adopted_and_gets_the_namespace(extern, login, u
 
 
 def test_what_is_no_question_or_no_process_is_refused(extern):
-    assert [ask(extern, number) for number in (0, 4, 24, FAILED)] == [b""] * 4
+    assert [ask(extern, number) for number in (0, 3, 24, FAILED)] == [b""] * 4
     assert [ask(extern, Ask.ADOPT, pid) for pid in (0, FAILED)] == [numbers(FAILED)] * 2
 
 

@@ -104,7 +104,7 @@ def test_and_of_the_jobs_that_flurmd_has_left_to_a_slurmd_unless_the_machine_has
     site.is_flurm = False
     site.says(startup=True, start_s=600, boot_s=boot_s, jobs=())
     site.beats(1)
-    assert (f"cannot end what flurmd has started (job {site.job_id})" in site.failing) is not bool(boot_s)
+    assert (f"cannot take up what flurmd has started (job {site.job_id})" in site.failing) is not bool(boot_s)
 
 
 def test_a_daemon_that_has_begun_anew_without_its_jobs_loses_them_when_it_has_been_asked():
