@@ -42,6 +42,7 @@ from flurm.node.spec import (
     WaitingStep,
 )
 from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
+from flurm.portable.machine import boot_id
 from protocol.constants import Signal
 
 SWEEP_S = 600.0
@@ -189,7 +190,8 @@ class Steps(GenServer[NodeEnvironment]):
         dead = set()
         for key in (each.key for each in ends if isinstance(each, StepEnded) and each.lost):
             started = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.STARTED) or {}
-            if started.get("started_s", 0) < self.system.env.started_s + 1:
+            is_of_this_boot = started.get("boot") == boot_id()  # a machine may come up with its clock behind
+            if not is_of_this_boot or started.get("started_s", 0) < self.system.env.started_s + 1:
                 dead.add(key)
         return dead
 

@@ -48,6 +48,7 @@ from flurm.node.spec import (
 )
 from flurm.node.srun_plan import make_srun_plan
 from flurm.node.srun_spec import SrunSpec
+from flurm.node.step_socket import remove_if_dead
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
 from flurm.portable.sockets import NO_SIGNAL, connect_in
@@ -269,11 +270,16 @@ class Launcher:
                     continue
                 directory = self.spool_dir / key.name
                 prolog = spool.read_record(directory, spool.WAITS)
-                if spool.is_cut_short(directory) and not (directory / spool.STATUS).exists():
-                    ends.give_up(directory)
-                if prolog is not None and not (directory / spool.STATUS).exists():
+                has_died = spool.is_cut_short(directory) and not spool.has_manager(directory)  # with the machine
+                if has_died:
+                    remove_if_dead(self.spool_dir / name_of(self.node_name, key.job_id, key.step_id))
+                if prolog is not None and not has_died and not (directory / spool.STATUS).exists():
                     found.append(WaitingStep(key, prolog))
-                elif spool.read_record(directory, spool.STATUS) is None and self._take_up(key, directory):
+                elif (
+                    not has_died
+                    and spool.read_record(directory, spool.STATUS) is None
+                    and self._take_up(key, directory)
+                ):
                     record = spool.read_record(directory, spool.STARTED) or {}
                     found.append(RunningStep(key, record.get("manager_pid", 0), record.get("script_pid", 0)))
                 else:

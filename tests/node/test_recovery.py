@@ -380,12 +380,12 @@ def test_a_complaint_about_a_step_that_waits_cuts_nothing_off(node):
 
 
 @pytest.mark.parametrize("record", [spool.PLAN, spool.WAITS])
-def test_a_step_of_which_a_power_cut_left_nothing_but_names_has_failed_and_stops_no_daemon(node, record):
+def test_a_step_of_which_a_power_cut_left_nothing_but_names_is_lost_and_stops_no_daemon(node, record):
     spec = batch(9, "echo ran", node.work)
     node.launcher.launch(spec, prolog={"SLURM_JOB_ID": "9"})
     (node.spool / spec.key.name / record).write_bytes(b"")
     (found,) = node.launcher.recover()
-    assert isinstance(found, FinishedStep) and isinstance(found.event, StepFailedToStart)
+    assert isinstance(found, FinishedStep) and isinstance(found.event, StepEnded) and found.event.lost
     assert not (node.work / "slurm-9.out").exists()
 
 

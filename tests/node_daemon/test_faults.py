@@ -45,18 +45,31 @@ def test_a_job_that_ended_while_the_daemon_was_away_is_reported_before_its_epilo
 
 
 @thorough_only
-def test_a_job_that_has_died_with_its_node_is_missed_and_not_reported_as_failed(cluster):
+@pytest.mark.parametrize(
+    "left",
+    [None, pytest.param("empty files", marks=thorough_only), pytest.param("a clock behind", marks=thorough_only)],
+)
+def test_a_job_that_has_died_with_its_node_is_missed_and_not_reported_as_failed(cluster, left):
     up = cluster.fifo("up")
     cluster.launch(7, "echo ready > up; sleep 1000")
     up.read_text()
     cluster.stop(signal.SIGKILL)
     [entry] = (cluster.place / "spool").glob("job*.batch")
     os.kill(spool.read_record(entry, spool.STARTED)["manager_pid"], signal.SIGKILL)
+    started = spool.read_record(entry, spool.STARTED)
+    if left:
+        os.killpg(os.getpgid(started["script_pid"]), signal.SIGKILL)
+    if left == "empty files":
+        for name in (spool.PLAN, spool.STARTED):
+            (entry / name).write_bytes(b"")
+    elif left:
+        spool.write_record(entry, spool.STARTED, started | {"boot": "the last", "started_s": time.time() + 1800})
     cluster.controller.drain(MessageType.MESSAGE_NODE_REGISTRATION_STATUS)
     cluster.start()
     assert cluster.controller.wait_for(MessageType.MESSAGE_NODE_REGISTRATION_STATUS).record.step_id == []
     assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
-    assert not entry.exists()
+    assert not entry.exists() and not list(entry.parent.glob("n1_7.*"))
+    assert not cluster.controller.drain(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
 
 
 @thorough_only
