@@ -91,7 +91,7 @@ def test_a_certificate_that_is_not_a_controllers_is_refused(world, told, monkeyp
         (hello(sender="c"), "calls itself 'c', its certificate is of 'a'"),
         (hello(receiver="c"), "it wants 'c', this is 'b'"),
         (hello(oldest=7, newest=9), "it speaks 7 to 9, this 2 to 2"),
-        (hello(oldest=1, newest=1), "it speaks 1 to 1, this 2 to 2"),
+        (hello(oldest=1, newest=1), "it speaks 1 to 1, this 2 to 2: the two releases cannot be one cluster"),
         (frames.Alive(), "expected Hello"),
         (frames.Call(1, "x", b"x" * 5000), "no more than 4096"),
     ],

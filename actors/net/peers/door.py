@@ -157,7 +157,8 @@ class Door:
         if name not in self._members():
             raise Stranger(f"{name!r} is not a member")
         if hello.oldest > VERSION or hello.newest < OLDEST:
-            raise Stranger(f"it speaks {hello.oldest} to {hello.newest}, this {OLDEST} to {VERSION}")
+            spoken = f"it speaks {hello.oldest} to {hello.newest}, this {OLDEST} to {VERSION}"
+            raise Stranger(f"{spoken}: the two releases cannot be one cluster, see docs/upgrading.md")
         return min(hello.newest, VERSION)
 
 
