@@ -35,10 +35,20 @@ from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
 from flurm.core import commands as c
-from flurm.core.effects import AskAgain, CallMoreSruns, Done, Effect, LaunchBatch, PauseJob, PingNodes, TerminateJob
+from flurm.core.effects import (
+    AskAgain,
+    CallMoreSruns,
+    Done,
+    Effect,
+    LaunchBatch,
+    PauseJob,
+    PingNodes,
+    Rejected,
+    TerminateJob,
+)
 from flurm.core.nodes import dynamic
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
@@ -53,6 +63,7 @@ RETRY_S = (0.5, 1.0, 2.0, 5.0, 10.0)
 LAUNCHED_S = 5.0
 """How long a launch that was taken is not sent again, though the state may still ask for it until it has been told:
 real slurmd fails a job that is launched a second time while it begins."""
+HELD_S = 2.0
 CALM_S, CALM_LOOKS = 0.1, 10
 """Further sruns are called when their job's steps have not changed for so long, or have changed so often."""
 
@@ -70,6 +81,13 @@ class Launched(msgspec.Struct, frozen=True):
     """Timer: the state knows by now that a node has taken this launch."""
 
     task: agent.Task
+
+
+class Held(msgspec.Struct, frozen=True):
+    """A registration whose answer waits until its node has been asked; the timer that ends the wait."""
+
+    command: c.RegisterNode
+    reply_to: Sender
 
 
 class Calm(msgspec.Struct, frozen=True):
@@ -101,6 +119,7 @@ class State(msgspec.Struct):
     """Those whose interval is configured, by their message."""
     signals: SignalLines = msgspec.field(default_factory=SignalLines)
     doubts: Doubts = msgspec.field(default_factory=Doubts)
+    held: dict[str, Held] = msgspec.field(default_factory=dict)
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -174,6 +193,8 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case AskAgain(name):
                 state.in_doubt.discard(name)
                 self._send(agent.Task(agent.Kind.REGISTER, name), state)
+            case Held(command) if state.held.get(command.name) is message:
+                self.reply(state.held.pop(command.name).reply_to, Done())
             case Calm():
                 self._call_more(message, state)
             case Launched(task):
@@ -210,19 +231,30 @@ class NodeManager(GenServer[ControllerEnvironment]):
         with self._failures.of("registrations of nodes"):
             node = self._cluster().nodes.get(command.name)
             if node is not None and self.system.env.published.in_charge and state.doubts.is_hearsay(command, node):
-                if _is_watched(node):
-                    state.doubts.check(command)
-                    self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
-                if reply_to is not None:
-                    self.reply(reply_to, Done())
+                self._check(command, node, reply_to, state)
                 return
             if node is not None:
+                if (held := state.held.pop(node.name, None)) is not None:
+                    is_left_over = state.doubts.is_left_over(held.command, command, node)
+                    self.reply(held.reply_to, Rejected(Refusal.DUPLICATE_JOB_ID) if is_left_over else Done())
                 self._tell_of(node, state.doubts.registered(command, node))
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
         with self._failures.of("launches that get lost"):
             for each in state.doubts.after(command, self._cluster(), self.system.env.config.beats_until_down):
                 self.cast(CONSENSUS, m.propose(each))
+
+    def _check(self, hearsay: c.RegisterNode, node: Node, reply_to: Sender | None, state: State) -> None:
+        if _is_watched(node):
+            state.doubts.check(hearsay)
+            self._send(agent.Task(agent.Kind.REGISTER, node.name), state)
+        if reply_to is None:
+            return
+        if node.name not in state.held and state.doubts.may_be_left_over(hearsay, node):
+            held = state.held[node.name] = Held(hearsay, reply_to)
+            self.send_after(HELD_S, held)
+        else:
+            self.reply(reply_to, Done())
 
     def _tell_of(self, node: Node, doubt: str | None) -> None:
         if doubt is not None:

@@ -7,6 +7,8 @@ has, and after a few of them gets no further job. It is not set down: its jobs m
 A registration shows only that some daemon has the name. One that comes because its daemon hears of no controller is
 hearsay: it must neither keep a node up that cannot be reached, nor take the jobs of a namesake. The node is asked at
 its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
+Where the node's own daemon answers, jobs that the other has are of a machine that was the node before. They have been
+taken for lost, and no order reaches them: so the answer to that daemon waits for the check, and tells it to end them.
 
 A launch that gets no answer, though heartbeats do, is tried for as long as a silent node is waited for. If the node
 then registers without the job, that waits again. Only another launch can show whether the node is mended: so it is
@@ -59,6 +61,14 @@ class Doubts(msgspec.Struct):
             return False
         is_unasked = command.startup or node.name not in self.owing
         return command.unheard or (is_unasked and _is_new_and_lacks_jobs(command, node))
+
+    def may_be_left_over(self, command: RegisterNode, node: Node) -> bool:
+        """Whether this hearsay tells of jobs, and not from the daemon that the node is known to have."""
+        return command.unheard and bool(command.jobs) and _is_new(command, node)
+
+    def is_left_over(self, other: RegisterNode, command: RegisterNode, node: Node) -> bool:
+        """Whether a registration that is taken shows that the `other` daemon is not the node's."""
+        return node.name in self.owing and not _is_new(command, node) and _is_new(other, node)
 
     def check(self, command: RegisterNode) -> None:
         """This hearsay has come, and its node is asked."""

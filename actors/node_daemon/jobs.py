@@ -34,6 +34,8 @@ class Job(msgspec.Struct):
     unacknowledged: dict[StepKey, m.Ended] = msgspec.field(default_factory=dict)
     acknowledged: set[StepKey] = msgspec.field(default_factory=set)
     waiting: set[StepKey] = msgspec.field(default_factory=set)
+    disowned: set[StepKey] = msgspec.field(default_factory=set)
+    """Of whose ends no controller is to hear."""
     end: m.Terminate | None = None
     epilog_rc: int | None = None
     is_announced: bool = False

@@ -139,6 +139,13 @@ class ListSteps(msgspec.Struct, frozen=True):
     """Answered with the keys of the steps that run or whose end nobody has acknowledged."""
 
 
+class Disowned(msgspec.Struct, frozen=True):
+    """Another machine is this node now: end these steps at once, and tell no controller, who would take that for the
+    end of their jobs' next runs."""
+
+    keys: tuple[StepKey, ...]
+
+
 class Resend(msgspec.Struct, frozen=True):
     """The reporter has started and knows nothing: hand it what is not acknowledged."""
 

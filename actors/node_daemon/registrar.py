@@ -145,7 +145,10 @@ class Registrar(GenServer[NodeEnvironment]):
             self._retry_later(str(error), state)
             return
         code = return_code(answer)
-        if code:
+        if code == Errno.ESLURM_DUPLICATE_JOB_ID and state.unheard:
+            log.warning("another machine is this node now: what runs here is ended", steps=len(steps))
+            self.cast(m.STEPS, m.Disowned(steps))
+        elif code:
             self._retry_later(refusal(code), state)
             return
         if not state.registered or state.failures:

@@ -53,6 +53,14 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     return m.Fate.ENDING
 
 
+def disown(keys: tuple[StepKey, ...], state: State) -> None:
+    """Kill steps that their controller has taken for lost, and cannot reach."""
+    for job_id, job in state.jobs.items():
+        if lost := job.running.intersection(keys):
+            job.disowned |= lost
+            state.launcher.terminate(job_id, 0, "AS ANOTHER MACHINE IS THIS NODE NOW", of=lost.__contains__)
+
+
 def ended(steps: Process, event: StepEnded | StepFailedToStart, state: State) -> None:
     """A step is over, or never began: its srun and the controller are to know."""
     job = state.jobs.setdefault(event.key.job_id, Job(0))
@@ -170,7 +178,9 @@ def _leaves_nothing(steps: Process, event: StepEnded | StepFailedToStart, job: J
 
 def _report_end(steps: Process, end: m.Ended, state: State) -> None:
     key = end.event.key
-    if not key.is_batch:
+    if key in state.jobs[key.job_id].disowned:
+        steps.cast(m.STEPS, m.Acknowledged(key, nothing_left=True))
+    elif not key.is_batch:
         plan = spool.read_record(Path(state.settings.spool_dir) / key.name, spool.PLAN) or {}
         steps.cast(m.REPORTER, reports.step_complete(end, plan.get("node_id", 0)))
     elif end.event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED:

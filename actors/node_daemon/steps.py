@@ -2,7 +2,7 @@
 
 Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
          OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id
-Casts    Resend, Acknowledged, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
+Casts    Resend, Acknowledged, Disowned, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
 Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
          what sruns are to know to who tells them
@@ -121,6 +121,8 @@ class Steps(GenServer[NodeEnvironment]):
                 step_ends.resend(self, state)
             case m.Acknowledged(key, nothing_left):
                 step_ends.acknowledged(key, nothing_left, state)
+            case m.Disowned(keys):
+                step_ends.disown(keys, state)
             case m.EpilogDelivered(job_id):
                 step_ends.forget(job_id, state)
             case m.RetellSruns():

@@ -16,6 +16,7 @@ from flurm.node import inventory, spool
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.os_errors import NO_THREAD
 from protocol.constants import MessageType
+from protocol.errno import Errno
 from protocol.messages import BatchComplete, ReturnCode
 from tests.application.controllers import until
 from tests.bridge.sent import context
@@ -109,5 +110,21 @@ def test_a_registration_says_whether_silence_is_its_only_reason():
         assert [is_unheard(), is_unheard()] == [False, True]
         cluster.node.ask(MessageType.REQUEST_NODE_REGISTRATION_STATUS)
         until(lambda: not is_unheard(), 10)
+    finally:
+        cluster.close()
+
+
+def test_a_machine_that_is_its_node_no_longer_ends_its_jobs_and_reports_no_end():
+    cluster = InProcess()
+    cluster.config.write_text(f"{cluster.config.read_text()}[flurm.slurmd]\nheartbeat_interval = 200\n")
+    cluster.start()
+    try:
+        up = cluster.fifo("up")
+        cluster.launch(7, "echo ready > up; sleep 1000")
+        up.read_text()
+        refusal = ReturnCode(return_code=Errno.ESLURM_DUPLICATE_JOB_ID)
+        cluster.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, refusal)
+        until(lambda: not list((cluster.place / "spool").glob("job*")), 10)
+        assert not cluster.controller.drain(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
     finally:
         cluster.close()

@@ -20,13 +20,13 @@ import pytest
 from actors import messages as m
 from actors.net import agent
 from actors.net.introductions import Introduction
-from actors.node_manager import Calm, Retry
+from actors.node_manager import Calm, Held, Retry
 from actors.programs.runner import KeeperGone
 from actors.protocol_decoder import Crashed
 from actors.tracer import Recent
 from flurm.core import commands as c
 from flurm.core.effects import AskAgain
-from flurm.core.records.nodes import Partition
+from flurm.core.records.nodes import NodeFacts, Partition
 from flurm.core.records.steps import NO_STEPS
 from flurm.otp import OtpError, ResponseDown
 from flurm.otp.errors import Crash, ProcessDown
@@ -78,6 +78,7 @@ SAID = (
     ("cast", "flurm_node_manager", m.Reconfigured()),
     ("info", "flurm_node_manager", AskAgain("n1", 1)),
     ("info", "flurm_node_manager", Calm(1, NO_STEPS)),
+    ("info", "flurm_node_manager", Held(c.RegisterNode("n1", NodeFacts(cpus=1, real_memory_mib=1), now_s=0), None)),
     ("info", "flurm_node_manager", Retry(agent.Task(agent.Kind.REGISTER, "n1"), 1)),
     ("call", "flurm_partition_manager", m.Request(c.CreatePartition(now_s=0, user_id=ROOT, partition=DEBUG))),
     ("call", "flurm_partition_manager", m.Request(c.UpdatePartition(now_s=0, user_id=ROOT, name="debug"))),

@@ -7,14 +7,26 @@ import pytest
 from actors.messages import Carry, NodeRequest
 from actors.net import agent
 from flurm.core import commands as c
-from flurm.core.effects import LaunchBatch
-from flurm.core.records.enums import JobState, NodeFlag, NodeState
+from flurm.core.effects import Done, LaunchBatch, Rejected
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.tables import put_node
+from flurm.otp import GenServer, NoReply, Ok
 from tests.core.world import ROOT, World
 from tests.sim.test_found import Answering, watching
 
 BEAT_S = 7.001
+
+
+class Passing(GenServer):
+    """As the job manager, which leaves the answer to the node manager."""
+
+    def init(self, args):
+        return Ok(None)
+
+    def handle_call(self, request, sender, state):
+        self.cast("flurm_node_manager", NodeRequest(request, sender))
+        return NoReply(state)
 
 
 class Site(Answering):
@@ -90,6 +102,18 @@ def test_a_namesake_takes_no_jobs_from_a_node(why):
     job = site.core.cluster.jobs[site.job_id]
     assert (job.state, job.restarts) == (JobState.RUNNING, 0)
     assert "a second daemon" in site.failing
+
+
+@pytest.mark.parametrize(
+    ("own_start_s", "answers", "answer"),
+    [(1, True, Rejected(Refusal.DUPLICATE_JOB_ID)), (2, True, Done()), (1, False, Done())],
+    ids=["another is at the address", "it is there itself", "nobody is"],
+)
+def test_a_daemon_with_jobs_is_told_to_end_them_only_where_another_answers_for_its_node(own_start_s, answers, answer):
+    site = Site()
+    site.own_word, site.answers = {"start_s": own_start_s}, answers
+    site.system.spawn(Passing, name="passing")
+    assert site.system.call("passing", site.registration(start_s=2, unheard=True), 5) == answer
 
 
 def test_the_administrator_is_told_where_the_namesake_is():
