@@ -90,6 +90,8 @@ class Sent(msgspec.Struct, frozen=True):
     """Whether it failed for a script or environment that is missing or damaged on this controller."""
     is_stuck: bool = False
     """Whether the node's daemon answers, and does not come to the task."""
+    is_too_large: bool = False
+    """Whether it was on its way, and the daemon would not wait for all of it."""
 
 
 def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[Task]:

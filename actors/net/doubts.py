@@ -13,6 +13,7 @@ taken for lost, and no order reaches them: so the answer to that daemon waits fo
 A launch that gets no answer, though heartbeats do, is tried for as long as a silent node is waited for. If the node
 then registers without the job, that waits again. Only another launch can show whether the node is mended: so it is
 shunned for a while, and tried anew; at once where its daemon is new, or the administrator puts it into service.
+Not so for a script too large for the line: that says nothing of other jobs, and would cost one node after another.
 
 Methods that return a text say what the administrator is to be told.
 """
@@ -36,7 +37,7 @@ __all__ = ["PATIENCE_BEATS", "Doubts"]
 
 PATIENCE_BEATS = 3
 SHUNNED_BEATS = 60
-_WHY_LOST = "large packets may get lost, the line be too slow for MessageTimeout, or its user database hang"
+_WHY_LOST = "large packets may get lost, or its user database hang"
 _AWAY = NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.REBOOT_ISSUED
 
 
@@ -51,6 +52,8 @@ class Doubts(msgspec.Struct):
     """By job and run whose launch has had no answer: how many heartbeats have had one since."""
     shunned: dict[str, int] = msgspec.field(default_factory=dict)
     """Heartbeats until it gets jobs again."""
+    too_large: dict[str, set[int]] = msgspec.field(default_factory=dict)
+    """Jobs whose launches are lost for their size."""
 
     def is_hearsay(self, command: RegisterNode, node: Node) -> bool:
         """Whether a registration may be of another daemon than that at the node's address, and must not count."""
@@ -78,7 +81,7 @@ class Doubts(msgspec.Struct):
     def registered(self, command: RegisterNode, node: Node) -> str | None:
         """A registration is taken."""
         self.owing.pop(node.name, None)
-        if command.startup or _is_new(command, node):
+        if _says_it_begins(command) or _is_new(command, node):
             self.shunned.pop(node.name, None)
         other = self.hearsay.pop(node.name, command)
         if other.facts.daemon_start_s == command.facts.daemon_start_s or command.startup:
@@ -112,11 +115,12 @@ class Doubts(msgspec.Struct):
         failed = [
             LaunchDone(job_id, run, "no answer", now_s=command.now_s)
             for job_id, run in self.hopeless(command.name, cluster, beats)
-            if job_id not in command.jobs and not command.startup
+            if job_id not in command.jobs and not _says_it_begins(command)
         ]
-        if failed:
+        if any(each.job_id not in self.too_large.get(command.name, ()) for each in failed):
             self.shunned[command.name] = SHUNNED_BEATS
-        return [NodesMissing((command.name,), now_s=command.now_s), *failed] if command.name in self.shunned else []
+        aside = [NodesMissing((command.name,), now_s=command.now_s)] if command.name in self.shunned else []
+        return [*aside, *failed]
 
     def sent(self, sent: Sent, node: Node) -> str | None:
         """Take in what came of a task."""
@@ -124,7 +128,7 @@ class Doubts(msgspec.Struct):
         if sent.is_stuck or any(isinstance(each, LaunchDone) and each.error for each in sent.commands):
             self.owing.setdefault(name, 0)
         if kind is Kind.LAUNCH:
-            return self._launched(sent)
+            return self._launched(sent, node)
         if kind not in (Kind.PING, Kind.REGISTER):
             return None
         lost = self.lost_launches.pop(name, None)
@@ -138,18 +142,22 @@ class Doubts(msgspec.Struct):
             return None
         return f"its daemon runs, but cannot be asked ({sent.error})"
 
-    def _launched(self, sent: Sent) -> str | None:
+    def _launched(self, sent: Sent, node: Node) -> str | None:
         run = sent.task.job_id, sent.task.restarts
         if sent.reached or sent.done:
             self.lost_launches.get(sent.task.node, {}).pop(run, None)
             return None
-        if not self.lost_launches.setdefault(sent.task.node, {}).setdefault(run, 0):
+        beats = self.lost_launches.setdefault(sent.task.node, {}).setdefault(run, 0)
+        if sent.is_too_large:
+            self.too_large[node.name] = {*self.too_large.get(node.name, ()), sent.task.job_id} & set(node.jobs)
+            return f"the line is too slow for the script and environment of job {sent.task.job_id} ({sent.error})"
+        if not beats:
             return None
         return f"it answers heartbeats, but not the launch of job {sent.task.job_id} ({sent.error}): {_WHY_LOST}"
 
     def keep_to(self, nodes: Collection[str]) -> None:
         """Forget other nodes: in a cloud no name comes twice."""
-        for table in (self.owing, self.hearsay, self.lost_launches, self.shunned):
+        for table in (self.owing, self.hearsay, self.lost_launches, self.shunned, self.too_large):
             for name in [name for name in table if name not in nodes]:
                 del table[name]
 
@@ -183,6 +191,11 @@ def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:
     if command.drain_reason or (joins is not None and (joins.address, joins.port) != (node.address, node.port)):
         return False
     return facts.is_flurm and _is_new(command, node) and not set(node.jobs) <= set(command.jobs)
+
+
+def _says_it_begins(command: RegisterNode) -> bool:
+    """slurmd sets that flag whenever it is asked."""
+    return command.startup and command.facts.is_flurm
 
 
 def _is_new(command: RegisterNode, node: Node) -> bool:

@@ -9,12 +9,14 @@ import asyncio
 import contextlib
 import os
 import socket
+import sys
 import threading
 from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from flurm.net.hosts import addresses_of, connected, is_address
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, Unreachable
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, TooLarge, Unreachable
+from flurm.portable.sockets import unacknowledged
 from flurm.threads import helper, pool
 from protocol.errors import ProtocolError
 from protocol.frame import FrameReader
@@ -34,6 +36,8 @@ BRIEFLY_S = 0.05
 """How long an answer is waited for on the thread that asks: a change of threads would cost a healthy peer more."""
 SHORT = 32 << 10
 """Bytes that a connection takes at once."""
+LOOKS = 10
+"""How often within its time it is looked whether a larger request gets on."""
 _CHUNK = 1 << 16
 """Bytes read at a time: memory for much more is mapped anew for each answer."""
 _own_lookups = threading.Semaphore(OWN_LOOKUPS)
@@ -116,7 +120,7 @@ class Post:
     ) -> None:
         """Have a complete frame sent, and `then` called with what came back, on the thread that waits: it has to be
         quick there. Times as in `rpc.call`. `can_wait`: only so many such requests are under way at a time. `begun`: it
-        was sent, and the answer is to come."""
+        was sent, and the answer is to come. The time of a large request begins anew for as long as it gets on."""
         patience_s = timeout_s if connect_s is None else min(connect_s, timeout_s)
 
         async def deliver() -> None:
@@ -150,16 +154,19 @@ class Post:
     ) -> Came:
         host, port = address
         try:
-            async with asyncio.timeout(timeout_s):
+            async with asyncio.timeout(timeout_s) as limit:
                 if begun is not None:
                     reader, writer = await asyncio.open_connection(sock=begun.connection)
                 else:
                     reader, writer = await self._connect(host, port, connect_s)
                     writer.write(request)
                 try:
+                    if len(request) > SHORT:
+                        limit.reschedule(None)
+                        return await _answer_to_large(reader, writer, len(request), timeout_s, f"{host}:{port}")
                     return await _frame(reader, begun.frames if begun is not None else FrameReader(1 << 30))
                 finally:
-                    writer.close()
+                    writer.transport.abort()
         except ProtocolError as error:
             return error
         except TimeoutError:
@@ -221,3 +228,29 @@ async def _frame(reader: asyncio.StreamReader, frames: FrameReader) -> bytes | N
             return None
         frames.feed(data)
     return frame
+
+
+async def _answer_to_large(
+    reader: asyncio.StreamReader, writer: asyncio.StreamWriter, size: int, timeout_s: float, where: str
+) -> Came:
+    """A slow line is not a dead one. Raises TimeoutError, OSError, ProtocolError."""
+    loop = asyncio.get_running_loop()
+    answer = loop.create_task(_frame(reader, FrameReader(1 << 30)))
+    left, moves, until_s = size, 0, loop.time() + timeout_s
+    try:
+        while not (await asyncio.wait([answer], timeout=timeout_s / LOOKS))[0]:
+            if (now := _on_its_way(writer)) < left:
+                left, moves, until_s = now, moves + 1, loop.time() + timeout_s
+            elif loop.time() >= until_s:
+                raise TimeoutError
+    finally:
+        answer.cancel()
+    if left and moves > 1 and (answer.exception() is not None or answer.result() is None):
+        return TooLarge(f"{where}: it has not waited for the last {left} of {size} bytes")
+    return answer.result()
+
+
+def _on_its_way(writer: asyncio.StreamWriter) -> int:
+    if writer.is_closing():
+        return sys.maxsize
+    return writer.transport.get_write_buffer_size() + unacknowledged(writer.get_extra_info("socket"))

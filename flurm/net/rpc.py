@@ -35,6 +35,10 @@ class NoAnswer(Unreachable):
     """The peer took the request and closed the connection without a byte."""
 
 
+class TooLarge(Unreachable):
+    """The request was getting through, but so slowly that the peer has not waited for its end."""
+
+
 class Answer(NamedTuple):
     """A reply: its frame and its decoded body."""
 

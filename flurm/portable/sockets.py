@@ -21,6 +21,7 @@ from flurm.portable import IS_LINUX
 __all__ = [
     "HANGS_UP", "LONGEST_PATH", "NO_SIGNAL", "UnixSocket",
     "connect_in", "has_unsent", "ignore_callers", "message_pair", "peer_of", "receive_message", "send_message",
+    "unacknowledged",
 ]  # fmt: skip
 
 LONGEST_PATH = 107 if IS_LINUX else 103
@@ -32,7 +33,7 @@ HANGS_UP = select.POLLRDHUP if IS_LINUX else select.POLLHUP
 
 _UCRED, _XUCRED = struct.Struct("iII"), struct.Struct("IIh16I")
 _SOL_LOCAL, _LOCAL_PEERCRED, _LOCAL_PEERPID = 0, 1, 2
-_SIOCOUTQNSD, _SO_NWRITE = 0x894B, 0x1024
+_SIOCOUTQ, _SIOCOUTQNSD, _SO_NWRITE = 0x5411, 0x894B, 0x1024
 _HEAD = struct.Struct("I?")
 """A message's length, and whether its sender waits to hear that it has come."""
 _PATIENCE_S = 30.0
@@ -64,6 +65,13 @@ def has_unsent(connection: socket.socket) -> bool:
     if IS_LINUX:
         return any(fcntl.ioctl(connection, _SIOCOUTQNSD, bytes(4)))
     return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE) > 0
+
+
+def unacknowledged(connection: socket.socket) -> int:
+    """Bytes that were written to a connection over TCP, and that the other side's kernel does not have yet."""
+    if IS_LINUX:
+        return int(struct.unpack("i", fcntl.ioctl(connection, _SIOCOUTQ, bytes(4)))[0])
+    return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
 
 
 def ignore_callers(listening: socket.socket) -> None:

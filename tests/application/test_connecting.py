@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
 import pwd
 import queue
 import socket
 import threading
+import time
 from collections.abc import Callable, Iterator, Sequence
 from types import SimpleNamespace
 
@@ -136,6 +138,23 @@ def test_a_name_that_takes_longer_than_a_whole_attempt_is_known_to_the_next(name
         asking.send(address, b"", came.put, timeout_s=30, connect_s=5)
         names.answers.set()
         assert "refused" in str(came.get(timeout=10)) and names.asked == ["slow.test"]
+
+
+@pytest.mark.parametrize(("reads", "outcome"), [(None, bytes), (25, rpc.TooLarge), (0, rpc.Unreachable)])
+def test_a_large_request_has_time_for_as_long_as_it_gets_on(reads, outcome):
+    came, left = queue.SimpleQueue(), 600_000
+    with contextlib.closing(post.Post("asks")) as asking, socket.create_server(("127.0.0.1", 0)) as node:
+        node.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 8192)
+        asking.send(node.getsockname(), bytes(left), came.put, timeout_s=0.5)
+        with node.accept()[0] as connection:
+            for _ in itertools.islice(itertools.count(), reads):
+                time.sleep(0.01)  # a slow line
+                if not (left := left - len(connection.recv(8192))):
+                    connection.sendall(b"\0\0\0\4well")
+                    break
+            if reads:
+                connection.close()
+            assert type(came.get(timeout=10)) is outcome
 
 
 def test_the_time_of_the_name_service_is_not_counted_against_a_node(names):

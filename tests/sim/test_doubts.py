@@ -35,7 +35,7 @@ class Site(Answering):
     def __init__(self, *, is_flurm=True):
         self.core, self.is_flurm = World(nodes=1), is_flurm
         self.answers = self.registers = self.takes_launches = True
-        self.own_word = {}
+        self.own_word, self.is_too_large = {}, False
         self.core.do(self.registration())
         self.job_id = self.core.start()
         self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
@@ -51,8 +51,9 @@ class Site(Answering):
         reached = self.answers and (self.takes_launches or task.kind is not agent.Kind.LAUNCH)
         asks = task.kind is agent.Kind.REGISTER or (task.kind is agent.Kind.PING and self.node.state is NodeState.DOWN)
         if reached and asks and self.registers:
-            self.says(**self.own_word)
-        tell(agent.Sent(task, attempt, reached=reached, done=reached, error="" if reached else "timed out"))
+            self.says(**{"startup": not self.is_flurm} | self.own_word)
+        error, is_too_large = "" if reached else "timed out", self.is_too_large and not reached
+        tell(agent.Sent(task, attempt, reached=reached, done=reached, error=error, is_too_large=is_too_large))
 
     @property
     def node(self):
@@ -167,7 +168,6 @@ def test_a_launch_that_never_arrives_is_told_of_where_heartbeats_do(answers):
     job_id = site.launch()
     site.beats(3)
     assert (f"not the launch of job {job_id}" in site.failing) is answers
-    assert ("MessageTimeout" in site.failing) is answers
 
 
 @pytest.mark.parametrize("is_flurm", [True, False])
@@ -178,6 +178,16 @@ def test_a_job_whose_launch_never_arrives_waits_again_and_its_node_gets_no_other
     assert site.beats(70) == [True] * 3 + [False] * 60 + [True] * 7
     jobs = site.core.cluster.jobs
     assert (jobs[job_id].state, jobs[site.job_id].state) == (JobState.PENDING, JobState.RUNNING)
+
+
+@pytest.mark.parametrize("is_flurm", [True, False])
+def test_a_script_that_is_too_large_for_the_line_costs_other_jobs_no_node(is_flurm):
+    site = Site(is_flurm=is_flurm)
+    site.takes_launches, site.is_too_large, site.own_word = False, True, {"jobs": (site.job_id,)}
+    job_id = site.launch()
+    assert all(site.beats(6))
+    assert site.core.cluster.jobs[job_id].state is JobState.PENDING
+    assert f"too slow for the script and environment of job {job_id}" in site.failing
 
 
 def shunned():
