@@ -103,8 +103,9 @@ class AnyRelease(Controller):
             if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
                 return self._ask(msg_type, record, address, version)
             if error.number in _NOT_UNDERSTOOD and (self.version or spoken) < _first_for(record):
-                error.message = f"what is asked for needs a controller of Slurm {release_name(spoken)} or newer"
-            elif error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
+                needs = f"what is asked for needs a controller of Slurm {release_name(spoken)} or newer"
+                raise Refused(Errno.ESLURM_NOT_SUPPORTED, needs) from error
+            if error.number == Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR:
                 why = "it has another key, or the clocks differ"
                 error.message = f"the cluster takes no credential made with {self._made_with}: {why}"
                 if self._tells_of_the_key:

@@ -115,7 +115,9 @@ def test_slurms_commands_see_what_ours_have_done(keeper, release):
         assert "job10" in ours("-i list runawayjobs").stdout
         assert "No runaway jobs" in office.does("sacctmgr list runawayjobs")
         assert ours("-P list problems").stdout == office.does("sacctmgr -P list problems")
-        assert ("23.11 or newer" in ours("-i add account arts").stderr) == ((keeper, release) == ("slurmdbd", "22.05"))
+        for words in ("add account arts", "modify job jobid=1 set extra=x", "modify user root set comment=x"):
+            assert ("or newer" in ours(f"-i {words}").stderr) == ((keeper, release) == ("slurmdbd", "22.05"))
+        assert "fault in FLURM" not in ours("-i modify job jobid=1").stderr
         script = """
             add resource cad count=40 server=flex
             add resource cad server=flex cluster=testc allowed=50

@@ -61,3 +61,8 @@ def test_what_22_05_cannot_say_of_a_node_is_said_in_a_later_version(slurm):
     ours(slurm, "scontrol update nodename=n2 state=drain reason=test resumeafter=999 instanceid=i-7", "root")
     shown = slurm.does("scontrol show node n2; scontrol update nodename=n2 state=resume")
     assert "ResumeAfterTime=2" in shown and "InstanceId=i-7" in shown
+
+
+def test_what_a_controller_is_too_old_for_is_not_taken_for_its_absence_or_another_key(slurm):
+    done = slurm.tries("flurm scontrol update partition=debug exclusive=no", host=True)
+    assert ("not supported" in done.stderr, done.exit) == ((True, 1) if slurm.release == "24.11" else (False, 0))

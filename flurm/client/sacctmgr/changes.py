@@ -235,8 +235,9 @@ def _or_in_vain(done: str, participle: str) -> str:
     return done
 
 
-def _lines(title: str, answer: wire.DbdLines | None) -> str:
-    if answer is None:
+def _lines(title: str, answer: object) -> str:
+    """An older slurmdbd that finds nothing to change in a request may answer with no lines at all."""
+    if not isinstance(answer, wire.DbdLines):
         return ""
     items = [each or "" for each in answer.items or ()]
     if answer.return_code:

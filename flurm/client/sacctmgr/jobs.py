@@ -10,6 +10,7 @@ from protocol import messages as wire
 from protocol.constants import NO_VAL
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
+from protocol.versions import Version
 
 __all__ = ["modify"]
 
@@ -36,6 +37,8 @@ def modify(words: list[str], asked: Accounts) -> wire.DbdLines:
             which[named(key, _FILTERS, "option")] += parts(text)
     if not which["jobs"]:
         raise ValueError("name the jobs to modify: jobid=ID")
+    if notes.extra is not None and asked.version < Version.V23_02:
+        raise ValueError("a job's Extra needs a slurmdbd of 23.02 or newer")
     cond = wire.DbJobCond(
         cluster_list=[*(which["clusters"] or [asked.cluster])],
         step_list=[selected(each) for each in which["jobs"]],
