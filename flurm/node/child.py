@@ -25,7 +25,6 @@ class Child:
         self.channel: socket.socket | None = None
         self.stderr = -1
         """Its error output, for the manager to say something there; -1 where there is none yet."""
-        self.tmpdir = ""
         self.labeller = 0
         self.begins = False
         self.is_declined = False
@@ -80,8 +79,6 @@ class Child:
 
     def _note(self, told: dict[str, Any]) -> list[str]:
         match told:
-            case {"opened": str(tmpdir)}:
-                self.tmpdir = tmpdir
             case {"labeller": int(pid)}:
                 self.labeller = pid
             case {"log": str(text)}:

@@ -7,7 +7,6 @@ but what is listed here, so whatever is added to plans goes the way of `task` by
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 from collections.abc import Collection, Mapping
@@ -81,7 +80,7 @@ def _words(plan: dict[str, Any], own: dict[str, Any], cgroup: StepGroup | None) 
         len(limits), *(number for limit in limits for number in limit),
         *_counted(plan["gids"]), plan["gid"], plan["uid"], plan["umask"],
         plan["work_dir"], task_files.writing(plan), own["stdin"], own["stdout"], errors, tmpdir,
-        json.dumps({"opened": tmpdir}), '{"begins": true}',
+        '{"opened": true}', '{"begins": true}',
     ]  # fmt: skip
 
 

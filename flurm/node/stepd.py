@@ -248,7 +248,7 @@ class StepManager:
         """Runs the site's TaskEpilog, as the job's user, before what the task left behind is killed."""
         if not beside_tasks.epilogs_of(self.plan):
             return
-        own = child.plan.get("environment", {}) | {"TMPDIR": child.tmpdir}
+        own = child.plan.get("environment", {})
         epilogs = partial(beside_tasks.run_epilogs, self.plan, own, child.stderr)
         try:
             self.epilog_pid = beside_tasks.as_user(self.plan, self.cgroup, epilogs, child.stderr)

@@ -6,7 +6,7 @@ login environment where one is wanted (`login`) and executes its program. Meanwh
 socket that this execution closes, one JSON object a message:
 
     {"labeller": 4712}    this process labels what it writes to files (`labels`)
-    {"opened": "/tmp"}    its files are open; with the error output, for `say`, and the TMPDIR that it has
+    {"opened": true}      its files are open; with the error output, for `say`
     {"log": "..."}        for the daemon's log
     {"begins": true}      all is ready for the program, or for the site's TaskProlog before it
     {"stage": "io", "error": "...", "wait_status": 4021, "slurm_rc": 0}    the program will not run
@@ -143,7 +143,7 @@ class _Task:
         become_user(self.plan, for_good=self.plugins is None)
 
     def _open_files(self, streams: Streams) -> dict[str, str]:
-        """Returns its environment, with the TMPDIR that could be had."""
+        """Returns its environment."""
         self.stage = "io"
         plan, own, speaker = self.plan, self.own, speaker_of(self.plan)
         is_script = "tasks" not in plan
@@ -153,9 +153,7 @@ class _Task:
         open_files(plan, own, streams, speaker)
         if own.get("labelled"):
             _tell(self.manager, {"labeller": label_files(own["label"], own["labelled"])})
-        if "TMPDIR" in environment:
-            environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
-        _tell(self.manager, {"opened": environment.get("TMPDIR", "")}, 2)
+        _tell(self.manager, {"opened": True}, 2)
         if not is_script:
             _await_go(self.manager)
         return environment
@@ -186,6 +184,8 @@ class _Task:
             if path:
                 self.manager.close()
                 environment = _prepared(name, path, plan, environment)
+        if "TMPDIR" in environment:  # only now: plugins and prologs may name another, or make the folder it lies in
+            environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker_of(plan))
         return before, environment
 
     def _execute(self, before: list[str], environment: dict[str, str]) -> None:

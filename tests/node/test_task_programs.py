@@ -49,6 +49,19 @@ def test_the_script_finds_what_the_task_prolog_has_set_and_printed(node):
     assert node.output(1) == "made /x\n[/x y] gone\n"
 
 
+def test_the_tmpdir_that_a_task_prolog_names_is_made(node):
+    run(node, 'test -w "$TMPDIR" && echo $TMPDIR', task_prolog=program(node, "prolog", "echo export TMPDIR=$PWD/mine"))
+    assert node.output(1) == f"{node.work}/mine\n"
+
+
+def test_a_tmpdir_is_not_given_up_before_the_task_prolog_that_makes_it_has_run(node):
+    deep = node.work / "scratch" / "mine"
+    job = batch(1, "echo $TMPDIR", node.work, environment=("PATH=/usr/bin:/bin", f"TMPDIR={deep}"))
+    node.launcher.launch(job, StepPrograms(task_prolog=program(node, "prolog", 'mkdir -p "$TMPDIR"')))
+    node.wait_for(StepEnded, 1)
+    assert node.output(1) == f"{deep}\n"
+
+
 def test_a_task_prolog_runs_as_the_user_in_the_jobs_directory(node):
     prolog = program(node, "prolog", 'echo "print $(id -u) $(pwd) $SLURM_SCRIPT_CONTEXT $SLURM_CONF"')
     run(node, "true", task_prolog=prolog, slurm_conf="/etc/slurm/slurm.conf")

@@ -35,7 +35,7 @@ from flurm.node.error_numbers import ESLURMD_EXECVE_FAILED, ESLURMD_FORK_FAILED,
 from flurm.node.meter import Meter
 from flurm.node.spank.library import Context
 from flurm.node.spank.stack import Stack, Voice
-from flurm.node.task_files import complain, enter_directory, make_tmpdir
+from flurm.node.task_files import complain, enter_directory
 from flurm.portable import kernel
 from flurm.portable.sockets import receive_message, send_message
 from protocol.spank import OPTION_PREFIX, without_options
@@ -213,8 +213,6 @@ class _InTask:
             speaker = task.speaker_of(self._plan)
             if (complaint := enter_directory(self._plan["work_dir"])) and was_there:
                 complain(2, complaint, speaker)
-            if "TMPDIR" in environment:
-                environment["TMPDIR"] = make_tmpdir(environment["TMPDIR"], speaker)
 
     def unprivileged(self, environment: dict[str, str]) -> list[str]:
         self._call("task_init", environment, "Failed to invoke spank plugin stack")
