@@ -128,6 +128,23 @@ def test_a_waiting_job_that_shares_is_told_when_a_place_beside_others_is_free():
     assert world.job(alone).start_s >= world.now_s + 1200
 
 
+@pytest.mark.parametrize("asked", [(0, None), (None, 0), (0, 0)])
+def test_nobody_keeps_a_node_to_himself_in_a_partition_that_forces_sharing(asked):
+    world = world_of(TWO, nodes=1)
+    jobs = [world.submit(partition="two", exclusive=each) for each in asked]
+    assert world.schedule() == jobs
+    assert [world.job(each).allocation.held.cpus for each in jobs] == [2 if each == 0 else 1 for each in asked]
+    world.submit(partition="two", exclusive=0)
+    assert world.schedule() == []
+
+
+def test_a_partition_that_only_allows_sharing_leaves_a_whole_node_to_its_job():
+    world = world_of(MAY, nodes=1)
+    world.start(partition="may", exclusive=0)
+    world.submit(partition="may", exclusive=MAY_SHARE)
+    assert world.schedule() == []
+
+
 def test_cores_that_a_completing_job_has_given_back_are_no_longer_open_to_those_who_share():
     world = world_of(TWO)
     wide = world.start(partition="two", min_nodes=2, num_tasks=4)

@@ -14,6 +14,7 @@ from flurm.core.places.asks import Ask, BadGres, asks_of, counts_in, valid_asks_
 from flurm.core.places.demand import features_of
 from flurm.core.places.features import check, matches
 from flurm.core.places.names import BadNodeList, expand
+from flurm.core.places.oversubscription import WHOLE_NODES
 from flurm.core.places.quotas import sockets_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -109,7 +110,7 @@ def _inherited(job: Job, spec: StepSpec) -> StepSpec:
     asks, tasks = valid_asks_of(job.spec), job.spec.num_tasks or len(job.node_names) * (job.spec.ntasks_per_node or 1)
     if any(e.per_task for e in asks) and all(e.per_task or e.per_node for e in asks) and spec.num_tasks <= tasks:
         return spec.with_(tres_per_task=job.spec.tres_per_task, tres_per_node=job.spec.tres_per_node)
-    if not (job.allocation and job.allocation.whole_nodes):
+    if not (job.spec.exclusive == WHOLE_NODES or (job.allocation and job.allocation.whole_nodes)):
         return spec
     if job.spec.tres_per_node:
         return spec.with_(tres_per_node=job.spec.tres_per_node)

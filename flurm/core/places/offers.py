@@ -40,6 +40,8 @@ def capacity(demand: Demand, room: Room) -> int:
         return 0
     if demand.memory_per_node_mib > memory:
         return 0
+    if demand.whole_nodes and demand.shared_in and _all_of(room.stock, demand) != _all_of(node.devices, demand):
+        return 0
     most = demand.ceiling
     cores = _open_cores(demand, room)
     if demand.gres:

@@ -1,7 +1,8 @@
 """Cores that several jobs may use at once (slurm.conf(5), OverSubscribe=FORCE:n and YES:n).
 
 Jobs that share their cores share them with all that do. So many of one partition may be on a core, and those of other
-partitions beside them; a core whose job shares with nobody is closed to all.
+partitions beside them; a core whose job shares with nobody is closed to all. Under FORCE nobody can opt out: a job
+that asks for whole nodes gets all their devices and cores, and has the cores in common like any other.
 """
 
 from __future__ import annotations
@@ -20,8 +21,6 @@ WHOLE_NODES, MAY_SHARE = 0, 1
 
 def most_on_a_core(wanted: Wanted, partition: Partition) -> int:
     """With how many jobs of the partition, itself among them, the job has its cores in common at most; 1: with none."""
-    if wanted.exclusive == WHOLE_NODES:
-        return 1
     word = partition.over_subscribe.upper()
     return partition.max_share if word == "FORCE" or (word == "YES" and wanted.exclusive == MAY_SHARE) else 1
 

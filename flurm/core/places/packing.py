@@ -46,7 +46,11 @@ def place(demand: Demand, free: Free, candidates: int) -> Allocation | None:
         found = _place_apart(demand, opened if quota is None else opened.left_to(quota, candidates), candidates)
     if found is None or (quota is None and demand.shared_in is None):
         return found
-    return found.with_(shared_in=demand.shared_in, counted_in=None if quota is None else quota.partition)
+    return found.with_(
+        whole_nodes=found.whole_nodes and demand.shared_in is None,
+        shared_in=demand.shared_in,
+        counted_in=None if quota is None else quota.partition,
+    )
 
 
 def _by_count(demand: Demand) -> Iterator[Demand]:
