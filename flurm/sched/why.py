@@ -171,6 +171,8 @@ def _by_reason(cluster: Cluster, job: Job, verdict: Verdict, verdicts: Mapping[i
             asked = counted(spec.max_nodes or spec.min_nodes, "node")
             asked = f"{spec.min_nodes} to {asked}" if spec.min_nodes < (spec.max_nodes or 0) else asked
             return f"cannot start as it is: it asks for {asked}, and {there} gives {partition.min_nodes or 1} to {most}"
+        case Reason.INVALID_ACCOUNT if not spec.account:
+            return "cannot start as it is: it names no account, and its user has no default account here"
         case Reason.JOB_ARRAY_TASK_LIMIT if job.array:
             return f"waits because its array runs {counted(job.array.max_running, 'task')} at a time"
     return _PLAIN.get(verdict.reason, "waits in {there}: {text}").format(

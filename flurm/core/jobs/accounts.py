@@ -52,9 +52,19 @@ def caught_up(cluster: Cluster, now_s: int) -> Cluster:
     changed = {
         job.id: keep_once(job.with_(spec=anew(job.spec), revision=job.revision + 1))
         for job in jobs
-        if job.spec.qos is None and association_of(cluster, job.spec, job.spec.partitions[0]) is not None
+        if _lacks_defaults(cluster, job.spec)
     }
     return put_changed(cluster, changed.values()).with_(jobs_changed_s=now_s) if changed else cluster
+
+
+def with_late_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
+    """The same for a job that had ended by then, and is requeued."""
+    return filled_in(cluster, spec) if _lacks_defaults(cluster, spec) else spec
+
+
+def _lacks_defaults(cluster: Cluster, spec: JobSpec) -> bool:
+    is_open = cluster.accounting.is_named and None in (spec.account, spec.qos)
+    return is_open and association_of(cluster, spec, spec.partitions[0]) is not None
 
 
 def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:

@@ -299,7 +299,7 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
     job = without_lost_partitions(cluster, job) if cluster.machine_version >= 2 else job
     begin_s = max(job.spec.begin_s, now_s + cluster.settings.requeue_delay_s) if delay else job.spec.begin_s
     reservation = access.still_there(cluster, job.spec) if cluster.machine_version >= 2 else job.spec.reservation
-    spec = open_times.after_a_run(cluster, licenses.as_asked(job.spec))
+    spec = accounts.with_late_defaults(cluster, open_times.after_a_run(cluster, licenses.as_asked(job.spec)))
     again = accounts.queued_anew(job, now_s).with_(
         state=next_state(job.state, "requeue"),
         spec=spec.with_(begin_s=begin_s, reservation=None if job.is_drawn else reservation),
