@@ -20,6 +20,7 @@ from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, running
 from tests.power.site import Cloud
 
 UP = NodeState.IDLE | NodeFlag.CLOUD
+PREEMPTS = "PreemptType=preempt/partition_prio"
 
 
 class Imported(Cloud):
@@ -102,3 +103,18 @@ def test_a_burst_buffer_is_made_ready_for_a_job_that_has_not_been_launched():
     job = replace(configuring("n1"), burst_buffer="#BB_LUA capacity=1M pool=fast", burst_buffer_state="pre-run")
     site = Imported(job, lines=("BurstBufferType=burst_buffer/lua",))
     assert ([run.kind for run in site.cluster.programs.values()], outstanding(site.cluster)) == (["slurm_bb_paths"], ())
+
+
+@pytest.mark.parametrize("state", [JobState.COMPLETED, JobState.PENDING])
+def test_a_job_that_only_the_controllers_epilog_keeps_completing_comes_along(state):
+    site = Imported(running(7, job_state=state | JobFlag.COMPLETING, nodes=""), lines=("EpilogSlurmctld=/after",))
+    job = site.job(7)
+    assert (job.state, job.is_completing, site.node("n1").jobs) == (state, False, ())
+    assert job.node_names == (("n1",) if state.is_finished else ())
+    assert site.notes == [("job 7", "was COMPLETING: an EpilogSlurmctld that had not ended is not run again")]
+
+
+def test_a_job_that_has_been_given_notice_is_preempted_when_that_is_over():
+    site = Imported(running(7, preempt_time=NOW_S - 10, end_time=NOW_S + 20), lines=("PreemptMode=CANCEL", PREEMPTS))
+    site.do(c.ExpireJobs((7,), now_s=NOW_S + 20))
+    assert site.job(7).state is JobState.PREEMPTED

@@ -10,10 +10,13 @@ import hashlib
 import re
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from flurm.bridge.importing import saved, states
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, with_forgotten_failures
 from flurm.bridge.importing.buffers import with_buffer
+from flurm.bridge.importing.holdings import names_of
 from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, parts_of, request_of, runs_script
 from flurm.bridge.importing.reservations import reservation_of
 from flurm.bridge.importing.standing import with_crontabs, with_triggers
@@ -82,6 +85,7 @@ def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> I
     _take_nodes(build, answers)
     _take_partitions(build, answers)
     _take_reservations(build, answers)
+    answers = replace(answers, jobs=tuple(_without_epilog(build, info) for info in answers.jobs))
     _take_jobs(build, answers, user_name)
     for take in (with_crontabs, with_usage):
         build.cluster, notes = take(build.cluster, answers)
@@ -154,6 +158,17 @@ def _take_partitions(build: _Building, answers: Answers) -> None:
         if name not in told:
             build.differs.append(Note(f"partition {name}", "in slurm.conf, and slurmctld does not have it: it is back"))
     build.cluster = with_members(build.cluster, build.cluster.configured_s)
+
+
+def _without_epilog(build: _Building, info: JobInfo) -> JobInfo:
+    """A job that is COMPLETING on no node waits for its buffer, or for EpilogSlurmctld, which ends with slurmctld."""
+    if not info.job_state & JobStateFlag.COMPLETING or names_of(info.nodes):
+        return info
+    if build.cluster.settings.epilog_slurmctld:
+        text = "was COMPLETING: an EpilogSlurmctld that had not ended is not run again"
+        build.differs.append(Note(f"job {job_id_of(info)}", text))
+    info = replace(info, job_state=info.job_state & ~int(JobStateFlag.COMPLETING))
+    return replace(info, batch_host=None) if _waits(info) else replace(info, nodes=info.job_resrcs.nodes)
 
 
 def _take_jobs(build: _Building, answers: Answers, user_name: UserName) -> None:

@@ -161,6 +161,7 @@ def job_of(
         raise LookupError(f"job {job_id_of(info)} runs on {info.nodes}")
     waits, stands = state is JobState.PENDING, state is JobState.SUSPENDED
     allocation = allocation and allocation.with_(is_idle=stands)
+    has_notice = state is JobState.RUNNING and info.preempt_time >= info.start_time > 0
     mask = allocation.node_mask if allocation is not None and completing else 0
     return Job(
         id=job_id_of(info),
@@ -182,6 +183,8 @@ def job_of(
         ageless_s=info.accrue_time or asked_s if waits else 0,
         start_s=info.start_time,
         end_s=0 if waits else info.end_time,
+        preempted_s=info.preempt_time if has_notice else 0,
+        warned_s=info.end_time if has_notice else 0,
         last_evaluated_s=info.last_sched_eval,
         scheduled_by=_scheduled_by(info),
         planned_nodes=cluster.mask_of([name for name in names_of(info.sched_nodes) if name in cluster.nodes]),
