@@ -9,6 +9,7 @@ from flurm.bridge.users import groups_of
 from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import JobFlag
 from flurm.sched.policies import Policy
 from flurm.sched.replay import Replay
 from flurm.sched.why import on_the_wall
@@ -42,4 +43,5 @@ def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Poli
          "nodes": compress(nodes)}
         for start_s, end_s, job, name, user, nodes in sorted(rows)
     ]  # fmt: skip
-    return {"rows": shown, "until": on_the_wall(until_s), "is_cut": is_cut, "waiting": len(replay.cluster.pending)}
+    waiting = sum(not replay.cluster.jobs[each].flags & JobFlag.REVOKED for each in replay.cluster.pending)
+    return {"rows": shown, "until": on_the_wall(until_s), "is_cut": is_cut, "waiting": waiting}

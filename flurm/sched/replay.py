@@ -1,6 +1,6 @@
 """A cluster run ahead on virtual time, by the very rules and policy that run it for real, with nodes that do at once
-what they are told, programs that end well at once, and nodes that come as soon as they are sent for. Jobs
-that were there before run to their time limits."""
+what they are told, programs that end well at once, nodes that come as soon as they are sent for, and siblings that
+leave it every job. Jobs that were there before run to their time limits."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.around.programs import RESUME, RESUME_FAIL, SUSPEND
 from flurm.core.effects import Effect, LaunchBatch, Rejected, Reply, RuleFailed, Submitted, TerminateJob
+from flurm.core.federation import copies
 from flurm.core.jobs import acceptance, deadlines
 from flurm.core.nodes import reboots
 from flurm.core.nodes.power import rounds, states
@@ -129,8 +130,10 @@ class Replay:
                 self.do(command)
 
     def _let_others_act(self) -> bool:
-        """Programs end, nodes come and go; whether anything has."""
+        """Programs end, nodes come and go, origins lend their locks; whether anything has."""
         before = self.cluster
+        for job_id, claim in before.claims.items():
+            self.cluster = copies.answered(self.cluster, job_id, claim.letter, True, self.now_s)
         for name in sorted(before.rebooting):
             if (node := before.nodes[name]).flags & NodeFlag.REBOOT_ISSUED:
                 self.cluster = put_node(self.cluster, reboots.come_back(node, self.now_s))

@@ -1,9 +1,11 @@
 """The timetable, and what else runs a cluster ahead, where jobs need burst buffers or nodes that are away for now."""
 
+from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.sched.replay import Replay
 from tests.buffers.site import Depot
 from tests.core.site import Site
+from tests.federation.league import League
 from tests.power.site import Cloud
 
 
@@ -48,3 +50,17 @@ def test_nodes_are_back_after_their_reboot_and_their_resume_after():
     assert site.do(drain)
     first, second = (site.submit(required_nodes=name, time_limit_min=5) for name in ("n1", "n2"))
     assert runs(site) == {first: (0, 5), second: (10, 15)}
+
+
+def test_a_sibling_is_given_the_locks_that_it_asks_for():
+    league = League()
+    first, second = (league.a.submit(time_limit_min=5) for _ in range(2))
+    league.talk()
+    assert runs(league.b) == {first: (0, 5), second: (5, 10)}
+
+
+def test_a_job_that_a_sibling_runs_does_not_wait_at_its_origin():
+    league = League()
+    league.a.submit()
+    league.start_on(league.b)
+    assert timetable(league.a.cluster, league.a.now_s, 1, ())["waiting"] == 0
