@@ -61,10 +61,15 @@ def _lines(status: dict[str, Any], config: Config) -> Iterator[tuple[str, str]]:
         yield "page", where
     if awaited := what_for(status, config):
         yield "waits", awaited
-    if keys := status.get("awaits_restart"):
-        yield "restart", f"is needed for what was changed of {', '.join(keys)}"
     if ending := of_certificate(status):
         yield "certificate", ending
+    yield from troubles(status)
+
+
+def troubles(status: dict[str, Any]) -> Iterator[tuple[str, str]]:
+    """What a controller that runs leaves undone, each with its label."""
+    if keys := status.get("awaits_restart"):
+        yield "restart", f"is needed for what was changed of {', '.join(keys)}"
     yield from ((label, f"{meaning}{status[key]}") for key, label, meaning in _FAILURES if status.get(key))
     yield from (("failing", f"{work}: {why}") for work, why in status.get("failing", {}).items())
 

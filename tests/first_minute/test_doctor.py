@@ -204,3 +204,11 @@ def test_a_controller_that_was_started_as_slurmctld_is_looked_at_by_its_slurm_co
 def test_a_page_whose_address_the_host_lacks_needs_no_other_port():
     said = page_of({"page": "127.0.0.1:9090", "page_failure": os.strerror(errno.EADDRNOTAVAIL)})
     assert "set http_host" in said and "free the port" not in said
+
+
+def test_what_fails_in_a_running_controller_is_told(doctor, served, monkeypatch):
+    asked = place.Place.status.func
+    troubles = {"failing": {"accounting": "no daemon answers"}, "awaits_restart": ["slurm_user"], "closed": "by root"}
+    monkeypatch.setattr(place.Place, "status", property(lambda self: asked(self) | troubles))
+    said = doctor("cluster", "warning", "--config", served)
+    assert all(each in said for each in ("accounting: no daemon answers", "slurm_user", "`flurm resume`"))

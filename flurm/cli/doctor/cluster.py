@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from flurm.cli.common import started_elsewhere
 from flurm.cli.doctor.findings import Finding, failure, note, ok, some, warning
 from flurm.cli.doctor.place import Answer, Place
+from flurm.cli.status import troubles
 from flurm.cli.waiting import what_for
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
@@ -49,6 +50,10 @@ def check(place: Place) -> Iterator[Finding]:
     yield from (_controller(each, place.is_served) for each in place.answers if not (awaited and each.where == own))
     if place.status is not None and place.status["status"] != "healthy":
         yield warning(f"the controller is {place.status['status']}", "`flurm status` tells why")
+    for label, text in troubles(place.status or {}):
+        yield warning(
+            f"{label}: {text}", f"`flurm status` shows it for as long as it lasts; see {place.config.log_dir}"
+        )
     if place.controller is not None and place.is_served:
         yield _nodes(place.controller, OWN_NODE_S if place.status and place.config.embedded_node else 0)
 
