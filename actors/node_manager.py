@@ -46,7 +46,7 @@ from flurm.core.effects import (
     Rejected,
     TerminateJob,
 )
-from flurm.core.nodes import dynamic
+from flurm.core.nodes import dynamic, equipment
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node
@@ -472,8 +472,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
 
 def _devices_are_untold(node: Node) -> bool:
-    """It has registered before the state machine could keep them; until it does so again no job gets one."""
-    return bool(node.gres and node.facts and node.found is None and not node.flags & NodeFlag.INVALID_REG)
+    """It has registered before the state machine could keep them, or while jobs had the former ones; until it does
+    so again no job gets one."""
+    if node.flags & NodeFlag.INVALID_REG:
+        return equipment.fault_has_passed(node)
+    return bool(node.gres and node.facts and node.found is None)
 
 
 def _is_watched(node: Node) -> bool:

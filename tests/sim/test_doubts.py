@@ -9,6 +9,7 @@ from actors.net import agent
 from flurm.core import commands as c
 from flurm.core.effects import Done, LaunchBatch, Rejected
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
+from flurm.core.records.gres import Device, Grant
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.tables import put_node
 from flurm.otp import GenServer, NoReply, Ok
@@ -233,3 +234,16 @@ def test_a_hidden_node_comes_back_when_its_daemon_starts_and_not_because_that_he
     site.beats(5, unheard=True)
     assert (site.node.state, site.failing) == (NodeState.FUTURE, "")
     assert site.beats(1, unheard=True, startup=True) == [True]
+
+
+def test_a_node_whose_cards_have_changed_under_a_job_is_asked_again_as_soon_as_they_are_free():
+    site = Site()
+    cards = tuple(Device("gpu", index) for index in range(3))
+    site.core.do(site.registration(found=cards[:2]))
+    site.core.cluster = put_node(site.core.cluster, site.node.with_(used_gres=(Grant("gpu", 0, "", 1),)))
+    site.core.do(site.registration(found=cards))
+    assert site.node.flags & NodeFlag.INVALID_REG
+    site.core.cluster = put_node(site.core.cluster, site.node.with_(used_gres=()))
+    site.own_word = {"found": cards}
+    site.beats(2)
+    assert (site.node.found, site.node.reason) == (cards, None)

@@ -9,6 +9,8 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import COUNTED, Devices, declared, in_service, totals
 from flurm.core.records.nodes import Node
 
+_IN_USE = "changed and jobs are using them"
+
 
 def fault(node: Node, found: Devices) -> str | None:
     """Why the node takes no job for as long as its daemon says this."""
@@ -17,10 +19,17 @@ def fault(node: Node, found: Devices) -> str | None:
     for name in sorted({each.name for each in node.used_gres if each.index != COUNTED}) if node.found else ():
         before, now = ([(e.index, e.type) for e in some or () if e.name == name] for some in (node.found, found))
         if before != now and len(before) == len(now):
-            return f"gres/{name} types changed and jobs are using them"
+            return f"gres/{name} types {_IN_USE}"
         if before != now:
-            return f"gres/{name} count changed and jobs are using them ({len(before)} != {len(now)})"
+            return f"gres/{name} count {_IN_USE} ({len(before)} != {len(now)})"
     return None
+
+
+def fault_has_passed(node: Node) -> bool:
+    """Whether what its daemon has found was refused for jobs that are gone by now."""
+    if not node.reason or _IN_USE not in node.reason:
+        return False
+    return not any(node.reason.startswith(f"gres/{each.name} ") for each in node.used_gres)
 
 
 def loss(node: Node, found: Devices) -> str | None:
