@@ -11,6 +11,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 from pathlib import Path
 from typing import Any
@@ -40,7 +41,7 @@ def enclosed(
         root = config["root"]["path"]
     if end := _ENDS.get(runtime.get("CreateEnvFile", "").lower()):
         (own / "environment").write_bytes(os.fsencode("".join(each + end for each in variables)))
-    line = _expanded(runtime["RunTimeRun"], plan, task_id, root, argv)
+    line = _expanded(_in_the_shells_place(runtime["RunTimeRun"], environment), plan, task_id, root, argv)
     return ["/bin/sh", "-c", line], _without(environment, runtime.get("RunTimeEnvExclude"))
 
 
@@ -49,6 +50,13 @@ def delete(plan: dict[str, Any], task_id: int) -> None:
     if pattern := plan["container"]["runtime"].get("RunTimeDelete"):
         line = _expanded(pattern, plan, task_id, plan["container"]["bundle"], [])
         subprocess.run(["/bin/sh", "-c", line], env=plan["environment"], check=False)
+
+
+def _in_the_shells_place(pattern: str, environment: dict[str, str]) -> str:
+    """A line that is one program, with `exec`: a shell that waited for it would die of signals meant for the task."""
+    program = next(iter(pattern.split()), "")
+    is_one = not re.search(r"[;&|\n]", pattern) and shutil.which(program, path=environment.get("PATH"))
+    return f"exec {pattern}" if is_one else pattern
 
 
 def _config(bundle: Path, argv: list[str], variables: list[str], *, is_script: bool) -> dict[str, Any]:

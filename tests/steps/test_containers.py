@@ -39,6 +39,14 @@ def test_tasks_and_scripts_run_in_the_bundle_without_any_configuration(site, box
     assert site.does(f"flurm run {box} cat /mark") == "inside\n"
 
 
+def test_a_signal_for_the_script_reaches_it_in_the_bundle(site, box):
+    script = "trap 'echo saved; exit' USR1; echo ready; while sleep 0.1; do :; done"
+    job = site.does(f'sbatch --parsable -o signalled {box} --wrap "{script}"').strip()
+    site.does(f"until grep -qs ready signalled; do sleep 0.1; done; scancel -b -s USR1 {job}")
+    assert site.tries(f"flurm wait {job}").exit == 0
+    assert site.does("cat signalled") == "ready\nsaved\n"
+
+
 def test_oci_conf_says_how_and_a_container_that_was_killed_is_deleted(site, box):
     conf = """\
 RunTimeRun="echo %u %t %r %@ [$OUTSIDE] $(grep -c SIDE= %e); echo %b > own; kill -9 $$"
