@@ -120,6 +120,8 @@ class State(msgspec.Struct):
     signals: SignalLines = msgspec.field(default_factory=SignalLines)
     doubts: Doubts = msgspec.field(default_factory=Doubts)
     held: dict[str, Held] = msgspec.field(default_factory=dict)
+    taken: set[agent.Task] = msgspec.field(default_factory=set)
+    """Launches that nodes have taken within LAUNCHED_S."""
 
 
 class NodeManager(GenServer[ControllerEnvironment]):
@@ -198,6 +200,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
             case Calm():
                 self._call_more(message, state)
             case Launched(task):
+                state.taken.discard(task)
                 state.busy.discard(task)
                 self._send(agent.Task(agent.Kind.ROLL_CALL, "", task.job_id), state)
             case Retry(task, attempt):
@@ -238,6 +241,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                     is_left_over = state.doubts.is_left_over(held.command, command, node)
                     self.reply(held.reply_to, Rejected(Refusal.DUPLICATE_JOB_ID) if is_left_over else Done())
                 self._tell_of(node, state.doubts.registered(command, node))
+                command = _sparing(command, state.taken, self._cluster())
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
         with self._failures.of("launches that get lost"):
@@ -334,6 +338,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
 
     def _sent(self, sent: agent.Sent, state: State) -> None:
         if sent.done and sent.task.kind is agent.Kind.LAUNCH:
+            state.taken.add(sent.task)
             self.send_after(LAUNCHED_S, Launched(sent.task))
         else:
             state.busy.discard(sent.task)
@@ -469,6 +474,15 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def format_status(self, state: State) -> Any:
         failures = {name: silence.questions for name, silence in state.silences.by_node.items()}
         return {"under_way": len(state.busy), "failures": failures, "requests": state.requests}
+
+
+def _sparing(command: c.RegisterNode, taken: set[agent.Task], cluster: Cluster) -> c.RegisterNode:
+    """A registration may have crossed these launches. The rule goes by the starts of jobs, which are long before where
+    PrologSlurmctld, a burst buffer or an outage has come between: have it ask again for them."""
+    name = command.name
+    jobs = map(cluster.jobs.__getitem__, cluster.nodes[name].jobs)
+    starts_s = (job.start_s for job in jobs if agent.Task(agent.Kind.LAUNCH, name, job.id, job.restarts) in taken)
+    return command.with_(since_s=min((command.since_s, *starts_s)))
 
 
 def _devices_are_untold(node: Node) -> bool:

@@ -3,6 +3,7 @@
 import re
 
 import pytest
+from msgspec.structs import replace
 
 from actors.messages import Carry, NodeRequest
 from actors.net import agent
@@ -247,3 +248,24 @@ def test_a_node_whose_cards_have_changed_under_a_job_is_asked_again_as_soon_as_t
     site.own_word = {"found": cards}
     site.beats(2)
     assert (site.node.found, site.node.reason) == (cards, None)
+
+
+def late_launch(site):
+    """Of a job that has had its nodes for a minute, as after PrologSlurmctld or an outage; and a word without it."""
+    job_id = site.launch()
+    site.system.settle()
+    site.core.do(c.LaunchDone(job_id, 0, now_s=site.core.now_s))
+    site.system.env.published.cluster = site.core.cluster
+    word = replace(site.registration(jobs=(site.job_id,)), since_s=site.core.job(job_id).start_s + 60)
+    return job_id, word
+
+
+@pytest.mark.parametrize(("after_s", "state"), [(0, JobState.RUNNING), (6, JobState.PENDING)])
+def test_a_registration_that_has_crossed_a_late_launch_does_not_cost_the_job(after_s, state):
+    site = Site(is_flurm=False)
+    site.registers = False
+    job_id, word = late_launch(site)
+    site.system.sleep(after_s)
+    site.system.cast("flurm_node_manager", NodeRequest(word, None))
+    site.beats(1)
+    assert site.core.job(job_id).state is state
