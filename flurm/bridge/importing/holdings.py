@@ -57,9 +57,10 @@ def allocation_of(info: JobInfo, cluster: Cluster) -> Allocation | None:
         return None
     partition = cluster.partitions.get(info.partition or "")
     shares_cores = info.shared == JobShared.OK and partition is not None and partition.lets_jobs_share
+    is_open = shares_cores and partition is not None and partition.max_share > 1
     return Allocation(
         tuple(sorted(shares, key=lambda share: share.node)),
-        whole_nodes=held.whole_node == 1,
+        whole_nodes=held.whole_node == 1 and not is_open,
         shared_in=info.partition if shares_cores else None,
         owner=info.user_id if info.shared == JobShared.USER else None,
     )
