@@ -158,7 +158,7 @@ class Post:
                 if begun is not None:
                     reader, writer = await asyncio.open_connection(sock=begun.connection)
                 else:
-                    reader, writer = await self._connect(host, port, connect_s)
+                    reader, writer = await self._connect(host, port, connect_s, timeout_s)
                     writer.write(request)
                 try:
                     if len(request) > SHORT:
@@ -177,15 +177,16 @@ class Post:
             return kind(f"{host}:{port}: {why}")
 
     async def _connect(
-        self, host: str, port: int, connect_s: float
+        self, host: str, port: int, connect_s: float, timeout_s: float
     ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """The time of the name service is not the peer's."""
+        """The time of the name service is not the peer's, nor that of one address the next one's."""
         *others, last = await self._addresses_of(host)
+        for each in others:
+            with contextlib.suppress(OSError):
+                async with asyncio.timeout(min(connect_s, timeout_s / (len(others) + 1))):
+                    return await asyncio.open_connection(each, port)
         try:
             async with asyncio.timeout(connect_s):
-                for each in others:
-                    with contextlib.suppress(OSError):
-                        return await asyncio.open_connection(each, port)
                 return await asyncio.open_connection(last, port)
         except OSError:
             self._found.pop(host, None)

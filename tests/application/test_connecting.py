@@ -105,6 +105,21 @@ def test_nodes_that_take_no_connection_or_give_no_answer_keep_no_other_waiting(a
     assert (sent.task.node, "refused" in sent.error) == ("n100", True)
 
 
+@pytest.mark.parametrize("times", [{"connect_s": 0.1}, {"timeout_s": 1.0}])
+def test_a_node_whose_first_address_is_silent_is_reached_at_its_second(monkeypatch, times):
+    monkeypatch.setattr(post, "addresses_of", lambda host: ["127.0.0.1", "::1"])
+    came = queue.SimpleQueue()
+    with contextlib.ExitStack() as held:
+        port, asking = held.enter_context(full_port()), held.enter_context(contextlib.closing(post.Post("asks")))
+        try:
+            node = held.enter_context(socket.create_server(("::1", port), family=socket.AF_INET6))
+        except OSError:
+            pytest.skip("no IPv6 here")
+        asking.send(("both.test", port), b"", came.put, **times)
+        node.settimeout(5)
+        node.accept()[0].close()
+
+
 def test_hosts_that_are_asked_no_more_are_forgotten(monkeypatch, names):
     monkeypatch.setattr(post, "FOUND_S", 0.0)
     came = queue.SimpleQueue()
