@@ -59,10 +59,11 @@ class Doubts(msgspec.Struct):
         """Whether a registration may be of another daemon than that at the node's address, and must not count."""
         if node.state is NodeState.FUTURE:  # nobody speaks to it, and that must not bring it back
             return command.unheard and not command.startup
-        has_moved = command.reached_at is not None and command.reached_at[0] != node.address
-        if has_moved or not _is_awake_flurmd(node):
+        if not _is_awake_flurmd(node):
             return False
         is_unasked = command.startup or node.name not in self.owing
+        if command.reached_at is not None and command.reached_at[0] != node.address:
+            return (command.unheard or is_unasked) and _may_be_former_instance(command, node)
         return command.unheard or (is_unasked and _is_new_and_lacks_jobs(command, node))
 
     def may_be_left_over(self, command: RegisterNode, node: Node) -> bool:
@@ -183,6 +184,11 @@ class Doubts(msgspec.Struct):
     def is_overdue(self, name: str) -> bool:
         """Whether it has had time enough to register."""
         return self.owing.get(name, 0) > PATIENCE_BEATS
+
+
+def _may_be_former_instance(command: RegisterNode, node: Node) -> bool:
+    """A cloud node follows its own daemon and one that begins to another address; any other only where it is silent."""
+    return _is_new(command, node) and not command.startup and not node.flags & NodeFlag.NO_RESPOND
 
 
 def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:
