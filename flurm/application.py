@@ -217,7 +217,8 @@ class Application:
         reply = self.system.call(JOB_MANAGER, m.Request(command), READY_TIMEOUT_S)
         if isinstance(reply, m.Unavailable):
             self._check_is_all_of_the_cluster()
-            raise StartFailed(f"the configuration could not be stored: {reply.detail or reply.reason.value}")
+            why = self.system.env.published.written.failure or reply.detail or reply.reason.value
+            raise StartFailed(f"the configuration could not be stored: {why}")
         if isinstance(reply, Rejected):
             raise StartFailed(f"the configuration was refused: {reply.text or reply.code.value}")
         return reply

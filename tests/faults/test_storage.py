@@ -173,6 +173,16 @@ def test_a_start_that_could_not_be_written_down_is_tried_again_when_there_is_roo
         assert cluster.await_end({delayed}, patience_s=10)[delayed].exit_code == 6 << 8
 
 
+@thorough_only
+def test_a_controller_that_cannot_begin_on_a_full_disk_says_so():
+    with tmpfs_room() as room:
+        cluster: Daemons = room.cluster
+        cluster.kill_controller()
+        room.fill()
+        with pytest.raises(AssertionError, match=r"could not be stored: .*No space left on device"):
+            cluster.start()
+
+
 def state(client: Client, job_id: int) -> int:
     return client.jobs()[job_id].job_state & BASE_STATE
 
