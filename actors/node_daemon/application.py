@@ -36,7 +36,7 @@ from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_not_emptied
 from flurm.log_levels import LEVELS
 from flurm.node import predecessor
-from flurm.node.daemon import SpoolLock, check_scripts_run, port_refused
+from flurm.node.daemon import PROGRAMS_S, SpoolLock, check_scripts_run, port_refused
 from flurm.node.spank.around import Resident
 from flurm.os_errors import in_words, is_shortage
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
@@ -50,6 +50,7 @@ CONNECTIONS = 512
 1024. It is not raised, as jobs would inherit that."""
 PATIENCE_S = 5.0
 """How long the way down waits for requests that further nodes still work on."""
+POLL_S = 0.05
 SHORTAGE_S = 5.0
 """How long a tree rests that has given up for want of threads or open files."""
 ROOT, POOL = "flurmd_sup", "flurmd_handler_pool"
@@ -146,6 +147,8 @@ class NodeDaemon:
         """Stop the tree, then let go of everything. Running jobs go on."""
         self._stop.set()
         if self.system is not None:
+            _await_programs(self.system)
+            self.system.env.launching.wait(PATIENCE_S)
             self.system.env.lingering.wait(PATIENCE_S)
             self.system.env.ordering.wait(PATIENCE_S)
             self.system.stop()
@@ -237,6 +240,21 @@ class NodeDaemon:
             self._lacks_handlers = True
             if not self._stop.is_set():
                 log.warning("no request handler", reason=str(error))
+
+
+def _await_programs(system: System[NodeEnvironment]) -> None:
+    """Serve on while prologs and epilogs run: an srun that waits for one would fail, and the next daemon run it again
+    beside itself."""
+    deadline_s = time.monotonic() + PROGRAMS_S
+    with contextlib.suppress(OtpError):  # its tree has given up, or hangs
+        if not system.call(m.STEPS, m.RunsPrograms(), PATIENCE_S):
+            return
+        log.info("waits for prologs and epilogs before it stops", at_most_s=PROGRAMS_S)
+        while system.call(m.STEPS, m.RunsPrograms(), PATIENCE_S):
+            if time.monotonic() > deadline_s:
+                log.warning("prologs or epilogs still run, and the next daemon runs them again")
+                return
+            time.sleep(POLL_S)
 
 
 def _is_of_another_key(authority: Authority, config: Config) -> bool:

@@ -1,8 +1,8 @@
 """Prologs and epilogs of the node's jobs: each is run in a thread of its own, once for each run of a job.
 
 The steps process owns this, asks, and is told by `PrologRan` and `EpilogRan`. What is asked for twice is told twice and
-run once. A run of a job is its number and restart count. Nothing here is durable: after a restart of the daemon a
-prolog or epilog that was not seen to end is run again, as slurmd does.
+run once. A run of a job is its number and restart count. Nothing here is durable: a daemon that is stopped waits
+for them, and after a restart a prolog or epilog that was not seen to end is run again, as slurmd does.
 """
 
 from __future__ import annotations
@@ -97,6 +97,11 @@ class Around:
     def is_preparing(self, job_id: int) -> bool:
         """Whether a prolog of a job runs."""
         return any(run[0] == job_id for run in self._preparing)
+
+    @property
+    def is_at_work(self) -> bool:
+        """Whether any prolog or epilog runs."""
+        return bool(self._preparing or self._epilogs)
 
     def conclude(self, job_id: int, environment: dict[str, str]) -> None:
         """Run a job's epilog, unless it runs; `EpilogRan` comes when it is over."""

@@ -139,6 +139,10 @@ class ListSteps(msgspec.Struct, frozen=True):
     """Answered with the keys of the steps that run or whose end nobody has acknowledged."""
 
 
+class RunsPrograms(msgspec.Struct, frozen=True):
+    """Answered with whether a prolog or epilog runs."""
+
+
 class Disowned(msgspec.Struct, frozen=True):
     """Another machine is this node now: end these steps at once, and tell no controller, who would take that for the
     end of their jobs' next runs."""

@@ -1,7 +1,8 @@
 """Steps of the node: owns the launcher and knows of every job here whether it runs, has ended, or is being ended.
 
 Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
-         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id
+         OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id,
+         RunsPrograms -> bool
 Casts    Resend, Acknowledged, Disowned, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
 Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
@@ -113,6 +114,8 @@ class Steps(GenServer[NodeEnvironment]):
                 return Reply(job.uid if job else None, state)
             case m.ListSteps():
                 return Reply(tuple(self._steps(state)), state)
+            case m.RunsPrograms():
+                return Reply(state.around.is_at_work, state)
         raise NotImplementedError(f"{request!r}")
 
     def handle_cast(self, message: Any, state: State) -> NoReply:

@@ -22,6 +22,8 @@ from flurm.storage import owner_lock, trusted_paths
 LOCK = "flurmd.pid"
 LOG = "flurmd.log"
 """In log_dir."""
+PROGRAMS_S = 60.0
+"""So long a daemon that is to stop waits for prologs and epilogs; systemd kills it after 90 s."""
 _POLL_S = 0.02
 
 
@@ -120,7 +122,7 @@ class SpoolLock:
         self.path = Path(spool_dir) / LOCK
         self._handle = -1
 
-    def take(self, *, replace: bool = False, patience_s: float = 15.0) -> None:
+    def take(self, *, replace: bool = False, patience_s: float = PROGRAMS_S + 20.0) -> None:
         """Take the lock. With `replace`, whoever holds it is asked to stop first (its jobs run on). Raises
         SpoolHeldError, OSError."""
         spool.take_over(self.path.parent)

@@ -1,11 +1,14 @@
 """A site's programs around a job, as a controller sees them: what it hears, and what it may ask for."""
 
+import contextlib
 import os
 import signal
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from flurm.net import rpc
+from protocol.auth import Signer
 from protocol.constants import JobStateFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages.launch import PrologLaunch
@@ -13,7 +16,9 @@ from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCode
 from tests.application.controllers import until
 from tests.node_daemon.conftest import USER
-from tests.node_daemon.controller import launch
+from tests.node_daemon.controller import Node, launch
+from tests.node_daemon.srun import Srun, step_of
+from tests.thorough import thorough_only
 
 
 def test_a_job_waits_for_its_prolog_and_its_end_for_its_epilog(site):
@@ -76,6 +81,39 @@ def test_a_job_that_is_ended_while_its_prolog_runs_never_begins(site):
     assert site.ended(7).job_rc == signal.SIGTERM
     assert site.epilog(7) == 0
     assert not (site.work / "slurm-7.out").exists()
+
+
+def stopped_within(site, program):
+    """SIGTERM comes while that program runs, which then ends."""
+    assert site.said(program) == "begun"
+    site.process.terminate()
+    until(lambda: "waits for prologs" in site.log.read_text() or site.process.poll() is not None)
+    assert site.process.poll() is None
+    (site.place / f"{program}.said").write_text("go\n")
+    assert site.process.wait(10) == 0
+
+
+@thorough_only
+def test_a_daemon_that_is_stopped_answers_the_srun_that_waits_for_a_prolog(site):
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said")
+    site.start()
+    srun = Srun(site.signer, step_of(7))
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(srun), ThreadPoolExecutor() as beside:
+        answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("true"))
+        stopped_within(site, "prolog")
+        assert answer.result().body.return_code == 0
+
+
+@thorough_only
+def test_and_lets_an_epilog_end(site):
+    site.says("epilog", "begun", f"read go < {site.place}/epilog.said")
+    site.start()
+    site.launch(7, "true")
+    site.ended(7)
+    site.terminate(7)
+    stopped_within(site, "epilog")
+    assert site.epilog(7) == 0
 
 
 def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
