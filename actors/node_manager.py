@@ -43,12 +43,11 @@ from flurm.core.effects import (
     LaunchBatch,
     PauseJob,
     PingNodes,
-    Rejected,
     TerminateJob,
 )
 from flurm.core.nodes import dynamic, equipment
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS, JobSteps
 from flurm.core.recovery import outstanding
@@ -238,8 +237,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 return
             if node is not None:
                 if (held := state.held.pop(node.name, None)) is not None:
-                    is_left_over = state.doubts.is_left_over(held.command, command, node)
-                    self.reply(held.reply_to, Rejected(Refusal.DUPLICATE_JOB_ID) if is_left_over else Done())
+                    self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
                 self._tell_of(node, state.doubts.registered(command, node))
                 command = _sparing(command, state.taken, self._cluster())
             self._registered(command, state)

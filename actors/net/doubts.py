@@ -9,6 +9,7 @@ hearsay: it must neither keep a node up that cannot be reached, nor take the job
 its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
 Where the node's own daemon answers, jobs that the other has are of a machine that was the node before. They have been
 taken for lost, and no order reaches them: so the answer to that daemon waits for the check, and tells it to end them.
+Not so a step that the cluster counts on and the node's own daemon lacks: srun may have begun it at the old address.
 
 A launch that gets no answer, though heartbeats do, is tried for as long as a silent node is waited for. If the node
 then registers without the job, that waits again. Only another launch can show whether the node is mended: so it is
@@ -26,12 +27,13 @@ import msgspec
 
 from actors.net.agent_tasks import Kind, Sent, Task, is_wanted
 from flurm.core.commands import LaunchDone, NodesMissing, RegisterNode, UpdateNode
-from flurm.core.effects import Rejected
+from flurm.core.effects import Done, Rejected
 from flurm.core.nodes.updates import update
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import NodeFlag, NodeState
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node
+from flurm.core.records.steps import NO_STEPS
 
 __all__ = ["PATIENCE_BEATS", "Doubts"]
 
@@ -70,9 +72,21 @@ class Doubts(msgspec.Struct):
         """Whether this hearsay tells of jobs, and not from the daemon that the node is known to have."""
         return command.unheard and bool(command.jobs) and _is_new(command, node)
 
-    def is_left_over(self, other: RegisterNode, command: RegisterNode, node: Node) -> bool:
-        """Whether a registration that is taken shows that the `other` daemon is not the node's."""
-        return node.name in self.owing and not _is_new(command, node) and _is_new(other, node)
+    def answer_to(self, other: RegisterNode, command: RegisterNode, cluster: Cluster) -> Done | Rejected:
+        """A refusal where a registration that is taken shows that the `other` daemon is not the node's. Its text has
+        the jobs whose steps are to go on there."""
+        node = cluster.nodes[command.name]
+        if node.name not in self.owing or _is_new(command, node) or not _is_new(other, node):
+            return Done()
+        counted = {
+            (job_id, step.id)
+            for job_id in node.jobs
+            if cluster.jobs[job_id].state in (JobState.RUNNING, JobState.SUSPENDED)
+            for step in cluster.steps.get(job_id, NO_STEPS).running
+            if any(share.node == node.name for share in step.shares)
+        }
+        spared = sorted({job_id for job_id, _ in counted.intersection(other.steps).difference(command.steps)})
+        return Rejected(Refusal.DUPLICATE_JOB_ID, ",".join(map(str, spared)) or None)
 
     def check(self, command: RegisterNode) -> None:
         """This hearsay has come, and its node is asked."""

@@ -23,12 +23,13 @@ from flurm.net import rpc
 from flurm.node import inventory
 from flurm.node.cards.card import present
 from flurm.node.inventory import Hardware
+from flurm.node.spec import StepKey
 from flurm.otp import GenServer, NoReply, Ok, OtpError, TimerRef
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError
-from protocol.messages import PartitionInfoRequest, PartitionInfoResponse
+from protocol.messages import PartitionInfoRequest, PartitionInfoResponse, ReturnCodeText
 
 REGISTER, HEARTBEAT, PARTITIONS = "register", "heartbeat", "partitions"
 PROLOG_FAILED = "prolog failed"
@@ -144,10 +145,11 @@ class Registrar(GenServer[NodeEnvironment]):
         except (rpc.Unreachable, ProtocolError, OtpError) as error:
             self._retry_later(str(error), state)
             return
-        code = return_code(answer)
+        code = answer.body.return_code if isinstance(answer.body, ReturnCodeText) else return_code(answer)
         if code == Errno.ESLURM_DUPLICATE_JOB_ID and state.unheard:
-            log.warning("another machine is this node now: what runs here is ended", steps=len(steps))
-            self.cast(m.STEPS, m.Disowned(steps))
+            if lost := _left_over(steps, answer):
+                log.warning("another machine is this node now: what it has lost here is ended", steps=len(lost))
+                self.cast(m.STEPS, m.Disowned(lost))
         elif code:
             self._retry_later(refusal(code), state)
             return
@@ -168,3 +170,10 @@ class Registrar(GenServer[NodeEnvironment]):
 
     def format_status(self, state: State) -> Any:
         return {"registered": state.registered, "failures": state.failures}
+
+
+def _left_over(steps: tuple[StepKey, ...], refusal: rpc.Answer) -> tuple[StepKey, ...]:
+    """All but what srun has begun for the last runs of the jobs that the controller names."""
+    named = (refusal.body.err_msg or "").split(",") if isinstance(refusal.body, ReturnCodeText) else []
+    last = {key.job_id: key.restart_count for key in sorted(steps) if str(key.job_id) in named}
+    return tuple(key for key in steps if not (key.is_sruns and last.get(key.job_id) == key.restart_count))

@@ -17,7 +17,7 @@ from flurm.node.zygote_process import ZygoteProcess
 from flurm.os_errors import NO_THREAD
 from protocol.constants import MessageType
 from protocol.errno import Errno
-from protocol.messages import BatchComplete, ReturnCode
+from protocol.messages import BatchComplete, ReturnCode, ReturnCodeText
 from tests.application.controllers import until
 from tests.bridge.sent import context
 from tests.core.world import World
@@ -127,4 +127,26 @@ def test_a_machine_that_is_its_node_no_longer_ends_its_jobs_and_reports_no_end()
         until(lambda: not list((cluster.place / "spool").glob("job*")), 10)
         assert not cluster.controller.drain(MessageType.REQUEST_COMPLETE_BATCH_SCRIPT)
     finally:
+        cluster.close()
+
+
+def test_but_not_the_steps_that_srun_has_begun_there_for_jobs_that_go_on():
+    cluster = InProcess()
+    cluster.config.write_text(f"{cluster.config.read_text()}[flurm.slurmd]\nheartbeat_interval = 200\n")
+    cluster.start()
+    srun = Srun(cluster.signer, step_of(8))
+    try:
+        up, go = cluster.fifo("up"), cluster.fifo("go")
+        cluster.launch(7, "echo ready > up; sleep 1000")
+        up.read_text()
+        cluster.node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("sh", "-c", f"read x < {go}; exit 3"))
+        srun.connect()
+        srun.launched()
+        refusal = ReturnCodeText(return_code=Errno.ESLURM_DUPLICATE_JOB_ID, err_msg="7,8")
+        cluster.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC_MSG, refusal)
+        until(lambda: not list((cluster.place / "spool").glob("job*.batch")), 10)
+        go.write_text("go\n")
+        assert cluster.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record.step_rc == 3 << 8
+    finally:
+        srun.close()
         cluster.close()

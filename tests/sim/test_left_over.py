@@ -2,7 +2,12 @@
 
 import pytest
 
-from flurm.core.records.enums import JobState
+from actors.net.doubts import Doubts
+from flurm.core import commands as c
+from flurm.core.effects import Rejected
+from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.nodes import NodeFacts
+from tests.core.test_steps import Job
 from tests.sim.test_doubts import Site
 
 ELSEWHERE = ("10.0.0.9", "elsewhere")
@@ -27,3 +32,15 @@ def test_a_cloud_node_follows_a_daemon_to_another_address(said, answers):
     site.answers = answers
     site.beats(2, reached_at=ELSEWHERE, **said)
     assert site.node.address == ELSEWHERE[0]
+
+
+@pytest.mark.parametrize("own_has_it", [False, True])
+def test_a_step_that_is_counted_on_is_spared_where_the_nodes_own_daemon_lacks_it(own_has_it):
+    job, doubts = Job(), Doubts()
+    steps = ((job.id, job.step(tasks=2, nodes=2).id),)
+    own = c.RegisterNode("n2", job.cluster.nodes["n2"].facts, now_s=0, steps=steps if own_has_it else ())
+    facts = NodeFacts(cpus=2, real_memory_mib=1000, daemon_start_s=77)
+    other = c.RegisterNode("n2", facts, now_s=0, jobs=(job.id, 99), steps=(*steps, (99, 0)), unheard=True)
+    doubts.check(other)
+    spared = None if own_has_it else str(job.id)
+    assert doubts.answer_to(other, own, job.cluster) == Rejected(Refusal.DUPLICATE_JOB_ID, spared)
