@@ -54,6 +54,7 @@ class SrunStep(StepManager):
         self.streams = Streams(self.loop, self._srun_is_lost, plan["uid"], whole_lines=not self.srun["is_unbuffered"])
         self.pmi = PmiServer(self.loop, self.srun["pmi"], self._give_up) if self.srun["pmi"] else None
         self.launch_rc = 0
+        self.is_launched = False
         self.told: list[dict[str, Any]] = []
         self.untold: list[Child] = []
         self.tell_at_s: float | None = None
@@ -157,8 +158,11 @@ class SrunStep(StepManager):
         with contextlib.suppress(OSError):
             self._record_started()
         self.control.tell_started(self.tasks[0].pid)
+        self.is_launched = True
         for child in self.tasks:
             child.let_go()
+            if not child.lives:
+                self._has_ended(child)
 
     def _tell_srun(self, event: dict[str, Any]) -> None:
         self.told.append({"event": "tasks", "number": len(self.told), **event})
@@ -176,13 +180,15 @@ class SrunStep(StepManager):
         """Nobody is told of one: all begin at once."""
 
     def _has_ended(self, child: Child) -> None:
-        """The last are told of at the step's end (see actors.node_daemon.untold)."""
+        """srun hears of no end before the launch, and of none where that has failed. The last are told of at the step's
+        end (see actors.node_daemon.untold)."""
+        if not self.is_launched:
+            return
         if child.wait_status and self.srun.get("kills_on_bad_exit") and not self.ending.has_begun:
             self._give_up(f"task {child.plan['id']} has failed, and the step with it")
-        if not self.launch_rc:
-            self.untold.append(child)
-            others = any(other.lives for other in self.tasks)
-            self.tell_at_s = self.tell_at_s or time.monotonic() + TOGETHER_S if others else None
+        self.untold.append(child)
+        others = any(other.lives for other in self.tasks)
+        self.tell_at_s = self.tell_at_s or time.monotonic() + TOGETHER_S if others else None
 
     def _tell_ended(self) -> None:
         for event in self._ended_since():

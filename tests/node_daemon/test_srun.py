@@ -93,9 +93,15 @@ def test_input_and_output_go_where_they_are_wanted(slurm, command, printed):
     assert srun(slurm, command) == (printed, "", 0)
 
 
-def test_a_file_that_cannot_be_opened_launches_no_task(slurm):
+ONE_FAILS_WHILE_ONE_OPENS = "cd $(mktemp -d -p .); mkdir o.0; mkfifo o.1; (sleep .5; cat o.1) & srun -n2 -o o.%t"
+
+
+@pytest.mark.parametrize(
+    "command", ["srun -n2 -o /proc/none/%t", ONE_FAILS_WHILE_ONE_OPENS, f"{ONE_FAILS_WHILE_ONE_OPENS} -K"]
+)
+def test_a_file_that_cannot_be_opened_launches_no_task(slurm, command):
     said = "".join(f"srun: error: task {task} launch failed: Slurmd could not connect IO\n" for task in (0, 1))
-    assert srun(slurm, "srun -n2 -o /proc/none/%t hostname; true") == ("", said, 0)
+    assert srun(slurm, f"{command} hostname; kill $! 2>/dev/null; true") == ("", said, 0)
 
 
 def test_one_bad_exit_ends_the_others(slurm):
