@@ -142,8 +142,8 @@ class TopJobs(Command, frozen=True):
 
 
 class CreateStep(Command, frozen=True):
-    """Have a step run in a job. Reply: StepCreated, or Rejected: with NODES_BUSY or PROLOG_RUNNING it may ask
-    again when it is called."""
+    """Have a step run in a job. Reply: StepCreated, or Rejected: with NODES_BUSY, PROLOG_RUNNING or DISABLED
+    it may ask again when it is called."""
 
     user_id: int
     job_id: int

@@ -27,6 +27,7 @@ from flurm.core.effects import (
 )
 from flurm.core.jobs import step_tasks
 from flurm.core.jobs.deadlines import due
+from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from flurm.core.records.steps import NO_STEPS, Srun, Step, StepSpec
@@ -75,6 +76,16 @@ def places(step: Step) -> dict[str, tuple[int, int]]:
 
 
 WHOLE = {"whole_nodes": True}
+
+
+def test_an_srun_that_comes_while_its_job_is_suspended_is_called_when_that_goes_on():
+    job, srun = Job(), Srun(host="login", port=4001, pid=7)
+    job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id)))
+    assert code(job.ask(srun=srun)) is Refusal.DISABLED
+    job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id), resumes=True))
+    assert CallSruns(job.id, ((srun, None),)) in job.effects
+    job.step(srun=srun)
+    assert not job.steps.waiting
 
 
 def test_steps_are_numbered_from_0():

@@ -46,7 +46,7 @@ def launched_if_ready(cluster: Cluster, job: Job, now_s: int) -> Outcome:
         return Outcome(put(cluster, job))
     job = job.with_(flags=job.flags & ~JobFlag.CONFIGURING, launch="wanted")
     cluster = put(cluster, job).with_(jobs_changed_s=now_s)
-    cluster, calls = step_ends.call_after_prolog(cluster, job.id)
+    cluster, calls = step_ends.call_all(cluster, job.id)
     return Outcome(cluster, effects=(LaunchBatch(job.id), *calls))
 
 

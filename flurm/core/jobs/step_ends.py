@@ -47,8 +47,8 @@ def call_more(cluster: Cluster, command: CallWaitingSteps) -> Outcome:
     return Outcome(cluster.with_(steps=cluster.steps.set(command.job_id, steps.with_(waiting=marked))), effects=calls)
 
 
-def call_after_prolog(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]]:
-    """Have all ask again who have come while the job's prolog ran."""
+def call_all(cluster: Cluster, job_id: int) -> tuple[Cluster, tuple[Effect, ...]]:
+    """Have all ask again who have come while the job's prolog ran, or while it was suspended."""
     if job_id not in cluster.steps:
         return cluster, ()
     steps = cluster.steps[job_id]

@@ -34,6 +34,8 @@ MOST_WAITING = 10_000
 LOST_AFTER_S = 600
 SIGKILL = 9
 NOT_LAUNCHED = 1 << 8
+_PASSING = (Refusal.NODES_BUSY, Refusal.PROLOG_RUNNING, Refusal.DISABLED)
+"""An srun that is told one of these waits until it is called, or for a minute."""
 
 
 def create(cluster: Cluster, command: CreateStep) -> Outcome:
@@ -43,9 +45,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         return rejected(cluster, Refusal.INVALID_JOB_ID)
     if job.spec.user_id != command.user_id:
         return rejected(cluster, Refusal.ACCESS_DENIED)
-    if job.state is JobState.SUSPENDED:
-        return rejected(cluster, Refusal.DISABLED)
-    if job.state is not JobState.RUNNING:
+    if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return rejected(cluster, Refusal.JOB_PENDING if job.state is JobState.PENDING else Refusal.ALREADY_DONE)
     steps = cluster.steps.get(job.id, NO_STEPS)
     if (number := _number(cluster, job, command)) is None:
@@ -53,8 +53,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     others = steps.named(number) if command.step_id is not None or command.spec.interactive else ()
     if others and (command.part is None or any(each.id in (number, id_of(number, command.part)) for each in others)):
         return rejected(cluster, Refusal.DUPLICATE_STEP_ID)
-    configuring = job.launch == "prolog"
-    shares = Refusal.PROLOG_RUNNING if configuring else place(cluster, job, steps.running, command.spec)
+    shares = _not_now(job) or place(cluster, job, steps.running, command.spec)
     if others and not isinstance(shares, Refusal) and _meet(shares, others):
         shares = Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     steps = steps.with_(watchers=()) if steps.are_drained else steps
@@ -63,7 +62,7 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
     asked_before = _waiting_of(steps, command.spec.srun)
     steps = steps.with_(waiting=tuple(each for each in steps.waiting if each is not asked_before))
     if isinstance(shares, Refusal):
-        if shares in (Refusal.NODES_BUSY, Refusal.PROLOG_RUNNING) and not command.spec.immediate:
+        if shares in _PASSING and not command.spec.immediate:
             steps = _with_waiting(steps, command.spec, command.now_s if asked_before is None else asked_before.since_s)
         after = _put(cluster, job.id, steps, command.now_s) if steps != cluster.steps.get(job.id, NO_STEPS) else cluster
         return Outcome(after, Rejected(shares))
@@ -73,6 +72,12 @@ def create(cluster: Cluster, command: CreateStep) -> Outcome:
         running=(*steps.running, step),
     )
     return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id))
+
+
+def _not_now(job: Job) -> Refusal | None:
+    if job.state is JobState.SUSPENDED:
+        return Refusal.DISABLED
+    return Refusal.PROLOG_RUNNING if job.launch == "prolog" else None
 
 
 def _number(cluster: Cluster, job: Job, command: CreateStep) -> int | None:

@@ -6,6 +6,7 @@ only when it can have the same ones again. Jobs that take turns have their cores
 
 from flurm.core.commands import PauseTold, SuspendJob, TakeTurns
 from flurm.core.effects import Effect, PauseJob, ScheduleSoon
+from flurm.core.jobs import step_ends
 from flurm.core.jobs.lifecycle import next_state
 from flurm.core.jobs.on_target import on_target
 from flurm.core.jobs.targets import Target
@@ -56,7 +57,9 @@ def _resume(cluster: Cluster, job: Job, now_s: int) -> Outcome:
         running = tuple(step.with_(stood_s=step.stood_s + stood_s) for step in steps.running)
         cluster = cluster.with_(steps=cluster.steps.set(job.id, steps.with_(running=running)))
     later = job.with_(end_s=job.end_s + stood_s, warned_s=job.warned_s and job.warned_s + stood_s)
-    return _stored(cluster, _turned(later, "resume", now_s, job.pause.ran_s), now_s, is_idle=False)
+    cluster, calls = step_ends.call_all(cluster, job.id)
+    outcome = _stored(cluster, _turned(later, "resume", now_s, job.pause.ran_s), now_s, is_idle=False)
+    return outcome._replace(effects=(*outcome.effects, *calls))
 
 
 def _turned(job: Job, event: str, now_s: int, ran_s: int) -> Job:
