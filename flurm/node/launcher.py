@@ -5,7 +5,8 @@ the step belongs to its manager (see `stepd`), to which this process holds one c
 the script runs and that it has ended; an end of file without that means that the manager died. One thread listens to
 all of them and calls `on_event`.
 
-A step may have to wait for its job's prolog: `launch` then only enters it, and `begin` or `refuse` decides.
+A step may have to wait for its job's prolog: `launch` then only enters it, and `begin` or `refuse` decides. What is
+ordered meanwhile waits with it (see `held_orders`).
 
 Whatever is started is started at most once per `StepKey`, whoever crashes when: the spool remembers. A step stays in
 the spool until `forget`, so that a daemon which restarts before its controller knew can report it again.
@@ -30,6 +31,7 @@ import structlog
 from flurm.node import cgroups, ends, outputs, private_dirs, spool
 from flurm.node.environment import USUAL_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
+from flurm.node.held_orders import HeldOrders
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting, wake
 from flurm.node.spec import (
@@ -111,6 +113,7 @@ class Launcher:
         self._cgroup_root = str(root) if root else ""
         self._steps: dict[StepKey, _Step] = {}
         self._resting = Resting()
+        self._held = HeldOrders(self.spool_dir)
         self._lock = threading.RLock()
         self._selector = selectors.DefaultSelector()
         self._wakeup, self._waker = socket.socketpair()
@@ -179,6 +182,8 @@ class Launcher:
                 except OSError:  # or a later daemon would begin what was refused, and may run elsewhere by then
                     spool.remove(self.spool_dir, key.name)
                     raise
+            else:
+                self._held.expect(key)
             if key.is_batch:
                 outputs.note(self.spool_dir, plan)
         return True
@@ -203,10 +208,14 @@ class Launcher:
             directory = self.spool_dir / key.name
             (directory / spool.WAITS).unlink(missing_ok=True)
             self._request_manager(key, (spool.read_record(directory, spool.PLAN) or {}).get("uid"))
+            for order in self._held.take(key):
+                self._command(key.job_id, order, lambda each: each == key)
 
     def refuse(self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0) -> StepFailedToStart:
         """Ends a step that has waited, without starting it; durable. Returns its story, which nobody announces."""
         status = {"stage": "prolog", "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
+        with self._lock:
+            self._held.take(key)
         ends.write_down(self.spool_dir / key.name, status)
         return StepFailedToStart(key, "prolog", error, wait_status, slurm_rc)
 
@@ -274,6 +283,7 @@ class Launcher:
                 if has_died:
                     remove_if_dead(self.spool_dir / name_of(self.node_name, key.job_id, key.step_id))
                 if prolog is not None and not has_died and not (directory / spool.STATUS).exists():
+                    self._held.expect(key)
                     found.append(WaitingStep(key, prolog))
                 elif (
                     not has_died
@@ -360,7 +370,8 @@ class Launcher:
             for step in steps:
                 step.unsent += line
             reached = [self._send(step) for step in steps]
-            return any(reached)
+            is_held = self._held.hold(command, lambda key: key.job_id == job_id and of(key))
+            return is_held or any(reached)
 
     def _send(self, step: _Step) -> bool:
         """Sends what a manager takes now; the listening thread sends the rest. False where there is no manager."""

@@ -64,8 +64,17 @@ class Node:
         self.spool = place / "spool"
         self.events: queue.SimpleQueue[Event] = queue.SimpleQueue()
         self.seen: list[Event] = []
+        self._start()
+
+    def _start(self) -> None:
         self.launcher = Launcher(self.spool, "n1", self.events.put, use_cgroups=False)
         self.launcher.start()
+
+    def restart(self) -> None:
+        """Has another launcher take up the spool."""
+        self.launcher.stop()
+        self._start()
+        self.launcher.recover()
 
     def run(self, job_id: int, script: str, **changes: object) -> StepEnded:
         """Runs a script to its end."""

@@ -293,6 +293,35 @@ def test_a_suspended_job_stops_and_a_resumed_one_goes_on(node):
     assert exit_code(node.wait_for(StepEnded, 1)) == 8
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_job_that_is_suspended_during_its_prolog_stops_once_it_has_begun(node, restarts):
+    gate = node.fifo("gate")
+    job = batch(1, f"read word < {gate}; exit 8", node.work)
+    node.launcher.launch(job, prolog={})
+    assert node.launcher.suspend(1)
+    if restarts:
+        node.restart()
+    node.launcher.begin(job.key)
+    pid = node.wait_for(StepStarted, 1).pid
+    wait_until(lambda: state_of(pid) == "T")
+    node.launcher.resume(1)
+    gate.write_text("go\n")
+    assert exit_code(node.wait_for(StepEnded, 1)) == 8
+
+
+def test_a_step_that_is_killed_during_its_prolog_does_not_run_on_and_others_do(node):
+    killed, other = batch(1, "sleep 60", node.work), batch(2, "sleep 0.1; exit 8", node.work)
+    for job in (killed, other):
+        node.launcher.launch(job, prolog={})
+    assert node.launcher.signal(1, signal.SIGKILL)
+    assert node.launcher.suspend(2) and node.launcher.resume(2)
+    assert not node.launcher.signal(2, signal.SIGUSR1)
+    for job in (killed, other):
+        node.launcher.begin(job.key)
+    assert node.wait_for(StepEnded, 1).wait_status == signal.SIGKILL
+    assert exit_code(node.wait_for(StepEnded, 2)) == 8
+
+
 def test_a_job_that_is_not_suspended_hears_nothing_of_being_resumed(node):
     heard = node.work / "heard"
     traps = f"trap 'echo CONT >> {heard}' CONT; trap 'exit 8' WINCH; : > {heard}"
