@@ -72,7 +72,7 @@ class SrunStep(StepManager):
         if self.srun.get("pmix") and not self._is_off():
             self._start_pmix()
         for local, child in enumerate(self.tasks):
-            if not self._is_off():
+            if not self._lacks_srun():
                 self._spawn(child, self._streams_of(child, local))
                 self._serve(0)
         self.streams.take_input()
@@ -88,8 +88,12 @@ class SrunStep(StepManager):
             link.connect((self.srun["host"], self.srun["io_port"]), base64.b64decode(self.srun["opening"]))
         else:
             link.lose()
-        while not (link.is_connected or link.is_lost or self.ending.has_begun):
-            self._serve()
+        patient_until_s = time.monotonic() + PROBE_S  # also with a step that is to end: its srun is to hear how
+        while not (link.is_connected or link.is_lost):
+            if self.ending.has_begun and time.monotonic() >= patient_until_s:
+                link.lose()
+            else:
+                self._serve(100)
 
     def _start_pmix(self) -> None:
         """Has the server ready that the tasks will look for."""
@@ -104,13 +108,16 @@ class SrunStep(StepManager):
 
     def _is_off(self) -> bool:
         """Whether the step is to end before it has begun."""
-        return bool(self.streams.srun.is_lost and self.srun["io_port"]) or self.ending.has_begun
+        return self._lacks_srun() or self.ending.has_begun
+
+    def _lacks_srun(self) -> bool:
+        return bool(self.streams.srun.is_lost and self.srun["io_port"])
 
     def _launch_error(self) -> int:
-        """Why no task is to begin, 0 where all are ready."""
+        """Why no task can begin; 0 where all are ready, or were told to end: srun hears of those as killed."""
         failure = next((child.failure for child in self.tasks if child.failure is not None), None)
         if failure is None:
-            return ESLURMD_IO_ERROR if self._is_off() else 0
+            return ESLURMD_IO_ERROR if self._lacks_srun() else 0
         print(f"flurm stepd: {self.plan['name']}: {failure['error']}", file=sys.stderr, flush=True)
         return failure.get("slurm_rc") or ESLURMD_IO_ERROR
 
@@ -159,6 +166,8 @@ class SrunStep(StepManager):
             self._record_started()
         self.control.tell_started(self.tasks[0].pid)
         self.is_launched = True
+        if self.ending.has_begun:
+            self.ending.kill_all()
         for child in self.tasks:
             child.let_go()
             if not child.lives:

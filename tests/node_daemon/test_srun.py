@@ -104,6 +104,12 @@ def test_a_file_that_cannot_be_opened_launches_no_task(slurm, command):
     assert srun(slurm, f"{command} hostname; kill $! 2>/dev/null; true") == ("", said, 0)
 
 
+def test_a_step_that_is_cancelled_while_it_opens_its_files_was_killed(slurm):
+    cancel = "until [ -e o.0 ]; do sleep .05; done; scancel $(squeue -h -s -o %i)"
+    _, said, status = srun(slurm, f"cd $(mktemp -d -p .); mkfifo o.1; ({cancel}) & srun -n2 -o o.%t hostname")
+    assert ("launch failed" in said, ": Killed\n" in said, status) == (False, True, 137)
+
+
 def test_one_bad_exit_ends_the_others(slurm):
     _, said, status = srun(slurm, "srun -n2 -K sh -c 'test $SLURM_PROCID = 0 && exit 5; sleep 20'")
     assert "slurmstepd-n1: error: *** ... ON n1 CANCELLED ... ***\n" in said
