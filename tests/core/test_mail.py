@@ -223,6 +223,36 @@ def test_an_array_whose_tasks_were_out_of_time_has_not_completed():
     assert sent(w)[-1].endswith(" Ended, Mixed, MaxSignal [9]")
 
 
+@pytest.mark.parametrize(
+    ("mail_type", "told"),
+    [
+        (M.END | M.REQUEUE, ["Ended, COMPLETED, ExitCode [0-0], with requeued tasks", "Requeued"]),
+        (M.REQUEUE, ["Requeued"]),
+    ],
+)
+def test_requeued_tasks_are_told_of_once_when_their_array_is_over(mail_type, told):
+    w = world()
+    array_id = submit(w, mail_type=int(mail_type), array="1-2")
+    w.schedule()
+    tasks = sorted(w.cluster.active)
+    w.requeue(array_id)
+    assert sent(w) == []
+    for job_id in tasks:
+        w.clean(job_id)
+    w.schedule()
+    for job_id in tasks:
+        w.end(job_id)
+    assert sent(w) == [f"Slurm Array Summary Job_id={array_id}_* ({array_id}) Name=hello {each}" for each in told]
+
+
+def test_who_wants_to_hear_of_tasks_hears_of_each_requeue():
+    w = world()
+    array_id = submit(w, mail_type=int(M.REQUEUE | M.ARRAY_TASKS), array="1-2")
+    w.schedule()
+    w.requeue(array_id)
+    assert [each.split()[2] for each in sent(w)] == ["Task", "Task"]
+
+
 def suspended_for_an_hour(w, mail_type):
     job_id = start(w, mail_type=int(mail_type), time_limit_min=10)
     w.now_s += 60

@@ -3,7 +3,7 @@
 `MailProg` is called as `MailProg -s SUBJECT RECIPIENT` with the job in its environment. Which events are told, and the
 words of the subjects, are slurmctld 22.05's as it was seen to send them: the end of a job that failed is told under
 FAIL alone, that of one that completed or was cancelled under END alone; without ARRAY_TASKS a job array begins and ends
-once, as a whole.
+once, as a whole, and that tasks were requeued is told at its end.
 
 Users choose the recipient and, by the name of a job, part of the subject, and the program runs as SlurmUser. Most
 mail(1) would take a recipient such as `|command`, `/a/file` or `-option` at its word. Slurm accepts such jobs, so they
@@ -92,7 +92,7 @@ def began(cluster: Cluster, job: Job, now_s: int) -> Cluster:
 
 def ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """A job, which the cluster has in its final state, is over."""
-    if not job.spec.mail_type & (MailType.END | MailType.FAIL):
+    if not job.spec.mail_type & (MailType.END | MailType.FAIL | MailType.REQUEUE):
         return cluster
     if _is_summary(job):
         return _array_ended(cluster, job, now_s)
@@ -121,7 +121,7 @@ def _last(cluster: Cluster, job: Job, *, has_failed: bool) -> MailType:
 
 
 def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
-    """One mail when the last task is over: what all of them came to."""
+    """When the last task is over: what all of them came to, and whether any was requeued."""
     assert job.array is not None
     if not (job.state.is_finished and all(task.state.is_finished for task in _others(cluster, job))):
         return cluster
@@ -140,11 +140,16 @@ def _array_ended(cluster: Cluster, job: Job, now_s: int) -> Cluster:
         found = (("SLURM_JOB_EXIT_CODE_MAX", str(max(codes))), ("SLURM_JOB_EXIT_CODE_MIN", str(min(codes))))
     head = cluster.jobs.get(job.array.job_id, job)
     variables = (*exit_variables(head), *found, ("SLURM_JOB_RUN_TIME", _run_time(head, now_s)))
-    return _send(cluster, head, kind, text, variables, now_s)
+    if cluster.machine_version < 2 or not any(task.restarts for task in tasks):
+        return _send(cluster, head, kind, text, variables, now_s)
+    cluster = _send(cluster, head, kind, f"{text}, with requeued tasks", variables, now_s)
+    return _send(cluster, head, MailType.REQUEUE, "", (), now_s)
 
 
 def requeued(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     """A job, given as it was before, waits again."""
+    if _is_summary(job) and cluster.machine_version >= 2:
+        return cluster
     return _with_run_time(cluster, job, MailType.REQUEUE, now_s, state=JobState.PENDING)
 
 
@@ -223,6 +228,7 @@ def _title(cluster: Cluster, job: Job, kind: MailType) -> str:
     if array is None or (array.task_id is None and not _is_summary(job) and cluster.machine_version >= 2):
         return f"Slurm Job_id={job.id} Name={job.script.name}"
     is_about_all = array.task_id is None and cluster.machine_version >= 2
+    is_about_all |= kind is MailType.REQUEUE and cluster.machine_version >= 2
     if _is_summary(job) and (is_about_all or kind in (MailType.BEGIN, MailType.END, MailType.FAIL)):
         return f"Slurm Array Summary Job_id={array.job_id}_* ({job.id}) Name={job.script.name}"
     task = "*" if array.task_id is None else array.task_id
