@@ -144,6 +144,21 @@ def test_a_step_that_wants_no_cards_gets_none_of_those_that_its_variables_name(o
     assert asks_of(cluster.steps[job_id].running[0].spec) == ()
 
 
+@pytest.mark.parametrize(
+    ("version", "cards", "kept"),
+    [(Version.V22_05, None, False), (Version.V22_05, "gres:gpu:1", True), (Version.V24_11, None, True)],
+)
+def test_an_old_srun_that_names_no_cards_has_not_meant_its_jobs_cpus_for_each(version, cards, kept):
+    cluster, job_id = a_job_of_two_nodes()
+    record = plain(
+        step_id=wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL),
+        cpus_per_tres="gres:gpu:3",
+        tres_per_node=cards,
+    )
+    call = ask(MessageType.REQUEST_JOB_STEP_CREATE, record, context(cluster, version))
+    assert bool(call.command.spec.cpus_per_tres) == kept
+
+
 def plain(**fields: Any) -> wire.StepCreateRequest:
     """What srun sends without options."""
     record = read(recorded()["22.05"][1][0])[2]

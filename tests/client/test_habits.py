@@ -198,6 +198,12 @@ def test_a_task_is_shown_as_many_cards_as_are_asked_for_each(each, bound):
     assert launch._implied_binding({"gpus_per_task": each}) == bound
 
 
+def test_cpus_for_a_task_take_the_place_of_the_jobs_for_a_card():
+    variables = {"SLURM_CPUS_PER_GPU": "3"}
+    assert srun.in_force([], variables) == {"cpus_per_gpu": "3"}
+    assert srun.in_force([("cpus_per_task", "1")], variables) == {"cpus_per_task": "1"}
+
+
 def test_who_wants_details_is_told_the_options_in_force(capfd, monkeypatch):
     monkeypatch.setenv("SBATCH_PARTITION", "long")
     submitted("-v", "--wrap=true")

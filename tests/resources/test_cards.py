@@ -227,6 +227,21 @@ def test_steps_that_say_nothing_of_cards_have_as_many_for_a_task_as_their_job():
     assert cards_of(site.step(job, num_tasks=5, overcommit=True, overlap=True)) == [0, 1, 2, 3]
 
 
+@pytest.mark.parametrize(("each", "cpus"), [(3, 6), (1, 2), (4, 6)])
+def test_a_step_that_has_its_jobs_cards_has_the_cpus_that_come_with_them(each, cpus):
+    site = GpuSite()
+    job = site.gres("gpu:2", cpus_per_tres="gres/gpu:3")
+    (share,) = site.step(job, whole_nodes=False, cpus_per_tres=f"gres/gpu:{each}").shares
+    assert (len(share.gres), share.held.cpus, share.cores.bit_count()) == (2, cpus, cpus)
+
+
+@pytest.mark.parametrize(("each", "memory_mib"), [(300, 600), (100, 200), (400, 600)])
+def test_a_step_that_has_its_jobs_cards_has_the_memory_that_comes_with_them(each, memory_mib):
+    site = GpuSite()
+    job = site.gres("gpu:2", mem_per_tres="gres/gpu:300")
+    assert site.step(job, mem_per_tres=f"gres/gpu:{each}").shares[0].held.memory_mib == memory_mib
+
+
 def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold():
     site = GpuSite()
     job = site.run(2, tres_per_task="gres/gpu=2", required_nodes="g1")

@@ -152,7 +152,7 @@ def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Re
         return Refusal.NOT_SUPPORTED
     if any(len(text or "") > _LISTED for text in (record.node_list, record.exc_nodes, record.features)):
         return Refusal.PATHNAME_TOO_LONG
-    if any(len(text) > _SHOWN for text in _of_gres(record).values()):
+    if any(len(text) > _SHOWN for text in _of_gres(record, context.version).values()):
         return Refusal.INVALID_GRES
     return Refusal.NOT_SUPPORTED if record.launch_params.has_argv != bool(record.flags & StepFlag.ASYNC) else None
 
@@ -173,12 +173,16 @@ def _wants_no_gres(record: wire.StepCreateRequest) -> bool:
     return bool(_NONE.search(record.tres_per_node or ""))
 
 
-def _of_gres(record: wire.StepCreateRequest) -> dict[str, Any]:
+def _of_gres(record: wire.StepCreateRequest, version: int) -> dict[str, Any]:
     """The texts that speak of generic resources."""
     if _wants_no_gres(record):
         return {"tres_per_node": "none"}
     texts = {name: getattr(record, name.replace("job", "step")) or "" for name in asks.TEXTS}
-    return {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
+    said = {name: text for name, text in texts.items() if "gres" in text or "none" in text.lower()}
+    names_cards = _given(record.ntasks_per_tres, 0) or any(name.startswith("tres_per") for name in said)
+    if version < Version.V23_02 and not names_cards:
+        said.pop("cpus_per_tres", None)  # that srun sends its job's also beside a -c that is to take its place
+    return said
 
 
 def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
@@ -216,7 +220,7 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         cpu_freq_max=None if record.cpu_freq_max == NO_VAL else record.cpu_freq_max,
         cpu_freq_governor=None if record.cpu_freq_gov == NO_VAL else record.cpu_freq_gov,
         ntasks_per_tres=None if _wants_no_gres(record) else _given(record.ntasks_per_tres, 0) or None,
-        **({} if external else _of_gres(record)),
+        **({} if external else _of_gres(record, context.version)),
     )
 
 

@@ -83,6 +83,8 @@ def in_force(given: Given, variables: Mapping[str, str] = os.environ, before: Se
         told["distribution"] = f"plane={variables.get('SLURM_DIST_PLANESIZE', '')}"
     if "gpus" in dict(given) or gpus_of_gres(dict(given)):
         told.pop("gpus_per_node", None)
+    if "cpus_per_task" in dict(given):
+        told.pop("cpus_per_gpu", None)
     kept: dict[str, str | None] = {}
     for own in (*map(dict, before), told | dict(given)):
         handed = handed_on(kept, own) | {name: kept[name] for name in kept.keys() & _HANDED_ON}

@@ -91,13 +91,10 @@ def _takes_all(spec: StepSpec) -> bool:
     return not spec.ntasks_per_tres and not any("gres" in each or "none" in each.lower() for each in texts if each)
 
 
-def _asks(cluster: Cluster, job: Job, spec: StepSpec) -> tuple[Ask, ...]:
+def _asks(job: Job, spec: StepSpec) -> tuple[Ask, ...]:
     """Raises BadGres."""
-    found = []
-    for ask in asks_of(spec):
-        ask = ask._replace(per_node=ask.per_node or ask.per_socket * (job.spec.sockets_per_node or 1), per_socket=0)
-        found.append(ask if cluster.settings.memory_is_consumed else ask._replace(memory_each_mib=0))
-    return tuple(found)
+    sockets = job.spec.sockets_per_node or 1
+    return tuple(ask._replace(per_node=ask.per_node or ask.per_socket * sockets, per_socket=0) for ask in asks_of(spec))
 
 
 def _inherited(job: Job, spec: StepSpec) -> StepSpec:
@@ -141,7 +138,7 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
         return wish
     try:
         spec, required = _inherited(job, wish.spec), set(wish.listed)
-        asks = _asks(cluster, job, spec)
+        asks = _asks(job, spec)
     except BadGres as bad:
         return bad.refusal
     free = [
@@ -199,7 +196,7 @@ def _why_not(rooms: list[Room], required: set[str], spec: StepSpec) -> Refusal:
 
 
 def _without_memory(spec: StepSpec) -> StepSpec:
-    return spec.with_(memory_per_node_mib=None, memory_per_cpu_mib=None)
+    return spec.with_(memory_per_node_mib=None, memory_per_cpu_mib=None, mem_per_tres=None)
 
 
 def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec) -> list[Room]:
@@ -295,17 +292,22 @@ def _shares(rooms: list[Room], spec: StepSpec, listed: list[str], turn: int) -> 
 def _share(room: Room, tasks: int, picked: Devices, spec: StepSpec) -> StepShare:
     """So many tasks of a step on a node: with just the cores that they want, or with all."""
     cores, used = room.cores, room.cores.bit_count() * room.threads
-    amounts = [(each.count, ask) for ask in room.asks for each in picked if ask.matches(each)]
     if not spec.whole_nodes:
-        used = min(max(tasks * cpus_per_task(spec), sum(count * ask.cpus_each for count, ask in amounts)), used)
+        used = min(max(tasks * cpus_per_task(spec), _coming_with(picked, spec.cpus_per_tres)), used)
         count = max(-(-used // room.threads), tasks * room.cores_apart(spec))
         cores = cores_for(count, tasks, [cores & e for e in room.sockets], spec.distribution)
     counts_cores = spec.whole_nodes or room.threads < room.all_threads or room.cores_apart(spec)
     cpus = cores.bit_count() * room.all_threads if counts_cores else used
     memory_mib = spec.memory_per_node_mib or _memory_of_cpus(room, cores, used, spec) or room.all_memory_mib
-    memory_mib = sum(count * ask.memory_each_mib for count, ask in amounts) or memory_mib
+    memory_mib = min(_coming_with(picked, spec.mem_per_tres), room.all_memory_mib) or memory_mib
     grants = tuple(sorted(each.grant(each.count) for each in picked))
     return StepShare(room.node, cores, Resources(cpus, memory_mib), tasks, grants)
+
+
+def _coming_with(picked: Devices, text: str | None) -> int:
+    """What --cpus-per-gpu or --mem-per-gpu comes to, whether the step has asked for the cards or has its job's."""
+    each = counts_in(text)
+    return sum(device.count * each.get((device.name, ""), 0) for device in picked)
 
 
 def _memory_of_cpus(room: Room, cores: int, used: int, spec: StepSpec) -> int:
