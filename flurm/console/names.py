@@ -173,9 +173,8 @@ class Scheduler(_Part):
     def timetable(self, days: float = 1) -> dict[str, Any]:
         """What would run when, if no job came and each ran to its time limit."""
         env = self._system.env
-        return timetable(
-            self._cluster, self._now_s(), days, policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
-        )
+        policies = policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
+        return timetable(self._cluster, self._now_s(), days, policies, env.config.fair_share_dampening_factor)
 
     def debug_job(self, job_id: int) -> str:
         """Why a job waits, from the data that decides it."""

@@ -11,16 +11,18 @@ from flurm.core.places.names import compress
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag
 from flurm.sched.policies import Policy
-from flurm.sched.replay import Replay
+from flurm.sched.replay import NO_END_S, Replay, end_of
 from flurm.sched.why import on_the_wall
 
 MOST_WORK_S = 10.0
 """The controller has other things to do."""
 
 
-def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Policy]) -> dict[str, object]:
+def timetable(
+    cluster: Cluster, now_s: int, days: float, policies: Iterable[Policy], dampening: int = 1
+) -> dict[str, object]:
     """Runs and reservations by their starts, how far that goes, and how many jobs still wait then."""
-    replay, until_s = Replay(cluster, now_s, policies, groups_of), now_s + int(days * 24 * 3600)
+    replay, until_s = Replay(cluster, now_s, policies, groups_of, dampening), now_s + int(days * 24 * 3600)
     enough_s, is_cut = time.monotonic() + MOST_WORK_S, False
     for moment_s in replay.moments(until_s=until_s):
         if is_cut := time.monotonic() > enough_s:
@@ -28,7 +30,7 @@ def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Poli
             break
     jobs = (*replay.runs, *map(replay.cluster.jobs.__getitem__, replay.cluster.active))
     rows = [
-        (job.start_s, job.end_s, shown_id(job), job.script.name, job.spec.user_name or "", job.node_names)
+        (job.start_s, end_of(job), shown_id(job), job.script.name, job.spec.user_name or "", job.node_names)
         for job in jobs
     ]
     for each in (each.at(now_s) for each in cluster.reservations.values()):
@@ -39,8 +41,8 @@ def timetable(cluster: Cluster, now_s: int, days: float, policies: Iterable[Poli
             )
             moment_s = window[1]
     shown = [
-        {"start": on_the_wall(start_s), "end": on_the_wall(end_s), "job": job, "name": name, "user": user,
-         "nodes": compress(nodes)}
+        {"start": on_the_wall(start_s), "end": "suspended" if end_s == NO_END_S else on_the_wall(end_s), "job": job,
+         "name": name, "user": user, "nodes": compress(nodes)}
         for start_s, end_s, job, name, user, nodes in sorted(rows)
     ]  # fmt: skip
     waiting = sum(not replay.cluster.jobs[each].flags & JobFlag.REVOKED for each in replay.cluster.pending)

@@ -31,6 +31,12 @@ from flurm.sched.queue import queue_order
 
 _AWAITED = {RESUME, SUSPEND, RESUME_FAIL, *(each.value for each in Function)}
 """The kinds of programs that jobs or nodes wait for, of those that are begun here."""
+NO_END_S = 1 << 62
+
+
+def end_of(job: Job) -> int:
+    """When a run ends. One that is suspended for as far as was looked has `NO_END_S`."""
+    return NO_END_S if job.state is JobState.SUSPENDED else job.end_s
 
 
 class Arrival(NamedTuple):

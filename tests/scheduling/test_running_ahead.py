@@ -2,6 +2,7 @@
 
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from flurm.sched.replay import Replay
 from tests.buffers.site import Depot
 from tests.core.site import Site
@@ -64,3 +65,12 @@ def test_a_job_that_a_sibling_runs_does_not_wait_at_its_origin():
     league.a.submit()
     league.start_on(league.b)
     assert timetable(league.a.cluster, league.a.now_s, 1, ())["waiting"] == 0
+
+
+def test_a_job_that_nobody_resumes_has_no_end():
+    site = Site()
+    job = site.submit(time_limit_min=5)
+    site.schedule()
+    site.do(c.LaunchDone(job, 0, now_s=site.now_s))
+    site.do(c.SuspendJob(0, Target(job), now_s=site.now_s))
+    assert [row["end"] for row in timetable(site.cluster, site.now_s + 600, 1, ())["rows"]] == ["suspended"]

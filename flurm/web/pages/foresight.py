@@ -62,7 +62,8 @@ class Foresight:
     def _make(self, cluster: Cluster, now_s: int) -> None:
         env, began_s, until_s = self._env, time.thread_time(), now_s + AHEAD_S
         try:
-            replay = Replay(cluster, now_s, policies_of(env.config.scheduler_plugins, env.scheduler_plugins), groups_of)
+            policies = policies_of(env.config.scheduler_plugins, env.scheduler_plugins)
+            replay = Replay(cluster, now_s, policies, groups_of, env.config.fair_share_dampening_factor)
             for moment_s in replay.moments(until_s=until_s):
                 if time.thread_time() > began_s + MOST_WORK_S:
                     until_s = moment_s

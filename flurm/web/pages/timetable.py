@@ -10,6 +10,7 @@ from flurm.core.jobs.arrays import shown_id
 from flurm.core.places.names import compress
 from flurm.core.records.jobs import Job
 from flurm.sched.calendars import utc_offset_s
+from flurm.sched.replay import NO_END_S, end_of
 from flurm.web.pages import rows
 from flurm.web.pages.queue import PAGE
 from flurm.web.pages.visit import Visit
@@ -48,14 +49,17 @@ def view(visit: Visit) -> dict[str, Any]:
     runs = [
         job
         for job in listed(context, foreseen.runs if foreseen else ())
-        if job.start_s < until_s and job.end_s > context.now_s and (not user or user == rows.user_of(job))
+        if job.start_s < until_s and end_of(job) > context.now_s and (not user or user == rows.user_of(job))
     ]
     runs.sort(key=lambda job: job.end_s if _runs_now(visit, job) else 0)  # what is planned first, as it begins
     seen = {node.name for node in visit.viewer.nodes(context)}
     before = visit.before(len(runs), PAGE)
     return {
         "foreseen": foreseen,
-        "lines": [*_reserved(visit, until_s, seen), *(_line(visit, job, seen) for job in runs[before : before + PAGE])],
+        "lines": [
+            *_reserved(visit, until_s, seen),
+            *(_line(visit, job, seen, until_s) for job in runs[before : before + PAGE]),
+        ],
         "before": before,
         "total": len(runs),
         "per_page": PAGE,
@@ -71,12 +75,12 @@ def _runs_now(visit: Visit, job: Job) -> bool:
     return job.id in cluster.active and cluster.jobs[job.id].start_s == job.start_s
 
 
-def _line(visit: Visit, job: Job, seen: set[str]) -> Line:
-    tone = "runs" if _runs_now(visit, job) else "waits"
+def _line(visit: Visit, job: Job, seen: set[str], until_s: int) -> Line:
+    stands = end_of(job) == NO_END_S
+    tone = "runs" if _runs_now(visit, job) and not stands else "waits"
+    name, end_s = (f"(suspended) {job.script.name}", until_s) if stands else (job.script.name, job.end_s)
     nodes = compress([name for name in job.node_names if name in seen])
-    return Line(
-        shown_id(job), rows.url_of(job), job.script.name, rows.user_of(job), nodes, tone, [(job.start_s, job.end_s)]
-    )
+    return Line(shown_id(job), rows.url_of(job), name, rows.user_of(job), nodes, tone, [(job.start_s, end_s)])
 
 
 def _reserved(visit: Visit, until_s: int, seen: set[str]) -> Iterator[Line]:
