@@ -18,7 +18,7 @@ from protocol.constants import MessageType as M
 from protocol.versions import NEWEST, Version
 from tests.bridge.sent import description
 from tests.bridge.test_steps import AUTHORITY
-from tests.core.world import ALICE
+from tests.core.world import ALICE, World
 from tests.resources.test_cards import GpuSite
 from tests.scheduling.site import Site
 
@@ -123,3 +123,11 @@ def test_a_partition_that_a_template_has_left_empty_is_the_default_one(empty):
     site = Site()
     job_id = site.ask(M.REQUEST_SUBMIT_BATCH_JOB, description(partition=empty)).job_id
     assert site.job(job_id).partition == site.job(site.submit()).partition
+
+
+def test_a_requeued_job_is_shown_as_submitted_when_its_record_in_the_history_is():
+    site = World()
+    job = site.start()
+    site.now_s += 50
+    site.requeue(job)
+    assert shown(site, job).submit_time == site.now_s

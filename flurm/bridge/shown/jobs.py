@@ -261,7 +261,7 @@ def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     if job.state is JobState.PENDING:
         end_s = job.start_s + expected_s(limit) if job.start_s else 0
     info.time_limit = limit
-    info.submit_time = job.submit_s
+    info.submit_time = job.resubmitted_s
     info.eligible_time, info.accrue_time = eligible_s, eligible_s and max(eligible_s, job.ageless_s)
     info.start_time = job.start_s
     info.end_time, info.resize_time = end_s, job.resized_s
