@@ -73,7 +73,7 @@ def test_the_tasks_of_an_array_are_not_all_asked_whenever_one_of_them_starts_or_
     array = w.submit(array="0-39")
     waiting = w.submit(dependency=f"{kind}:{array}")
     ask = dependencies._one
-    monkeypatch.setattr(dependencies, "_one", lambda task, *more: asked.append(task.id) or ask(task, *more))
+    monkeypatch.setattr(dependencies, "_one", lambda at, task, *more: asked.append(task.id) or ask(at, task, *more))
     for _ in range(3):
         w.schedule()
         w.end(min(w.cluster.active), 0)

@@ -107,7 +107,7 @@ def test_what_is_known_of_an_array_as_a_whole_is_what_its_records_say(seed, monk
         for kind, task in product(("after", "afterany", "afterok", "afternotok"), (None, chance.randrange(13))):
             condition = Dependency(kind, array, task, whole_array=task is None)
             meant = [job for job in records if task is None or arrays.tasks_of(job) >> task & 1]
-            each = {dependencies._one(job, condition, world.now_s) for job in meant}
+            each = {dependencies._one(cluster, job, condition, world.now_s) for job in meant}
             found = dependencies.Look(cluster, world.now_s).verdicts(condition)
             assert found == each or (kind == "after" and dependencies.UNFULFILLED in found & each)
 

@@ -125,6 +125,7 @@ def test_a_dependent_job_starts_after_the_epilog():
     first = w.start()
     second = w.submit(dependency=f"afterok:{first}")
     w.end(first)
+    assert w.schedule() == []
     done(w)
     assert w.schedule() == [second]
 
@@ -149,3 +150,14 @@ def test_without_programs_nothing_is_decided():
     w = world()
     w.end(w.start())
     assert (w.cluster.next_program, runs(w)) == (1, [])
+
+
+def test_a_job_that_depends_on_an_array_waits_for_the_epilogs_of_its_tasks():
+    w = world(epilog=EPILOG)
+    array = w.submit(array="1")
+    (task,) = w.schedule()
+    second = w.submit(dependency=f"afterok:{array}")
+    w.end(task)
+    assert w.schedule() == []
+    done(w)
+    assert w.schedule() == [second]

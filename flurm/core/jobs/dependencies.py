@@ -194,13 +194,14 @@ class Look:
         if dependency.kind == "afternotok" and not dependency.whole_array and self._has_exited_specially(dependency):
             return {FULFILLED}
         is_of_tasks = dependency.whole_array or dependency.task_id is not None
-        if is_of_tasks and dependency.kind not in ("after", "afterburstbuffer"):  # these ask for more than an end
+        is_of_ends = dependency.kind not in ("after", "afterburstbuffer")
+        if is_of_tasks and is_of_ends and self._cluster.machine_version >= 2:
             meant = -1 if dependency.whole_array or dependency.task_id is None else 1 << dependency.task_id
             return {state for state, tasks in _by_state(self._cluster, dependency).items() if tasks & meant}
         found, cluster, job_id = set(), self._cluster, dependency.job_id
         all_tasks = chain(each_record_of(cluster, job_id), cancelled_of(cluster, job_id))
         for other in all_tasks if dependency.whole_array else self.targets(dependency):
-            found.add(_one(other, dependency, self._now_s))
+            found.add(_one(cluster, other, dependency, self._now_s))
             if UNFULFILLED in found:
                 break
         return found
@@ -280,8 +281,9 @@ def _by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:
     return found
 
 
-def _one(other: Job, dependency: Dependency, now_s: int) -> str:
-    finished = other.state.is_finished and not other.completing
+def _one(cluster: Cluster, other: Job, dependency: Dependency, now_s: int) -> str:
+    is_completing = other.is_completing if cluster.machine_version >= 2 else other.completing
+    finished = other.state.is_finished and not is_completing
     if dependency.kind == "after":
         is_away = other.tie is not None and other.tie.phase is Phase.AWAY
         began = (other.state is not JobState.PENDING or is_away) and (other.start_s or other.end_s)

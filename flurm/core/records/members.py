@@ -23,7 +23,7 @@ class Members(Record, frozen=True):
     tasks: int = 0
     succeeded: int = 0
     failed: int = 0
-    """Masks: the tasks that these records stand for, and those of which nothing is left on any node."""
+    """Masks: the tasks that these records stand for, and those that have ended and are COMPLETING no more."""
     by_task: Map[int, int] = Map()
     """The job ids of the tasks that have a record of their own."""
 
@@ -35,7 +35,7 @@ class Members(Record, frozen=True):
 
     @property
     def unfinished(self) -> int:
-        """The mask of the tasks that wait, or of which something is left on a node."""
+        """The mask of the tasks that wait, run or are COMPLETING."""
         return self.tasks ^ self.succeeded ^ self.failed
 
     def after(self, gone: Sequence[Job], come: Sequence[Job], more_active: int) -> Members:
@@ -45,7 +45,7 @@ class Members(Record, frozen=True):
             del ids[job_id]
         for job_id in now - was:
             ids[job_id] = None
-        over = [job for job in (*gone, *come) if job.state.is_finished and not job.completing]
+        over = [job for job in (*gone, *come) if job.state.is_finished and not job.is_completing]
         has_its_tasks = len(gone) == len(come) == 1 and gone[0].array is come[0].array
         return Members(
             ids.finish(),
