@@ -86,7 +86,7 @@ def _configured(cluster: Cluster, command: Configure) -> Outcome:
     cluster = _with_partitions(cluster, command.partitions, stay=not changed or command.settings.keeps_partitions)
     if command.scheduling.priorities.weights is not None:  # a job may come and start before the next reckoning
         cluster = cluster.with_(ranking=measured(cluster, cluster.ranking))
-    cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s)
+    cluster, _, unpowered = power.reconfigured(cluster, saving, command.nodes, command.now_s, is_new=changed)
     cluster, failed = _fail_displaced(cluster, command.now_s)
     cluster = accounts.caught_up(cluster, command.now_s)
     cluster = open_times.retimed(cluster, command.now_s).with_(

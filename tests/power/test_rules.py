@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from flurm.bridge import configure
 from flurm.bridge.jobs.programs import order_of
 from flurm.bridge.shown.nodes import aliases
 from flurm.config.errors import ConfigError
@@ -239,6 +240,13 @@ def test_administrators_alone_change_what_is_excluded_until_the_next_configurati
     assert site.do(keep) == Done()
     site.configure(*SAVING, flags)
     assert site.after(100) == [f"/down {going}"]
+
+
+def test_what_is_excluded_outlasts_a_restart_with_the_same_configuration():
+    site = Cloud()
+    site.do(c.KeepPowered(now_s=1000, user_id=ROOT, what="nodes", words=("n1",)))
+    site.do(configure.command(site.config, now_s=1000, keep_changes=True))
+    assert site.after(100) == ["/down n2"]
 
 
 @pytest.mark.keys("PartitionName.SuspendTime", "PartitionName.SuspendTimeout", "PartitionName.ResumeTimeout")

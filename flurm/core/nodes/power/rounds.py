@@ -209,12 +209,15 @@ def keep(cluster: Cluster, command: KeepPowered) -> Outcome:
     return Outcome(cluster.with_(settings=cluster.settings.with_(power=power)))
 
 
-def reconfigured(cluster: Cluster, before: PowerSaving | None, configured: tuple[Node, ...], now_s: int) -> Outcome:
-    """Have the nodes be as a new configuration wants them: a CLOUD node that nobody has seen is powered down."""
+def reconfigured(
+    cluster: Cluster, before: PowerSaving | None, configured: tuple[Node, ...], now_s: int, *, is_new: bool
+) -> Outcome:
+    """Have the nodes be as a configuration wants them: a CLOUD node that nobody has seen is powered down. What
+    administrators have excluded stays unless it `is_new`, which at a mere restart it is not."""
     power = cluster.settings.power
     if power is None:
         return Outcome(cluster) if before is None else _switched_off(cluster, now_s)
-    if before is not None and power.keeps_changes:
+    if before is not None and (power.keeps_changes or not is_new):
         cluster = cluster.with_(settings=cluster.settings.with_(power=power.with_(kept=before.kept)))
     for given in configured:
         node, cloud = cluster.nodes[given.name], given.flags & NodeFlag.CLOUD
