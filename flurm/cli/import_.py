@@ -39,8 +39,8 @@ from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
 NEVER_TOLD = (
-    "--signal, --overcommit, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --open-mode where it "
-    "is not in the script, and what SPANK plugins asked for"
+    "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --open-mode where it "
+    "is not in the script, --overcommit where tasks are no more than CPUs, and what SPANK plugins asked for"
 )
 """What no answer of slurmctld says of a job, only its file `job_state`; what is not known counts as not given."""
 _ENDED_IN_VAIN = "\nslurmctld has ended, and nothing is imported: start it again, it goes on where it was."

@@ -18,6 +18,8 @@ from flurm.client.accounting.asking import Accounts
 from flurm.client.errors import Refused
 from flurm.config import Config
 from flurm.config.accounting import daemon_addresses, keeper_of
+from flurm.config.values import strings
+from flurm.core.records.power import Kept
 from flurm.importing import spool
 from flurm.net import rpc
 from flurm.net.persistent import TurnedDown, connect
@@ -92,6 +94,7 @@ class Asking:
             usage=usage,
             scripts=dict(self._scripts),
             environments=dict(self._environments),
+            kept=_kept(build) if self.version >= Version.V23_02 else None,
         )
 
     def shut_down(self, patience_s: float = 60.0) -> None:
@@ -222,6 +225,11 @@ def tres_ids(config: Config, signer: FrameSigner) -> dict[str, int]:
             return {name: number for number, name in Accounts(connection, config.cluster_name).tres.items()}
     except (rpc.Unreachable, TurnedDown):
         return {}
+
+
+def _kept(build: wire.BuildInfoResponse) -> Kept:
+    texts = build.suspend_exc_nodes, build.suspend_exc_parts, build.suspend_exc_states
+    return Kept(*(strings(text or "") for text in texts))
 
 
 def _return_code(answer: rpc.Answer) -> int:

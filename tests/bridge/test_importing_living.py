@@ -3,13 +3,15 @@
 import pytest
 from msgspec.structs import replace
 
+from flurm.bridge.shown.partitions import partition_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
+from flurm.core.jobs import warning
 from flurm.core.policy.tres import WALL
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.registry import BILLING, CPU
 from protocol import messages as wire
-from protocol.constants import JobFlag
+from protocol.constants import WARN_SENT, JobFlag, PartitionFlag
 from protocol.wire import Bits
 from tests.bridge import importing
 from tests.bridge.importing import NOW_S, running, step, taken, waiting
@@ -137,3 +139,71 @@ def test_a_created_cloud_node_stays_one():
 def test_nodes_in_another_order_are_no_change_of_a_partition():
     debug, *_ = importing.of_recording("22.05", "idle", 0x2600)["partitions"]
     assert taken(partitions=(replace(debug, nodes="n[3-4],n[1-2]"),)).taken == ()
+
+
+def most_nodes(job, **told) -> int | None:
+    return taken([job], **told).cluster.jobs[70000].spec.max_nodes
+
+
+def test_a_job_that_named_no_number_of_nodes_is_not_spread_over_as_many_as_it_has_tasks():
+    flags = int(JobFlag.NTASKS_SET | JobFlag.IMPLICIT_MAX_NODES)
+    job = waiting(70000, num_tasks=4, max_nodes=4, bitflags=flags)
+    assert (most_nodes(job), most_nodes(job, saved=kept({"details_max_nodes": 4}))) == (None, None)
+
+
+def test_the_estimate_that_is_told_of_a_held_job_does_not_bound_its_nodes():
+    assert most_nodes(waiting(70000, priority=0, max_nodes=1), saved=kept({"details_max_nodes": 0})) is None
+
+
+def test_a_job_that_runs_on_the_one_node_that_it_asked_for_does_so_when_it_is_requeued():
+    assert most_nodes(running(70000, tres_alloc_str="cpu=1,node=1")) == 1
+    assert most_nodes(running(70000, tres_alloc_str="cpu=2,node=2")) is None
+    assert most_nodes(running(70000, tres_alloc_str="cpu=1,node=1"), saved=kept({"details_max_nodes": 3})) == 3
+
+
+def test_more_tasks_than_cpus_tell_of_overcommit():
+    jobs = [waiting(70000 + n, num_tasks=n, bitflags=int(JobFlag.NTASKS_SET)) for n in (1, 20)]
+    assert [taken(jobs).cluster.jobs[job_id].spec.overcommit for job_id in (70001, 70020)] == [False, True]
+
+
+def test_tasks_that_follow_from_gpus_are_known_to_the_script():
+    job = waiting(70000, num_tasks=4, ntasks_per_tres=2, tres_req_str="cpu=4,node=1")
+    assert taken([job]).cluster.jobs[70000].spec.num_tasks == 4
+
+
+def test_what_a_partition_was_given_for_gpus_and_power_saving_comes_along():
+    defaults = [wire.JobDefaults(1, 2), wire.JobDefaults(2, 500)]
+    site = importing.site()
+    told = partition_info(site, site.partitions["debug"])
+    told = replace(told, job_defaults_list=defaults, flags=told.flags | PartitionFlag.PDOI)
+    found = taken(partitions=(told,)).cluster.partitions["debug"]
+    assert (found.cpus_per_gpu, found.memory_per_gpu_mib, found.powers_down_on_idle) == (2, 500, True)
+
+
+@pytest.mark.parametrize(("written_s", "submit_s"), [(None, NOW_S), (NOW_S - 100, NOW_S), (NOW_S + 1, NOW_S + 1)])
+def test_a_job_that_is_being_requeued_leaves_the_record_of_its_run_alone(written_s, submit_s):
+    (record,) = kept().values()
+    record = replace(record, job_details=replace(record.job_details, details_submit_time=written_s))
+    imported = taken([running(70000, job_state=0x8000)], saved={70000: record} if written_s else {})
+    assert (imported.cluster.jobs[70000].submit_s, imported.told_in_part) == (submit_s, not written_s)
+
+
+def test_a_job_is_not_warned_of_its_end_a_second_time():
+    def is_due(flags: int) -> bool:
+        cluster = taken([running(70000)], saved=kept(warn_signal=10, warn_time=550, warn_flags=flags)).cluster
+        return warning.is_due(cluster, cluster.jobs[70000], NOW_S)
+
+    assert (is_due(1), is_due(1 | WARN_SENT)) == (True, False)
+
+
+def test_a_job_that_runs_has_its_choices_again_when_it_is_requeued():
+    known = kept({"details_features": "a", "details_prefer": "big", "features_use": 2}, partition="debug,long,gone")
+    job = taken([running(70000, partition="long", features="big")], saved=known).cluster.jobs[70000]
+    assert (job.partition, job.spec.partitions) == ("long", ("debug", "long"))
+    assert (job.spec.features, job.spec.prefer) == ("a", "big")
+
+
+def test_memory_that_was_not_asked_for_follows_the_partition():
+    jobs = [waiting(70000), waiting(70001, bitflags=int(JobFlag.MEM_SET)), waiting(70002, pn_min_memory=500)]
+    found = taken(jobs).cluster.jobs
+    assert [found[job_id].spec.memory_is_default for job_id in sorted(found)] == [True, False, False]

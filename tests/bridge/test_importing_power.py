@@ -13,6 +13,7 @@ from flurm.core import commands as c
 from flurm.core.effects import LaunchBatch
 from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState
 from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.power import Kept
 from flurm.core.recovery import outstanding
 from protocol.constants import NO_VAL, NodeStateFlag
 from protocol.versions import Version
@@ -26,14 +27,14 @@ PREEMPTS = "PreemptType=preempt/partition_prio"
 class Imported(Cloud):
     """`told` has, by node, the fields in which it differs from a site to which nothing has happened."""
 
-    def __init__(self, *jobs, lines: tuple[str, ...] = (), **told: dict) -> None:
+    def __init__(self, *jobs, lines: tuple[str, ...] = (), kept: Kept | None = None, **told: dict) -> None:
         super().__init__("ResumeTimeout=300", "SuspendExcNodes=n[1-2]", *lines)
         self.now_s = NOW_S
         nodes = [node_info(node.with_(last_busy_s=NOW_S), None) for node in self.cluster.nodes.values()]
         answers = Answers(
             cluster_name="testc", release="22.05.8", version=Version.V22_05, asked_s=NOW_S, next_job_id=100, jobs=jobs,
             nodes=tuple(replace(each, **told.get(each.name, {})) for each in nodes), partitions=(),
-            scripts={7: SCRIPT}, environments={7: ENVIRONMENT},
+            scripts={7: SCRIPT}, environments={7: ENVIRONMENT}, kept=kept,
         )  # fmt: skip
         self.command = configure.command(self.config, now_s=NOW_S, keep_changes=True)
         found = cluster_of(answers, self.command, {1001: "alice"}.get)
@@ -108,10 +109,31 @@ def test_a_burst_buffer_is_made_ready_for_a_job_that_has_not_been_launched():
 @pytest.mark.parametrize("state", [JobState.COMPLETED, JobState.PENDING])
 def test_a_job_that_only_the_controllers_epilog_keeps_completing_comes_along(state):
     site = Imported(running(7, job_state=state | JobFlag.COMPLETING, nodes=""), lines=("EpilogSlurmctld=/after",))
+    ((number, run),) = site.cluster.programs.items()
+    assert (run.programs, run.job.node_names, site.job(7).is_completing) == (("/after",), ("n1",), True)
+    assert (site.node("n1").jobs, site.schedule()) == ((), [])
+    site.do(c.ProgramDone(number, now_s=NOW_S))
     job = site.job(7)
-    assert (job.state, job.is_completing, site.node("n1").jobs) == (state, False, ())
-    assert job.node_names == (("n1",) if state.is_finished else ())
-    assert site.notes == [("job 7", "was COMPLETING: an EpilogSlurmctld that had not ended is not run again")]
+    assert (job.state, job.is_completing, job.node_names) == (state, False, ("n1",) if state.is_finished else ())
+    assert site.notes == [("job 7", "was COMPLETING: EpilogSlurmctld is run anew, as it may not have ended")]
+
+
+def test_a_job_that_is_completing_on_a_node_waits_for_that_and_for_the_controllers_epilog():
+    site = Imported(running(7, job_state=JobState.FAILED | JobFlag.COMPLETING), lines=("EpilogSlurmctld=/after",))
+    site.do(c.EpilogDone(7, "n1", now_s=NOW_S))
+    assert site.job(7).is_completing
+    site.do(c.ProgramDone(*site.cluster.programs, now_s=NOW_S))
+    assert not site.job(7).is_completing
+
+
+def test_what_an_administrator_has_excluded_from_power_saving_stays_up():
+    site = Imported(kept=Kept(("n1", "c1"), (), ("down",)), c1={"node_state": UP})
+    assert (site.after(100), site.cluster.settings.power.kept.states) == (["/down n2"], ("down",))
+
+
+def test_the_nodes_of_an_excluded_set_stay_up_though_only_its_name_is_told():
+    site = Imported(kept=Kept(("login", "c1")), c1={"node_state": UP}, c2={"node_state": UP})
+    assert site.after(100) == ["/down c2"]
 
 
 def test_a_job_that_has_been_given_notice_is_preempted_when_that_is_over():

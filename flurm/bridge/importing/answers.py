@@ -8,6 +8,7 @@ from typing import NamedTuple
 import msgspec
 
 from flurm.bridge.importing.saved import Saved
+from flurm.core.records.power import Kept
 from protocol.messages import (
     AssocMgrInfoResponse,
     CrontabResponse,
@@ -63,6 +64,8 @@ class Answers(msgspec.Struct, frozen=True):
     """`NAME=value` each."""
     saved: Saved = {}
     """What slurmctld keeps of jobs that no request tells."""
+    kept: Kept | None = None
+    """SuspendExcNodes and its kin, of a release in which they can be changed at run time."""
 
     def records(self) -> Iterator[Record]:
         """All that are in it."""

@@ -16,21 +16,24 @@ from flurm.bridge.importing import saved, states
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, with_forgotten_failures
 from flurm.bridge.importing.buffers import with_buffer
-from flurm.bridge.importing.holdings import names_of
+from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, parts_of, request_of, runs_script
 from flurm.bridge.importing.reservations import reservation_of
 from flurm.bridge.importing.standing import with_crontabs, with_triggers
 from flurm.bridge.importing.steps import steps_of
 from flurm.bridge.importing.usage import with_usage
-from flurm.bridge.importing.waiting import held, with_reasons
+from flurm.bridge.importing.waiting import held, with_reasons, with_requeues_timed
 from flurm.bridge.jobs.owner import doubt, doubted
 from flurm.bridge.readable import as_given, make_readable
 from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.around import programs
 from flurm.core.buffers import stages
-from flurm.core.commands import Configure
+from flurm.core.commands import Configure, KeepPowered
+from flurm.core.effects import Rejected
+from flurm.core.jobs.defaults import usual_memory
 from flurm.core.nodes.numbering import with_members
+from flurm.core.nodes.power.idle import kept_list
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
 from flurm.core.records.buffers import Stage
@@ -38,8 +41,10 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag
 from flurm.core.records.jobs import HIGHEST_PRIORITY, Job
 from flurm.core.records.occupancy import mark_completing, occupy
+from flurm.core.records.power import KEPT_KEYS
 from flurm.core.records.tables import put, put_node
 from flurm.core.reservations.access import names_in
+from protocol.constants import JobFlag as BitFlag
 from protocol.constants import JobStateFlag
 from protocol.messages import JobInfo
 from protocol.versions import Version
@@ -85,8 +90,13 @@ def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> I
     _take_nodes(build, answers)
     _take_partitions(build, answers)
     _take_reservations(build, answers)
-    answers = replace(answers, jobs=tuple(_without_epilog(build, info) for info in answers.jobs))
+    _take_exclusions(build, answers)
+    answers = with_requeues_timed(answers)
+    completing = [info for info in answers.jobs if info.job_state & JobStateFlag.COMPLETING]
+    answers = replace(answers, jobs=tuple(map(_without_epilog, answers.jobs)))
     _take_jobs(build, answers, user_name)
+    for info in completing:
+        _take_epilog(build, info)
     for take in (with_crontabs, with_usage):
         build.cluster, notes = take(build.cluster, answers)
         build.differs += notes
@@ -160,13 +170,49 @@ def _take_partitions(build: _Building, answers: Answers) -> None:
     build.cluster = with_members(build.cluster, build.cluster.configured_s)
 
 
-def _without_epilog(build: _Building, info: JobInfo) -> JobInfo:
+def _take_exclusions(build: _Building, answers: Answers) -> None:
+    """Of a node set slurmctld tells the name: then the nodes that slurm.conf has stay excluded as well."""
+    power, told = build.cluster.settings.power, answers.kept
+    if power is None or told is None:
+        return
+    nodes = tuple(word for word in told.nodes if _names_a_node(word, build.cluster))
+    told = told.with_(nodes=nodes if nodes == told.nodes else tuple(dict.fromkeys((*power.kept.nodes, *nodes))))
+    for what, key in KEPT_KEYS.items():
+        words = getattr(told, what)
+        if {word.lower() for word in words} == {word.lower() for word in getattr(power.kept, what)}:
+            continue
+        command = KeepPowered(now_s=build.cluster.configured_s, user_id=0, what=what, words=words)
+        build.cluster, reply, _ = apply(build.cluster, command)
+        if isinstance(reply, Rejected):
+            build.left.append(Note(f"{key}={','.join(words)}", "is not understood: as in slurm.conf"))
+        else:
+            build.taken.append(f"{key}={','.join(words)}")
+
+
+def _names_a_node(word: str, cluster: Cluster) -> bool:
+    names, _ = kept_list(word) or ([], None)
+    return any(name in cluster.nodes for name in names)
+
+
+def _take_epilog(build: _Building, info: JobInfo) -> None:
+    """Whether the EpilogSlurmctld of a COMPLETING job has ended is not told, and it runs at least once."""
+    job = build.cluster.jobs.get(job_id_of(info))
+    if job is None or not build.cluster.settings.epilog_slurmctld:
+        return
+    ran = replace(info, nodes=info.job_resrcs.nodes)
+    had = allocation_of(ran, build.cluster)
+    if had is None:
+        build.differs.append(Note(f"job {job.id}", "was COMPLETING: EpilogSlurmctld is not run anew"))
+        return
+    job = job.with_(allocation=job.allocation or had, node_names=node_names(ran, had, build.cluster))
+    build.cluster = put(*programs.after_end(build.cluster, job, build.cluster.configured_s))
+    build.differs.append(Note(f"job {job.id}", "was COMPLETING: EpilogSlurmctld is run anew, as it may not have ended"))
+
+
+def _without_epilog(info: JobInfo) -> JobInfo:
     """A job that is COMPLETING on no node waits for its buffer, or for EpilogSlurmctld, which ends with slurmctld."""
     if not info.job_state & JobStateFlag.COMPLETING or names_of(info.nodes):
         return info
-    if build.cluster.settings.epilog_slurmctld:
-        text = "was COMPLETING: an EpilogSlurmctld that had not ended is not run again"
-        build.differs.append(Note(f"job {job_id_of(info)}", text))
     info = replace(info, job_state=info.job_state & ~int(JobStateFlag.COMPLETING))
     return replace(info, batch_host=None) if _waits(info) else replace(info, nodes=info.job_resrcs.nodes)
 
@@ -222,7 +268,7 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     (spec, script), array = request_of(info, answers.version, user_name), array_of(info, tasks)
     kept = saved.find(answers.saved, job_id_of(info), info)
     if kept is not None:
-        spec, script = saved.with_saved(spec, kept), saved.with_command(script, kept)
+        spec, script = saved.with_saved(spec, kept, info), saved.with_command(script, kept)
         spec = spec if info.batch_flag else saved.with_submitter(spec, kept)
         array = array and saved.with_totals(array, kept)
     elif runs_script(info) and not JobState(info.job_state & 0xFF).is_finished:
@@ -233,7 +279,8 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     except LookupError:
         build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
         return
-    job = _with_blobs(build, answers, job, info)
+    job = job if kept is None else saved.with_course(job, kept, build.cluster.partitions)
+    job = _with_blobs(build, answers, _with_default_memory(job, build.cluster), info)
     job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
         build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
@@ -249,6 +296,15 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     if job.id in build.cluster.active:
         build.cluster = occupy(build.cluster, job, job.start_s)
         build.cluster = mark_completing(build.cluster, job)
+
+
+def _with_default_memory(job: Job, cluster: Cluster) -> Job:
+    """Memory that nobody has asked for is the default of whichever partition the job comes to run in."""
+    spec, partition = job.spec, cluster.partitions.get(job.partition)
+    if partition is None or spec.bit_flags & BitFlag.MEM_SET or spec.mem_per_tres:
+        return job
+    is_usual = spec.with_(**usual_memory(cluster.settings, spec, partition)) == spec
+    return job.with_(spec=spec.with_(memory_is_default=is_usual))
 
 
 def _with_group(build: _Building, job: Job) -> Job:

@@ -38,6 +38,7 @@ _WORKED_OUT = (
     | BitFlag.USE_DEFAULT_ACCT | BitFlag.USE_DEFAULT_QOS | BitFlag.USE_DEFAULT_WCKEY | BitFlag.DEPENDENT
     | BitFlag.PART_ASSIGNED | BitFlag.BACKFILL_SCHED | BitFlag.BACKFILL_LAST | BitFlag.BACKFILL_TEST
     | BitFlag.CRON_JOB | BitFlag.HAS_STATE_DIR | BitFlag.HET_JOB_FLAG | BitFlag.TOP_PRIO_TMP
+    | BitFlag.IMPLICIT_MAX_NODES
 )  # fmt: skip
 """Flags that tell how a job stands, not how it was submitted."""
 
@@ -88,19 +89,22 @@ def _given(value: int, unset: tuple[int, ...]) -> int | None:
 def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     """CPUs, nodes, tasks and memory: of a job that has started, what it holds is told, and what it asked for stands
     in its TRES."""
-    asked = dict(part.split("=", 1) for part in (info.tres_req_str or "").split(",") if "=" in part)
     flags = BitFlag(info.bitflags)
-    tasks = info.num_tasks if flags & BitFlag.NTASKS_SET and info.num_tasks != NO_VAL else None
+    min_nodes = _count(info.tres_req_str, "node") or max(info.num_nodes, 1)
+    min_cpus = _count(info.tres_req_str, "cpu") or max(info.num_cpus, 1)
+    has_tasks = flags & BitFlag.NTASKS_SET or 0 < info.ntasks_per_tres < NO_VAL16
+    tasks = info.num_tasks if has_tasks and info.num_tasks != NO_VAL else None
     cpus_per_task = info.cpus_per_task if flags & BitFlag.CPUS_SET and info.cpus_per_task != NO_VAL16 else None
     waits = state is JobState.PENDING
     least_cpus = max((cpus_per_task or 1) * (info.ntasks_per_node or 1), 1)
     per_cpu = bool(info.pn_min_memory & MEM_PER_CPU)
     memory_mib = None if info.mem_per_tres else info.pn_min_memory & ~MEM_PER_CPU  # a default, which does not count
     return {
-        "min_nodes": _number(asked.get("node")) or max(info.num_nodes, 1),
-        "max_nodes": _given(info.max_nodes, (0, NO_VAL)) if waits else None,
+        "min_nodes": min_nodes,
+        "max_nodes": _max_nodes(info, min_nodes),
         "node_counts": tuple(bits_of(info.job_size_str.mask)) if waits and info.job_size_str else (),
-        "min_cpus": _number(asked.get("cpu")) or max(info.num_cpus, 1),
+        "min_cpus": min_cpus,
+        "overcommit": (tasks or 0) > max(min_cpus, info.num_cpus),
         "num_tasks": tasks,
         "cpus_per_task": cpus_per_task,
         "min_cpus_per_node": info.pn_min_cpus if least_cpus < info.pn_min_cpus < NO_VAL16 else None,
@@ -109,8 +113,19 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     }
 
 
-def _number(text: str | None) -> int:
-    return int(text) if text is not None and text.isdecimal() else 0
+def _max_nodes(info: JobInfo, min_nodes: int) -> int | None:
+    """A job takes as many nodes as it may, so the bound that slurmctld makes of its tasks must not count. Of one that
+    has nodes none is told: where it has the fewest that it asked for, that is taken for its bound."""
+    if info.bitflags & BitFlag.IMPLICIT_MAX_NODES:
+        return None
+    if info.job_state & (_BASE_STATE | JobFlag.COMPLETING) == JobState.PENDING:
+        return _given(info.max_nodes, (0, NO_VAL))
+    return min_nodes if _count(info.tres_alloc_str, "node") == min_nodes else None
+
+
+def _count(tres: str | None, name: str) -> int:
+    found = re.search(rf"(?:^|,){name}=([0-9]+)(?:,|$)", tres or "")
+    return int(found[1]) if found else 0
 
 
 def _arguments(info: JobInfo, version: int) -> tuple[str, ...]:

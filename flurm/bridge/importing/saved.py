@@ -8,17 +8,17 @@ releases have another layout, which is not read.
 from __future__ import annotations
 
 import struct
-from collections.abc import Mapping
+from collections.abc import Container, Mapping
 
-from flurm.core.records.jobs import X11, ArrayTask, JobSpec, Script
+from flurm.core.records.jobs import X11, ArrayTask, Job, JobSpec, Script
 from protocol.codec import unpack_at
-from protocol.constants import NO_VAL, NO_VAL16
+from protocol.constants import NO_VAL, NO_VAL16, WARN_SENT, JobFlag
 from protocol.errors import DecodeError
 from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
 
-__all__ = ["Saved", "find", "read", "with_command", "with_saved", "with_submitter", "with_totals"]
+__all__ = ["Saved", "find", "read", "with_command", "with_course", "with_saved", "with_submitter", "with_totals"]
 
 Saved = Mapping[int, JobRecord]
 """By job id."""
@@ -27,6 +27,7 @@ _KIND = b"PROTOCOL_VERSION\0"
 _LENGTH, _HEADER = struct.Struct(">I"), struct.Struct(">HQI")
 _GAPS = (8, 0, 4, 12, 16)
 _DISTRIBUTION_UNKNOWN = 0x2000
+_USES_PREFER = 2
 
 
 def read(data: bytes) -> dict[int, JobRecord]:
@@ -66,10 +67,12 @@ def find(saved: Saved, job_id: int, info: JobInfo) -> JobRecord | None:
     return record if info.user_id in (record.user_id, record.common.user_id) else None
 
 
-def with_saved(spec: JobSpec, record: JobRecord) -> JobSpec:
-    """What a job asks for, with what clients are not told of it."""
+def with_saved(spec: JobSpec, record: JobRecord, info: JobInfo) -> JobSpec:
+    """What a job asks for, with what clients are not told of it. A held job's most nodes are told as an estimate."""
     details = record.job_details
+    max_nodes = None if info.bitflags & JobFlag.IMPLICIT_MAX_NODES else _given(details.details_max_nodes, NO_VAL)
     return spec.with_(
+        max_nodes=max_nodes and max(max_nodes, spec.min_nodes),
         open_mode=details.details_open_mode,
         overcommit=bool(details.details_overcommit),
         acctg_freq=details.details_acctg_freq,
@@ -80,11 +83,24 @@ def with_saved(spec: JobSpec, record: JobRecord) -> JobSpec:
         task_distribution=_given(details.details_task_dist, NO_VAL, _DISTRIBUTION_UNKNOWN),
         kill_on_node_fail=bool(record.kill_on_node_fail),
         wait_all_nodes=_given(record.wait_all_nodes, NO_VAL16),
-        warn_flags=record.warn_flags,
+        warn_flags=record.warn_flags & ~WARN_SENT,
         warn_signal=record.warn_signal,
         warn_time_s=record.warn_time,
         spank_environment=tuple(each for each in record.spank_job_env if each),
     )
+
+
+def with_course(job: Job, record: JobRecord, partitions: Container[str]) -> Job:
+    """A job with the choices that it had before it started, and whether it has had its --signal. Clients are told only
+    the partition that it got, and what it preferred as its constraint."""
+    spec, details = job.spec, record.job_details
+    named = tuple(name for name in (record.partition or "").split(",") if name in partitions)
+    if len(spec.partitions) == 1 and job.partition in named:
+        spec = spec.with_(partitions=named)
+    if details.features_use == _USES_PREFER:
+        spec = spec.with_(features=details.details_features, prefer=details.details_prefer)
+    is_warned = record.warn_flags & WARN_SENT and not job.is_pending
+    return job.with_(spec=spec, warned_s=job.end_s if is_warned else job.warned_s)
 
 
 def with_submitter(spec: JobSpec, record: JobRecord) -> JobSpec:

@@ -251,6 +251,10 @@ def _memory(wire_name: str, *, per_cpu: bool) -> Convert:
     return convert
 
 
+def _job_default(kind: int) -> Convert:
+    return lambda info: next((each.value for each in info.job_defaults_list or () if each.type == kind), 0)
+
+
 def _over_subscribe(info: PartitionInfo) -> str:
     if info.max_share & SHARED_FORCE:
         return "FORCE"
@@ -297,7 +301,9 @@ _PARTITION_FIELDS: dict[str, dict[str, Convert]] = {
         "requires_reservation": _flag(PartitionFlag.REQ_RESV),
         "least_loaded": _flag(PartitionFlag.LLN),
         "exclusive_user": _flag(PartitionFlag.EXCLUSIVE_USER),
+        "powers_down_on_idle": _flag(PartitionFlag.PDOI),
     },
+    "job_defaults_list": {"cpus_per_gpu": _job_default(1), "memory_per_gpu_mib": _job_default(2)},
     "allow_accounts": {"allow_accounts": _text("allow_accounts")},
     "allow_groups": {"allow_groups": _text("allow_groups")},
     "allow_alloc_nodes": {"allow_alloc_nodes": _text("allow_alloc_nodes")},

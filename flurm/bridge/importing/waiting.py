@@ -9,17 +9,20 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from flurm.bridge.importing.answers import Note
+from msgspec.structs import replace
+
+from flurm.bridge.importing import saved
+from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.jobs import job_id_of
 from flurm.core.jobs import dependencies
 from flurm.core.jobs.submission import waiting_reason
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, Reason
+from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Dependency, Job
 from flurm.core.records.tables import put
 from protocol.messages import JobInfo
 
-__all__ = ["held", "with_reasons"]
+__all__ = ["held", "with_reasons", "with_requeues_timed"]
 
 
 _CONDITION = re.compile(r"([^()]+)(?:\((\w+)\))?")
@@ -41,6 +44,22 @@ def with_reasons(cluster: Cluster, told: Iterable[JobInfo], now_s: int) -> tuple
             job = waiting_reason(cluster, job, now_s)
         cluster = put(cluster, job)
     return cluster, notes
+
+
+def with_requeues_timed(answers: Answers) -> Answers:
+    """A requeued job counts as submitted anew once it is COMPLETING no more, which slurmctld may come to as it ends.
+    With its old time the next run would take the record of the last one in the history."""
+    jobs, records = list(answers.jobs), dict(answers.saved)
+    for place, info in enumerate(jobs):
+        if info.job_state & 0xFF != JobState.PENDING or not info.job_state & JobFlag.COMPLETING:
+            continue
+        job_id, submit_s = job_id_of(info), max(answers.asked_s, info.submit_time + 1)
+        if (record := saved.find(records, job_id, info)) is not None:
+            records[job_id] = replace(record, job_details=replace(record.job_details, details_submit_time=submit_s))
+        elif job_id in records and records[job_id].job_details.details_submit_time > info.submit_time:
+            submit_s = records[job_id].job_details.details_submit_time
+        jobs[place] = replace(info, submit_time=submit_s)
+    return replace(answers, jobs=tuple(jobs), saved=records)
 
 
 def held(job: Job) -> Job:

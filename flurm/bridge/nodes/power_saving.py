@@ -19,13 +19,12 @@ from flurm.core.commands import KeepPowered
 from flurm.core.nodes.power.idle import kept_list
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
+from flurm.core.records.power import KEPT_KEYS
 from protocol.field_constants import UpdateMode
 from protocol.hostlist import expand, fold
 from protocol.messages import SuspendExcUpdate
 
 __all__ = ["config_in_force", "exclude_nodes", "exclude_partitions", "exclude_states", "resume_file", "sharing_word"]
-
-_KEYS = {"nodes": "SuspendExcNodes", "partitions": "SuspendExcParts", "states": "SuspendExcStates"}
 
 
 def exclude_nodes(record: SuspendExcUpdate, context: Context) -> Mapped:
@@ -55,7 +54,7 @@ def _update(what: str, before: tuple[str, ...], record: SuspendExcUpdate, contex
         case _:
             words = given
     if context.cluster.settings.power is None:
-        return Show(_KEYS[what], ",".join(words))
+        return Show(KEPT_KEYS[what], ",".join(words))
     return for_jobs(KeepPowered(now_s=context.now_s, user_id=context.uid, what=what, words=words))
 
 
@@ -73,7 +72,7 @@ def config_in_force(context: Context) -> Config:
     """The configuration with the lists as they are now, through whichever controller they were changed."""
     config, power = context.config, context.cluster.settings.power
     if power is not None:
-        for what, key in _KEYS.items():
+        for what, key in KEPT_KEYS.items():
             config = with_text(config, key, ",".join(getattr(power.kept, what)))
     return config
 

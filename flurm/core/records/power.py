@@ -8,6 +8,8 @@ KEPT_STATES = (
     "PERFCTRS", "PLANNED", "RESERVED",
 )  # fmt: skip
 """The words of SuspendExcStates."""
+KEPT_KEYS = {"nodes": "SuspendExcNodes", "partitions": "SuspendExcParts", "states": "SuspendExcStates"}
+"""The keys of slurm.conf, by the fields of `Kept`."""
 
 Begun = tuple[tuple[int, int], ...]
 """When a program was run within the last minute, and for how many nodes."""
