@@ -1,8 +1,8 @@
 """Prologs and epilogs of the node's jobs: each is run in a thread of its own, once for each run of a job.
 
 The steps process owns this, asks, and is told by `PrologRan` and `EpilogRan`. What is asked for twice is told twice and
-run once. A run of a job is its number and restart count. Nothing here is durable: a daemon that is stopped waits
-for them, and after a restart a prolog or epilog that was not seen to end is run again, as slurmd does.
+run once. A run of a job is its number and restart count. A daemon that is stopped waits for them. After a restart
+one that was not seen to end is run again, as slurmd does; a prolog that has ended well is not (`prolog_notes`).
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
+from flurm.node import prolog_notes
 from flurm.node.programs import PLUGINS, Programs
 from flurm.node.run_program import run_all
 from flurm.node.spank.around import Broken, run_hook
@@ -50,7 +51,8 @@ class EpilogRan(msgspec.Struct, frozen=True):
 class Around:
     """`programs` gives what is configured now, `tell` takes what has happened; all methods are for one thread."""
 
-    def __init__(self, programs: Callable[[], Programs], tell: Callable[[object], None]) -> None:
+    def __init__(self, programs: Callable[[], Programs], tell: Callable[[object], None], spool_dir: str) -> None:
+        self._spool_dir = spool_dir
         self._programs = programs
         self._tell = tell
         self._one_at_a_time = threading.Lock()
@@ -65,6 +67,8 @@ class Around:
         has asked for it by itself, be it while it runs for a launch, and is to be told."""
         if reported:
             self._to_report.add(run)
+        if run not in self._prologs and prolog_notes.has_run(self._spool_dir, run[0], environment):
+            self.take_as_prepared(run)
         if run in self._prologs:
             ran = self._prologs[run]
             if ran is not None:
@@ -76,6 +80,8 @@ class Around:
 
         def work() -> None:
             failure, broken = self._run("prolog", run[0], programs.prolog, environment, programs.prolog_timeout_s)
+            if not (failure or broken):
+                prolog_notes.note(self._spool_dir, run[0], environment)
             self._tell(PrologRan(*run, failure or broken, is_the_nodes_fault=failure is not None))
 
         helper(f"prolog of job {run[0]}", work).start()
@@ -89,10 +95,19 @@ class Around:
         _remember(self._prologs, run, ran)
         return is_reported
 
+    def take_as_prepared(self, run: Run) -> None:
+        """Its prolog has run under an earlier daemon."""
+        _remember(self._prologs, run, PrologRan(*run, None))
+
     def unprepare(self, run: Run) -> None:
         """The prolog that has run under this name was another job's."""
         if self._prologs.get(run) is not None:
             del self._prologs[run]
+            self.release(run[0])
+
+    def release(self, job_id: int) -> None:
+        """A job is ended here: no later daemon has to know of its prolog."""
+        prolog_notes.forget(self._spool_dir, job_id)
 
     def is_preparing(self, job_id: int) -> bool:
         """Whether a prolog of a job runs."""

@@ -35,6 +35,7 @@ log = structlog.get_logger(__name__)
 def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     """Take the order to end a job: what runs is ended, and no launch from before is taken any more."""
     _remember(state.revoked, request.job_id, (request.decided_s, request.next_run))
+    state.around.release(request.job_id)
     job = state.jobs.get(request.job_id)
     if job is None:
         state.launcher.release(request.job_id)
@@ -140,6 +141,8 @@ def forget(job_id: int, state: State) -> None:
         return
     if job.end is not None:
         state.around.forget(job.end.end)
+    if job.ending or job.ends_at_once:  # one that is only swept may go on with further steps
+        state.around.release(job_id)
     del state.jobs[job_id]
     state.launcher.forget(job_id)
     state.launcher.release(job_id)

@@ -64,7 +64,7 @@ class Steps(GenServer[NodeEnvironment]):
             settings.node_name,
             lambda event: None if isinstance(event, StepStarted) else system.info(pid, event),
         )
-        around = Around(lambda: system.env.settings.programs, lambda event: system.info(pid, event))
+        around = Around(lambda: system.env.settings.programs, lambda event: system.info(pid, event), settings.spool_dir)
         untold = Untold(settings.spool_dir, self.cast, self.reply)
         state = State(launcher, around, settings, untold)
         try:
@@ -164,6 +164,8 @@ class Steps(GenServer[NodeEnvironment]):
         """Take up what an earlier daemon, or an earlier one of this process, left behind."""
         left = state.launcher.recover()
         dead = self._died_with_the_node(left, state)
+        for key in (each.key for each in left if isinstance(each, RunningStep)):  # an older release leaves no notes
+            state.around.take_as_prepared((key.job_id, key.restart_count))
         for found in left:
             directory = Path(state.settings.spool_dir) / found.key.name
             plan = spool.read_record(directory, spool.PLAN) or {}

@@ -11,6 +11,7 @@
         heard, attached   of a step of srun: what that has been told, and where each sattach listens
     n1_42.4294967291      where Slurm's programs ask a step that runs (see `step_socket`)
     outputs/              where the last jobs have written (see `outputs`)
+    prologs/              for which jobs the prolog has run (see `prolog_notes`)
 
 A directory gets its final name by one rename when its content is complete, so what has a name was accepted. No
 `started` means: may be handed to a manager. `started`, no `status` and no lock means: the manager died or the machine

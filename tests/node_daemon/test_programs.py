@@ -129,6 +129,32 @@ def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
     assert site.ended(7).job_rc == 4 << 8
 
 
+@thorough_only
+@pytest.mark.parametrize("left", ["a note", "a script that runs"])
+def test_a_new_daemon_runs_no_prolog_under_a_job_that_has_had_it(site, left):
+    site.program("prolog", f"echo ran >> {site.place}/runs")
+    site.start()
+    if left == "a note":
+        assert (
+            site.node.code(MessageType.REQUEST_LAUNCH_PROLOG, PrologLaunch(job_id=7, slurm_cred=site.credential(7)))
+            == 0
+        )
+        site.controller.wait_for(MessageType.REQUEST_COMPLETE_PROLOG)
+    else:
+        site.launch(7, "echo begun; exec sleep 600")
+        until((site.work / "slurm-7.out").exists)
+        for note in site.place.glob("**/prologs/7"):
+            note.unlink()
+    site.stop(signal.SIGKILL)
+    site.start()
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+    assert (site.place / "runs").read_text() == "ran\n"
+    site.terminate(7)
+    assert not list(site.place.glob("**/prologs/7"))
+
+
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()

@@ -106,9 +106,9 @@ def test_jobs_are_bound_to_their_cpus_from_when_the_site_wants_that(site):
     assert is_bound(8)
 
 
-def test_a_prolog_that_a_launch_has_begun_is_reported_once_the_controller_asks_for_it():
+def test_a_prolog_that_a_launch_has_begun_is_reported_once_the_controller_asks_for_it(tmp_path):
     told = queue.SimpleQueue()
-    around = Around(lambda: Programs(prolog=("/bin/sh",)), told.put)
+    around = Around(lambda: Programs(prolog=("/bin/sh",)), told.put, str(tmp_path))
     around.prepare((7, 0), {})
     around.prepare((7, 0), {}, reported=True)
     assert around.prepared(told.get(timeout=60))

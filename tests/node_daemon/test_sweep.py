@@ -22,7 +22,8 @@ def swept(spool, reported_s_ago, private_dirs=()):
     mark.touch()
     os.utime(mark, (time.time() - reported_s_ago,) * 2)
     at_start = SimpleNamespace(spool_dir=str(spool), private_dirs=())
-    state = State(Mock(Launcher), Around(Mock(), Mock()), at_start, Mock(), {7: Job(1000, acknowledged={key})})
+    around = Around(Mock(), Mock(), str(spool))
+    state = State(Mock(Launcher), around, at_start, Mock(), {7: Job(1000, acknowledged={key})})
     steps = Mock()
     steps.system.env.settings.private_dirs = private_dirs
     step_ends.sweep(steps, state)

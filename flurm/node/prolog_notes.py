@@ -1,0 +1,47 @@
+"""For which jobs the prolog has run on this node, so that a later daemon does not run it under their feet.
+
+The spool has a note for each, from the end of its prolog to its own. The job's steps do not tell: between two sruns
+none is here. A note holds for one run of the job and one boot of the machine. Without it the prolog only runs again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from flurm.node import spool
+from flurm.portable.machine import boot_id
+
+__all__ = ["FOLDER", "forget", "has_run", "note"]
+
+FOLDER = "prologs"
+
+
+def note(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> None:
+    """Notes that a prolog with this environment has ended well."""
+    with contextlib.suppress(OSError):
+        os.makedirs(f"{spool_dir}/{FOLDER}", 0o700, exist_ok=True)  # noqa: PTH103
+        spool.write_record(f"{spool_dir}/{FOLDER}", str(job_id), _record(environment))
+
+
+def has_run(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> bool:
+    """Whether it has for this very job: a cluster that begins anew gives its number to another. Credentials of 22.05
+    do not tell when a job has started."""
+    try:
+        noted = spool.read_record(f"{spool_dir}/{FOLDER}", str(job_id))
+    except OSError:
+        return False
+    return noted is not None and all(noted.get(name, value) == value for name, value in _record(environment).items())
+
+
+def forget(spool_dir: str, job_id: int) -> None:
+    """The job is over here."""
+    with contextlib.suppress(OSError):
+        os.unlink(f"{spool_dir}/{FOLDER}/{job_id}")  # noqa: PTH108
+
+
+def _record(environment: Mapping[str, str]) -> dict[str, Any]:
+    telling = ("SLURM_JOB_RESTART_COUNT", "SLURM_JOB_UID", "SLURM_JOB_START_TIME")
+    return {"boot": boot_id()} | {name: environment[name] for name in telling if name in environment}
