@@ -1,7 +1,10 @@
 """What a daemon says of a node that nobody configured, and what administrators write to create and delete nodes."""
 
+import dataclasses
+
 import pytest
 
+from flurm.bridge.nodes.reports import OF_FLURM, UNHEARD
 from flurm.config import load
 from flurm.core import commands as c
 from flurm.core.apply import apply
@@ -172,3 +175,26 @@ def test_a_created_node_keeps_what_its_daemons_line_does_not_name(site):
         state = apply(state, registers(f"NodeName=d1 {line}", state=state, config=site)).cluster
         node = state.nodes["d1"]
         assert (node.features, node.weight, node.gres) == (("big",), weight, "fpga:1")
+
+
+def said_from(state, address, started_s=50):
+    """The registration of a flurmd that has joined, and hears of no controller."""
+    record = wire.NodeRegistration(
+        node_name="d1", hostname="host", cpus=4, boards=1, sockets=1, cores=4, threads=1, real_memory=9000,
+        flags=OF_FLURM | UNHEARD, slurmd_start_time=started_s,
+    )  # fmt: skip
+    asked = dataclasses.replace(context(ROOT, state=state), peer=(address, 40000))
+    return ask(MessageType.MESSAGE_NODE_REGISTRATION_STATUS, record, asked).command
+
+
+@pytest.mark.parametrize(
+    ("is_silent", "started_s", "address"),
+    [(True, 50, "10.0.0.6"), (False, 50, "10.0.0.5"), (True, 60, "10.0.0.5")],
+    ids=["its own daemon", "not while it answers", "not to another daemon"],
+)
+def test_a_dynamic_node_follows_its_daemon_to_another_address(is_silent, started_s, address):
+    state = cluster().with_(machine_version=2)
+    state = apply(state, said_from(state, "10.0.0.5").with_(joins=joins().with_(address="10.0.0.5"))).cluster
+    if is_silent:
+        state = apply(state, c.NodesMissing(("d1",), now_s=0)).cluster
+    assert apply(state, said_from(state, "10.0.0.6", started_s)).cluster.nodes["d1"].address == address

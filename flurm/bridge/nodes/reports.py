@@ -109,14 +109,25 @@ def _shows_its_job(step: wire.StepId, node: str, context: Context) -> bool:
 
 
 def _reached_at(name: str, record: wire.NodeRegistration, context: Context) -> tuple[str, str] | None:
-    """Where a CLOUD node has come from, if the site wants that, or has neither an address for it nor DNS."""
+    """Where a CLOUD node has come from, if the site wants that, or has neither an address for it nor DNS; and
+    a dynamic node that has moved."""
     node, config = context.cluster.nodes.get(name), context.config
+    if node is not None and _has_moved(node, record, context.peer[0]):
+        return context.peer[0], record.hostname or name
     if context.cluster.settings.power is None or node is None or not node.flags & NodeFlag.CLOUD:
         return None
     is_unknown = (node.has_told_address or node.address == name) and not config.cloud_dns
     if not context.peer[0] or not (config.cloud_reg_addrs or is_unknown):
         return None
     return context.peer[0], record.hostname or name
+
+
+def _has_moved(node: Node, record: wire.NodeRegistration, sender: str) -> bool:
+    """Whether a dynamic node is silent at its address, and the flurmd that has joined there calls from another."""
+    if node.facts is None or not (node.flags & NodeFlag.DYNAMIC_NORM and node.flags & NodeFlag.NO_RESPOND):
+        return False
+    is_its_daemon = (record.slurmd_start_time, record.hostname) == (node.facts.daemon_start_s, node.hostname)
+    return is_its_daemon and node.facts.is_flurm and sender not in ("", node.address)
 
 
 def _steps(record: wire.NodeRegistration) -> tuple[tuple[int, int], ...]:
