@@ -95,7 +95,8 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         spec = msgspec.structs.replace(spec, spank=wishes.of_srun(stack, spec, record, credential, settings.node_name))
     facts = from_wire.job_facts(
         credential, work_dir=record.cwd, cards=settings.equipment.cards, node=settings.node_name,
-        control=record.spank_job_env,
+        control=record.spank_job_env, het_job_id=record.het_job_id,
+        version=record.cred_version or exchange.frame.version,
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)

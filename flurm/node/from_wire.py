@@ -10,11 +10,14 @@ from __future__ import annotations
 import pwd
 from collections.abc import Sequence
 
+import msgspec
+
 from flurm.node.cards.card import Card
 from flurm.node.cards.granted import for_programs
 from flurm.node.environment import expand_counts, read_submitted
 from flurm.node.programs import JobFacts
 from flurm.node.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMode
+from protocol.constants import CORE_SPEC_THREAD, NO_VAL16, JobShared
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import BatchLaunch, LaunchTasks
@@ -22,6 +25,16 @@ from protocol.spank import control_variables
 from protocol.versions import Version
 
 _UNSET_CPUS = (0, 0xFFFE, 0xFFFF)
+_SHARING: dict[int, tuple[str, str]] = {
+    JobShared.NONE: ("NO", "NODE"),
+    JobShared.OK: ("YES", "NO"),
+    JobShared.USER: ("USER", "USER"),
+    JobShared.MCS: ("MCS", "MCS"),
+    JobShared.TOPO: ("TOPO", "TOPO"),
+}
+"""SLURM_JOB_OVERSUBSCRIBE as 24.11 has it, and SLURM_JOB_EXCLUSIVE."""
+_EXCLUSIVE = {1: "NODE", 2: "USER", 3: "MCS", 4: "TOPO"}
+"""26.05 tells this apart."""
 
 
 def contradicts_credential(message: BatchLaunch | LaunchTasks, version: int) -> bool:
@@ -96,15 +109,15 @@ def launch_spec(
 
 def job_facts(
     credential: CredentialBody, *, work_dir: str | None = None, cards: tuple[Card, ...] = (), node: str = "",
-    control: Sequence[str | None] = (), het_job_id: int = 0,
+    control: Sequence[str | None] = (), het_job_id: int = 0, version: int = Version.V24_11,
 ) -> JobFacts:  # fmt: skip
-    """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about."""
+    """What a prolog or an epilog is told of the job that a launch, a prolog's launch or a termination is about;
+    `version` is the credential's, which is newer than the daemon's only where srun brings it."""
     identity = credential.id
     uid, gid = owner_of(credential)
     counts, repetitions = tuple(credential.cpu_array), tuple(credential.cpu_array_reps)
-    limits = {"start_s": credential.job_start_time, "end_s": credential.job_end_time}
     hosts = expand(credential.job_hostlist or "") if credential.job_gres_list else []
-    return JobFacts(
+    facts = JobFacts(
         cards=for_programs(cards, credential.job_gres_list, hosts.index(node)) if node in hosts else {},
         job_id=credential.step_id.job_id,
         uid=uid,
@@ -117,7 +130,6 @@ def job_facts(
         cpus_per_node=counts,
         cpu_count_reps=repetitions,
         task_count=0 if credential.job_ntasks == NO_VAL else credential.job_ntasks,
-        sharing={0: "NO", 1: "YES", 2: "USER"}.get(credential.job_oversubscribe, "OK") if limits["start_s"] else "",
         restart_count=credential.job_restart_cnt,
         work_dir=work_dir or "",
         account=credential.job_account or "",
@@ -130,7 +142,24 @@ def job_facts(
         std_out=credential.job_std_out or "",
         std_err=credential.job_std_err or "",
         control=control_variables(control),
-        **limits,
+        start_s=credential.job_start_time,
+        end_s=credential.job_end_time,
+    )
+    return _with_sharing(facts, credential, version) if facts.start_s else facts
+
+
+def _with_sharing(facts: JobFacts, credential: CredentialBody, version: int) -> JobFacts:
+    """With what the job has for itself and leaves to the system, which programs are told after 22.05."""
+    sharing, exclusive = _SHARING.get(credential.job_oversubscribe, ("OK", "NO"))
+    if version >= Version.V26_05:
+        exclusive = _EXCLUSIVE.get(credential.job_exclusive, "NO")
+    spared = 0 if credential.job_core_spec == NO_VAL16 else credential.job_core_spec
+    return msgspec.structs.replace(
+        facts,
+        sharing=sharing,
+        exclusive=exclusive,
+        core_spec_count=str(spared & ~CORE_SPEC_THREAD),
+        core_spec_type="threads" if spared & CORE_SPEC_THREAD else "cores",
     )
 
 

@@ -86,6 +86,9 @@ class JobFacts(msgspec.Struct, frozen=True, kw_only=True):
     cpu_count_reps: tuple[int, ...] = ()
     task_count: int = 0
     sharing: str = ""
+    exclusive: str = ""
+    core_spec_count: str = ""
+    core_spec_type: str = ""
     restart_count: int = 0
     work_dir: str = ""
     account: str = ""
@@ -192,8 +195,11 @@ def _environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf:
         "SLURM_JOB_ACCOUNT": facts.account,
         "SLURM_JOB_COMMENT": facts.comment,
         "SLURM_JOB_CONSTRAINTS": facts.constraints,
+        "SLURM_JOB_CORE_SPEC_COUNT": facts.core_spec_count,
+        "SLURM_JOB_CORE_SPEC_TYPE": facts.core_spec_type,
         "SLURM_JOB_CPUS_PER_NODE": cpus,
         "SLURM_JOB_END_TIME": str(facts.end_s or ""),
+        "SLURM_JOB_EXCLUSIVE": facts.exclusive,
         "SLURM_JOB_EXTRA": facts.extra,
         "SLURM_JOB_LICENSES": facts.licenses,
         "SLURM_JOB_NTASKS": str(facts.task_count or ""),

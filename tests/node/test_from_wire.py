@@ -3,7 +3,8 @@
 import msgspec
 import pytest
 
-from flurm.node.from_wire import allocated_cpus, contradicts_credential, launch_spec
+from flurm.node.from_wire import allocated_cpus, contradicts_credential, job_facts, launch_spec
+from flurm.node.programs import prolog_environment
 from flurm.node.spec import MEM_PER_CPU, OpenMode
 from protocol.messages.common import UserIdentity
 from protocol.messages.credentials import CredentialBody, LaunchCredential
@@ -91,3 +92,27 @@ def test_a_later_node_finds_its_own_part_of_the_bitmap():
 @pytest.mark.parametrize("cores", [(), FOUR_CORES[:2]])
 def test_nothing_is_bound_where_the_machine_does_not_look_like_the_allocation(cores):
     assert allocated_cpus(credential(0b1, 1), 0, cores) == ()
+
+
+@pytest.mark.parametrize(
+    ("said", "told"),
+    [
+        ({"job_core_spec": 0xFFFE}, {"CORE_SPEC_COUNT": "0", "CORE_SPEC_TYPE": "cores"}),
+        ({"job_core_spec": 2}, {"CORE_SPEC_COUNT": "2", "CORE_SPEC_TYPE": "cores"}),
+        ({"job_core_spec": 0x8001}, {"CORE_SPEC_COUNT": "1", "CORE_SPEC_TYPE": "threads"}),
+        ({"job_oversubscribe": 0}, {"OVERSUBSCRIBE": "NO", "EXCLUSIVE": "NODE"}),
+        ({"job_oversubscribe": 1}, {"OVERSUBSCRIBE": "YES", "EXCLUSIVE": "NO"}),
+        ({"job_oversubscribe": 3}, {"OVERSUBSCRIBE": "MCS", "EXCLUSIVE": "MCS"}),
+        ({"job_oversubscribe": 4}, {"OVERSUBSCRIBE": "TOPO", "EXCLUSIVE": "TOPO"}),
+        ({"job_oversubscribe": 0xFFFE}, {"OVERSUBSCRIBE": "OK", "EXCLUSIVE": "NO"}),
+    ],
+)
+def test_a_prolog_is_told_what_the_job_has_for_itself(said, told):
+    environment = prolog_environment(job_facts(CredentialBody(job_start_time=1000, **said)), "n1", "testc", "")
+    assert {name: environment.get(f"SLURM_JOB_{name}") for name in told} == told
+
+
+@pytest.mark.parametrize(("exclusive", "told"), [(0, "NO"), (1, "NODE"), (2, "USER")])
+def test_a_job_that_26_05_does_not_oversubscribe_need_not_be_exclusive(exclusive, told):
+    said = CredentialBody(job_start_time=1000, job_oversubscribe=0, job_exclusive=exclusive)
+    assert job_facts(said, version=Version.V26_05).exclusive == told

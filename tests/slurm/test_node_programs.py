@@ -45,6 +45,9 @@ OURS_ALONE = {
         "SLURM_JOB_END_TIME",  # 22.05 does not tell; newer releases do
         "SLURM_JOB_START_TIME",
         "SLURM_JOB_OVERSUBSCRIBE",
+        "SLURM_JOB_EXCLUSIVE",
+        "SLURM_JOB_CORE_SPEC_COUNT",
+        "SLURM_JOB_CORE_SPEC_TYPE",
         "SLURM_JOB_NODELIST",  # 22.05 has SLURM_NODELIST alone
     },
     "task_prolog": {
