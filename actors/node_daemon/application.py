@@ -51,6 +51,10 @@ CONNECTIONS = 512
 PATIENCE_S = 5.0
 """How long the way down waits for requests that further nodes still work on."""
 POLL_S = 0.05
+REPORTS_S = 2.0
+"""How long the way down waits for a controller to hear of the last prolog or epilog."""
+QUIET_S = 0.5
+"""And for the launch that follows the end of an epilog at once, whose prolog would be cut off."""
 SHORTAGE_S = 5.0
 """How long a tree rests that has given up for want of threads or open files."""
 ROOT, POOL = "flurmd_sup", "flurmd_handler_pool"
@@ -243,18 +247,24 @@ class NodeDaemon:
 
 
 def _await_programs(system: System[NodeEnvironment]) -> None:
-    """Serve on while prologs and epilogs run: an srun that waits for one would fail, and the next daemon run it again
-    beside itself."""
-    deadline_s = time.monotonic() + PROGRAMS_S
+    """Serve on while prologs and epilogs run, and until a controller knows what came of them: an srun that waits for
+    one would fail, and the next daemon run it again."""
+
+    def is_at_work(process: str) -> bool:
+        return bool(system.call(process, m.WindDown(), PATIENCE_S))
+
+    began_s = seen_s = time.monotonic()
     with contextlib.suppress(OtpError):  # its tree has given up, or hangs
-        if not system.call(m.STEPS, m.RunsPrograms(), PATIENCE_S):
+        if not is_at_work(m.STEPS):
             return
         log.info("waits for prologs and epilogs before it stops", at_most_s=PROGRAMS_S)
-        while system.call(m.STEPS, m.RunsPrograms(), PATIENCE_S):
-            if time.monotonic() > deadline_s:
-                log.warning("prologs or epilogs still run, and the next daemon runs them again")
+        while (now_s := time.monotonic()) < began_s + PROGRAMS_S:
+            if is_at_work(m.STEPS):
+                seen_s = now_s
+            elif now_s > seen_s + (REPORTS_S if is_at_work(m.REPORTER) else QUIET_S):
                 return
             time.sleep(POLL_S)
+        log.warning("prologs or epilogs still run, and the next daemon runs them again")
 
 
 def _is_of_another_key(authority: Authority, config: Config) -> bool:

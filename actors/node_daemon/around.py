@@ -52,6 +52,9 @@ class Around:
     """`programs` gives what is configured now, `tell` takes what has happened; all methods are for one thread."""
 
     def __init__(self, programs: Callable[[], Programs], tell: Callable[[object], None], spool_dir: str) -> None:
+        self.winds_down = False
+        """Whether the daemon is to stop: it begins no epilog, which the controller asks the next one for. A busy node
+        would never be without one."""
         self._spool_dir = spool_dir
         self._programs = programs
         self._tell = tell
@@ -120,7 +123,7 @@ class Around:
 
     def conclude(self, job_id: int, environment: dict[str, str]) -> None:
         """Run a job's epilog, unless it runs; `EpilogRan` comes when it is over."""
-        if job_id in self._epilogs:
+        if job_id in self._epilogs or self.winds_down:
             return
         self._epilogs.add(job_id)
         programs = self._programs()

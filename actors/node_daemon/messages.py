@@ -139,8 +139,8 @@ class ListSteps(msgspec.Struct, frozen=True):
     """Answered with the keys of the steps that run or whose end nobody has acknowledged."""
 
 
-class RunsPrograms(msgspec.Struct, frozen=True):
-    """Answered with whether a prolog or epilog runs."""
+class WindDown(msgspec.Struct, frozen=True):
+    """The daemon is to stop: begin no further epilog. Answered with whether work is under way."""
 
 
 class Disowned(msgspec.Struct, frozen=True):

@@ -1,5 +1,6 @@
 """Reporter: delivers what controllers must learn, until one of them has acknowledged it.
 
+Calls    WindDown -> bool
 Casts    Report: deliver this; one that is waiting already is dropped
 Infos    Delivered(job_id, done), from the sending threads; ("retry", job_id)
 Effects  calls to the controllers, in a few threads: reports of different jobs overtake each other, those of one job
@@ -21,7 +22,7 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import Controllers, refusal, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
 from flurm.net import rpc
-from flurm.otp import GenServer, NoReply, Ok
+from flurm.otp import GenServer, NoReply, Ok, Reply, Sender
 from flurm.threads import pool
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -78,6 +79,12 @@ class Reporter(GenServer[NodeEnvironment]):
     def handle_continue(self, what: Any, state: State) -> NoReply:
         self.cast(m.STEPS, m.Resend())
         return NoReply(state)
+
+    def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+        match request:
+            case m.WindDown():
+                return Reply(bool(state.waiting), state)
+        raise NotImplementedError(f"{request!r}")
 
     def handle_cast(self, message: Any, state: State) -> NoReply:
         match message:

@@ -2,7 +2,7 @@
 
 Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notify, ForPmi, EndStep -> bool,
          OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id,
-         RunsPrograms -> bool
+         WindDown -> bool
 Casts    Resend, Acknowledged, Disowned, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
 Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
@@ -114,7 +114,8 @@ class Steps(GenServer[NodeEnvironment]):
                 return Reply(job.uid if job else None, state)
             case m.ListSteps():
                 return Reply(tuple(self._steps(state)), state)
-            case m.RunsPrograms():
+            case m.WindDown():
+                state.around.winds_down = True
                 return Reply(state.around.is_at_work, state)
         raise NotImplementedError(f"{request!r}")
 

@@ -116,6 +116,24 @@ def test_and_lets_an_epilog_end(site):
     assert site.epilog(7) == 0
 
 
+@thorough_only
+def test_and_reports_it_and_leaves_further_epilogs_to_the_next_daemon(site):
+    held = f"echo begun > {site.place}/epilog.said; read go < {site.place}/epilog.said"
+    site.program("epilog", f"echo $SLURM_JOB_ID >> {site.place}/runs; [ $SLURM_JOB_ID != 7 ] || {{ {held}; }}")
+    site.start()
+    site.terminate(7)
+    assert site.said("epilog") == "begun"
+    site.process.terminate()
+    until(lambda: "waits for prologs" in site.log.read_text())
+    assert site.terminate(8) == 0
+    (site.place / "epilog.said").write_text("go\n")
+    assert (site.epilog(7), site.process.wait(30)) == (0, 0)
+    assert (site.place / "runs").read_text() == "7\n"
+    site.start()
+    assert (site.terminate(8), site.epilog(8)) == (0, 0)
+    assert (site.place / "runs").read_text() == "7\n8\n"
+
+
 def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
     site.says("prolog", "$$", "exec sleep 600")
     site.start()
