@@ -4,6 +4,7 @@
         plan              what to execute, as JSON (written before the directory gets its name)
         slurm_script      the script, for the user to read and execute, and for no other; a step of srun has none
         waits             there while the job's prolog runs: what that needs to run again after a crash
+        orders            what it was told meanwhile (see `held_orders`)
         lock              locked (flock) by the step's manager until the step is over
         control           unix socket of the manager, for a daemon that comes back
         started           manager's and script's process, their start times, the boot they belong to
