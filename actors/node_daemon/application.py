@@ -57,6 +57,8 @@ QUIET_S = 0.5
 """And for the launch that follows the end of an epilog at once, whose prolog would be cut off."""
 SHORTAGE_S = 5.0
 """How long a tree rests that has given up for want of threads or open files."""
+BLAMED_S = 60.0
+"""How long after such a want the end of a tree is put down to it: its processes may each take their time to end."""
 ROOT, POOL = "flurmd_sup", "flurmd_handler_pool"
 
 log = structlog.get_logger(__name__)
@@ -134,7 +136,7 @@ class NodeDaemon:
     def _outlast_shortage(self, system: System[NodeEnvironment]) -> bool:
         """Try a new tree in a while where the last one had no room: jobs end, and have to be reported."""
         shortage, self._shortage = self._shortage, None
-        if shortage is None or time.monotonic() - shortage[0] > 4 * SHORTAGE_S:
+        if shortage is None or time.monotonic() - shortage[0] > BLAMED_S:
             return False
         log.error("out of processes or open files, serves nobody meanwhile", reason=shortage[1], retry_s=SHORTAGE_S)
         if not self._stop.wait(SHORTAGE_S):
