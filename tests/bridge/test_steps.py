@@ -159,6 +159,22 @@ def test_an_old_srun_that_names_no_cards_has_not_meant_its_jobs_cpus_for_each(ve
     assert bool(call.command.spec.cpus_per_tres) == kept
 
 
+@pytest.mark.parametrize(
+    ("version", "cards", "cpus"),
+    [
+        (Version.V24_11, {"tres_per_step": "gres/gpu:6"}, 2),
+        (Version.V24_11, {"tres_per_node": "gres/gpu:3"}, 2),
+        (Version.V24_11, {"tres_per_task": "gres/gpu=3"}, 12),
+        (Version.V22_05, {"tres_per_step": "gres:gpu:6"}, 12),
+    ],
+)
+def test_cpus_that_a_newer_srun_has_counted_for_all_cards_are_not_so_many_for_each_task(version, cards, cpus):
+    cluster, job_id = a_job_of_two_nodes()
+    step_id = wire.StepId(job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)
+    record = plain(step_id=step_id, num_tasks=2, cpu_count=12, cpus_per_tres="gres/gpu:2", **cards)
+    assert ask(MessageType.REQUEST_JOB_STEP_CREATE, record, context(cluster, version)).command.spec.cpus == cpus
+
+
 def plain(**fields: Any) -> wire.StepCreateRequest:
     """What srun sends without options."""
     record = read(recorded()["22.05"][1][0])[2]

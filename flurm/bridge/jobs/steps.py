@@ -185,6 +185,15 @@ def _of_gres(record: wire.StepCreateRequest, version: int) -> dict[str, Any]:
     return said
 
 
+def _cpus_of_tasks(record: wire.StepCreateRequest, version: int) -> int:
+    """What its tasks want, each as much as the others. For --cpus-per-gpu a newer srun sends the sum over all cards,
+    which need not lie on the nodes as the tasks do: those CPUs come with the cards."""
+    said = _of_gres(record, version)
+    if version >= Version.V23_02 and "cpus_per_tres" in said and "tres_per_task" not in said:
+        return min(_given(record.cpu_count, 1), _given(record.num_tasks, 1))
+    return _given(record.cpu_count, 1)
+
+
 def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
     external = bool(record.flags & StepFlag.EXT_LAUNCHER)
     flags, memory = record.flags, record.pn_min_memory if record.pn_min_memory != NO_VAL64 else 0
@@ -193,7 +202,7 @@ def _spec(record: wire.StepCreateRequest, context: Context) -> StepSpec:
         srun=Srun(_shown(record.host), record.srun_pid, context.peer[0], record.port, context.version),
         name=_shown(record.name),
         num_tasks=_given(record.num_tasks, 1),
-        cpus=_given(record.cpu_count, 1),
+        cpus=_cpus_of_tasks(record, context.version),
         min_nodes=_given(record.min_nodes, 1),
         max_nodes=_given(record.max_nodes, _given(record.min_nodes, 1)),
         required_nodes=record.node_list,
