@@ -1,7 +1,8 @@
 """The order of the pending queue, and which of its jobs are to be considered at all.
 
 As in Slurm: jobs in reservations first, then those whose QOS preempts others, then by the tier of their partitions, by
-priority, and by age; the records of an array by their tasks' numbers.
+priority, and by when they were submitted or last requeued.
+The records of an array stay together, by their tasks' numbers.
 """
 
 from __future__ import annotations
@@ -70,8 +71,10 @@ class Queue:
                 if (rank := ranks.get(kind := (named, spec.qos, spec.reservation))) is None:
                     tier = max(self._tiers.get(name, 0) for name in named) + self._might.get(spec.qos, 0)
                     rank = ranks[kind] = -tier - (_RESERVED if spec.reservation else 0)
-                whole, task = (job.id, 0) if job.array is None else (job.array.job_id, next_task(job.array))
-                places[job.id] = rank, -job.priority, job.submit_s, whole, task, job.id
+                if (array := job.array) is None:
+                    places[job.id] = rank, -job.priority, job.queued_s or job.submit_s, job.id, 0, job.id
+                else:
+                    places[job.id] = rank, -job.priority, job.submit_s, array.job_id, next_task(array), job.id
         return places
 
     def _move_all(self, ids: list[int], places: dict[int, _Place]) -> None:

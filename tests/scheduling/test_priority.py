@@ -10,6 +10,7 @@ from flurm.core.jobs.targets import ArrayRequest, Target
 from flurm.core.records.registry import BILLING, Association
 from flurm.sched import reckoning
 from flurm.sched.policies import Backfill
+from flurm.sched.queue import queue_order
 from flurm.sched.shares import ShareTree
 from protocol import messages as wire
 from protocol.constants import NICE_OFFSET, MessageType
@@ -45,6 +46,15 @@ def test_who_runs_or_may_not_begin_yet_ages_only_where_a_flag_says_so(flags, exp
     site.run(begin_s=site.now_s + 9999)
     site.wait(600)
     assert [site.job(each).priority for each in (1, 2)] == expected
+
+
+def test_a_job_that_always_ages_begins_anew_when_it_is_requeued():
+    site = Site(*AGEING, "PriorityFlags=ACCRUE_ALWAYS")
+    job = site.run(4, 10_000)
+    site.wait(3000)
+    site.do(c.RequeueJob(0, Target(job), now_s=site.now_s))
+    site.wait(60)
+    assert site.job(job).priority == 10
 
 
 def test_only_so_many_jobs_of_a_user_age():
@@ -210,3 +220,13 @@ def test_a_task_that_is_changed_keeps_its_turn(changed):
         site.do(c.KillJob(0, Target(array, 1 << turns[-1]), now_s=site.now_s))
         site.wait()
     assert turns == [1, 2, 3, 4, 5]
+
+
+@pytest.mark.parametrize(("array", "is_first"), [(None, False), (ArrayRequest(0b1), True)])
+def test_among_equals_a_requeued_job_comes_last_but_a_task_keeps_its_turn(array, is_first):
+    site = Site("PriorityWeightQOS=100", nodes=1, cpus=1)
+    requeued, waiting = site.run(array=array), site.run()
+    site.wait(10)
+    site.do(c.RequeueJob(0, Target(requeued), now_s=site.now_s))
+    site.do(c.EpilogDone(requeued, "n1", now_s=site.now_s))
+    assert queue_order(site.cluster, site.now_s + 999) == ((requeued, waiting) if is_first else (waiting, requeued))

@@ -72,7 +72,8 @@ def factors_of(cluster: Cluster, job: Job, partition: Partition) -> Factors:
         is_raw = f"no_normal_{word}" in rules.flags or "no_normal_all" in rules.flags
         return own if is_raw else own / max(own, whole, 1)
 
-    since_s = job.submit_s if "accrue_always" in rules.flags else max(job.eligible_s, job.ageless_s)
+    submit_s = job.resubmitted_s if cluster.machine_version >= 2 else job.submit_s
+    since_s = submit_s if "accrue_always" in rules.flags else max(job.eligible_s, job.ageless_s)
     return Factors(
         weights.age * min(1, max(0, ranking.reckoned_s - since_s) / max(1, rules.max_age_s)),
         weights.association * part("assoc", terms.of_association("priority"), ranking.highest[0]),
