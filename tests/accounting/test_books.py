@@ -170,9 +170,9 @@ def cpu_seconds(books):
     return [sum(row[8] for row in rows if row[1] == period) for period in (HOUR, DAY, MONTH)]
 
 
-def report(books, job_id, start_s, end_s):
+def report(books, job_id, start_s, end_s, **more):
     key = {"job_id": job_id, "submit_time": start_s}
-    began = w.DbdJobStart(job_state=1, start_time=start_s, nodes="n1", tres_alloc_str="1=1", **key)
+    began = w.DbdJobStart(job_state=1, start_time=start_s, nodes="n1", tres_alloc_str="1=1", **key, **more)
     over = w.DbdJobComplete(job_state=3, end_time=end_s, **key)
     books.outbox.keep("c", end_s, [(Dbd.DBD_JOB_START, began), (Dbd.DBD_JOB_COMPLETE, over)])
     while books.add_up(MARCH_30 + 12 * 86400):
@@ -194,6 +194,15 @@ def test_every_second_counts_once_where_clocks_change_and_jobs_are_reported_late
     report(books, 1, MARCH_30 + 7, MARCH_30 + 900_007)
     report(books, 2, MARCH_30 + 100_000, MARCH_30 + 100_050)
     assert cpu_seconds(books) == [900_050] * 3
+
+
+def test_a_reservation_that_was_changed_is_idle_in_each_of_its_shapes_for_itself(tmp_path):
+    books, same = Books(tmp_path), {"id": 1, "assocs": "7", "time_end": MARCH_30 + 300}
+    small = w.DbReservation(time_start=MARCH_30, tres_str="1=1", **same)
+    large = w.DbReservation(time_start=MARCH_30 + 100, time_start_prev=MARCH_30, tres_str="1=10", **same)
+    books.outbox.keep("c", MARCH_30 + 100, [(Dbd.DBD_ADD_RESV, small), (Dbd.DBD_MODIFY_RESV, large)])
+    report(books, 1, MARCH_30 + 20, MARCH_30 + 110, resv_id=1)
+    assert cpu_seconds(books) == [90 + 20 + 10 * 190] * 3
 
 
 def test_usage_stays_when_its_jobs_are_purged_and_an_archive_brings_them_back(tmp_path):

@@ -13,6 +13,7 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import chain
 from typing import Any
 
 import sqlalchemy as sa
@@ -106,8 +107,10 @@ class _Hours:
         self._start_s, self._end_s = start_s, end_s
         self._of_cluster: dict[tuple[int, int], Counter[str]] = defaultdict(Counter)
         self._charged: Counter[tuple[int, int, int, str, int]] = Counter()
-        self._busy_s: Counter[tuple[int, int]] = Counter()
-        self._reservations = then(t.reservations, t.reservations.c.start).all()
+        self._busy_s: Counter[tuple[int, int, int]] = Counter()
+        self._reservations = defaultdict(list)
+        for held in then(t.reservations, t.reservations.c.start):  # one that was changed has several rows
+            self._reservations[held.id].append(held)
         self._pauses = defaultdict(list)
         for pause in then(t.suspensions, t.suspensions.c.start):
             self._pauses[pause.jobid, pause.submit].append(pause)
@@ -118,8 +121,8 @@ class _Hours:
         )
         for job in then(t.jobs, t.jobs.c.eligible, *(t.jobs.c[name] for name in names.split())):
             self._add_job(job)
-        for reservation in self._reservations:
-            self._add_reservation(reservation)
+        for held in chain.from_iterable(self._reservations.values()):
+            self._add_reservation(held)
 
     def _cut(self, from_s: int, until_s: int) -> Iterator[tuple[int, int]]:
         """Each hour that a time reaches into, and how many seconds."""
@@ -148,14 +151,20 @@ class _Hours:
         amounts = {kind: amount for kind, amount in _amounts(job.tres_alloc_str).items() if amount > 0}
         self._add_run(job, job.end - 1, job.end, {ENERGY: amounts.pop(ENERGY)} if ENERGY in amounts else {})
         self._add_run(job, job.start, job.end, amounts)
+        self._occupy(job, job.start, job.end)
         for pause in self._pauses.get((job.jobid, job.submit), ()):
             self._add_run(job, pause.start, min(pause.end, job.end), {CPU: amounts.get(CPU, 0)}, -1)
+            self._occupy(job, pause.start, min(pause.end, job.end), -1)
+
+    def _occupy(self, job: Any, from_s: int, until_s: int, sign: int = 1) -> None:
+        for held in self._reservations.get(job.resvid, ()):
+            for hour, seconds in self._cut(max(from_s, held.start), min(until_s, held.end)):
+                self._busy_s[hour, held.id, held.start] += sign * seconds
 
     def _add_run(self, job: Any, from_s: int, until_s: int, amounts: dict[int, int], sign: int = 1) -> None:
         owners = [(ASSOCIATION, job.associd, str(job.qosid))]
         owners += [(WCKEY, job.uid, job.wckey[:255].rstrip(" "))] if job.wckey else []  # as MariaDB compares
         for hour, seconds in self._cut(from_s, until_s) if amounts else ():
-            self._busy_s[hour, job.resvid] += sign * seconds
             for kind, amount in amounts.items():
                 for owner in owners:
                     self._charged[hour, *owner, kind] += sign * seconds * amount
@@ -166,7 +175,7 @@ class _Hours:
         amounts, users = _amounts(held.tres_str), numbers((held.assocs or "").split(","))
         self._count("pdown" if held.flags & _MAINTENANCE else "alloc", held.start, held.end, amounts)
         for hour, seconds in self._cut(held.start, held.end):
-            unused_s = max(0, seconds - self._busy_s[hour, held.id])
+            unused_s = max(0, seconds - self._busy_s[hour, held.id, held.start])
             for kind, amount in amounts.items():
                 for each in users:
                     self._charged[hour, ASSOCIATION, each, str(NORMAL), kind] += unused_s * amount // len(users)
