@@ -60,6 +60,8 @@ class State(msgspec.Struct):
     jobs: dict[int, Job] = msgspec.field(default_factory=dict)
     over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
     revoked: OrderedDict[int, tuple[int, int | None]] = msgspec.field(default_factory=OrderedDict)
+    suspended: dict[int, float] = msgspec.field(default_factory=dict)
+    """Since when, also of jobs that have nothing here: a step that was granted before may be on its way."""
 
 
 def configured(steps: Process) -> Settings:

@@ -36,6 +36,7 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     """Take the order to end a job: what runs is ended, and no launch from before is taken any more."""
     _remember(state.revoked, request.job_id, (request.decided_s, request.next_run))
     state.around.release(request.job_id)
+    state.suspended.pop(request.job_id, None)
     job = state.jobs.get(request.job_id)
     if job is None:
         state.launcher.release(request.job_id)

@@ -14,6 +14,7 @@ How a step starts is in step_starts.py, how it ends and is forgotten in step_end
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -105,8 +106,8 @@ class Steps(GenServer[NodeEnvironment]):
                 return Reply(step_ends.terminate(self, request, state), state)
             case m.Signal():
                 return Reply(self._signal(request, state), state)
-            case m.Suspend(job_id, resume):
-                return Reply((state.launcher.resume if resume else state.launcher.suspend)(job_id), state)
+            case m.Suspend():
+                return Reply(self._suspend(request, state), state)
             case m.Notify():
                 return Reply(state.launcher.notify(request.job_id, request.text), state)
             case m.OwnerOf(job_id):
@@ -212,6 +213,13 @@ class Steps(GenServer[NodeEnvironment]):
             except OSError:
                 return False
         return state.launcher.hand_over(json.dumps(order), handles)
+
+    def _suspend(self, request: m.Suspend, state: State) -> bool:
+        if request.resume:
+            state.suspended.pop(request.job_id, None)
+            return state.launcher.resume(request.job_id)
+        state.suspended[request.job_id] = time.time()
+        return state.launcher.suspend(request.job_id)
 
     def _signal(self, request: m.Signal, state: State) -> bool:
         job = state.jobs.get(request.job_id)

@@ -238,9 +238,9 @@ class Launcher:
         notice in its output."""
         return self._command(job_id, {"do": "terminate", "grace_s": grace_s, "reason": reason}, of)
 
-    def suspend(self, job_id: int) -> bool:
-        """Stops a job's processes: SIGTSTP, SIGSTOP two seconds later."""
-        return self._command(job_id, {"do": "suspend"})
+    def suspend(self, job_id: int, *, of: Which = _any_step) -> bool:
+        """Stops a job's processes, or those of some steps: SIGTSTP, SIGSTOP two seconds later."""
+        return self._command(job_id, {"do": "suspend"}, of)
 
     def resume(self, job_id: int) -> bool:
         """Lets a suspended job go on."""

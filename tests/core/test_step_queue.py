@@ -3,12 +3,13 @@
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.effects import CallSruns, LaunchStep, News, SignalJob, StepCreated
+from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import Refusal
 from flurm.core.records.steps import Srun
 from flurm.core.recovery import outstanding
 from flurm.storage.state import blobs_of
 from tests.core.test_steps import Job
-from tests.core.world import ALICE, code
+from tests.core.world import ALICE, ROOT, code
 
 ALL = {"nodes": 2, "tasks": 4, "orders": ("what", "environment")}
 BOTH = ("n1", "n2")
@@ -31,6 +32,17 @@ def test_they_have_their_numbers_at_once_and_start_in_their_order_unless_cancell
     job.over(first)
     assert LaunchStep(job.id, 2, BOTH) in job.effects
     assert [step.id for step in job.steps.queued] == [3]
+
+
+def test_none_starts_while_its_job_is_suspended():
+    job = Job()
+    first = job.step(**ALL)
+    job.ask(**ALL)
+    job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id)))
+    job.over(first)
+    assert not job.steps.running
+    job.do(c.SuspendJob(now_s=job.now_s, user_id=ROOT, target=Target(job.id), resumes=True))
+    assert LaunchStep(job.id, 1, BOTH) in job.effects and not job.steps.queued
 
 
 def test_one_that_never_fits_is_refused():

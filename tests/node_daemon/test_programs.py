@@ -5,13 +5,14 @@ import os
 import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import psutil
 import pytest
 
 from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, MessageType
 from protocol.errno import Errno
-from protocol.messages.launch import PrologLaunch
+from protocol.messages.launch import PrologLaunch, SuspendStep
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCode
 from tests.application.controllers import until
@@ -171,6 +172,20 @@ def test_a_new_daemon_runs_no_prolog_under_a_job_that_has_had_it(site, left):
     assert (site.place / "runs").read_text() == "ran\n"
     site.terminate(7)
     assert not list(site.place.glob("**/prologs/7"))
+
+
+@thorough_only
+def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site):
+    site.start()
+    site.jobs.add(7)
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=0))
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("sleep", "600")).body.return_code == 0
+        task = psutil.Process(srun.launched().local_pids[0])
+        until(lambda: task.status() == psutil.STATUS_STOPPED)
+        site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=1))
+        until(lambda: task.status() != psutil.STATUS_STOPPED)
 
 
 def test_an_epilog_that_fails_is_reported(site):

@@ -7,7 +7,7 @@ nodes have taken it is in the state, so a new leader goes on with the others.
 from flurm.core.effects import CallSruns, Effect, LaunchStep, News
 from flurm.core.jobs.step_places import kept, place
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.steps import JobSteps, Step
 
@@ -18,9 +18,10 @@ MOST_WATCHERS = 64
 
 
 def go_on(cluster: Cluster, job: Job, steps: JobSteps, now_s: int) -> tuple[JobSteps, tuple[Effect, ...]]:
-    """Start queued steps in their order while there is room. One for which its job has become too small is dropped."""
+    """Start queued steps in their order while there is room, and their job is not suspended. One for which that has
+    become too small is dropped."""
     effects: list[Effect] = []
-    while steps.queued:
+    while steps.queued and job.state is not JobState.SUSPENDED:
         first = steps.queued[0]
         shares = place(cluster, job, steps.running, first.spec)
         if shares is Refusal.NODES_BUSY:

@@ -102,6 +102,16 @@ def _enqueue(cluster: Cluster, job: Job, steps: JobSteps, command: CreateStep) -
     return Outcome(_put(cluster, job.id, steps, command.now_s), StepCreated(job.id, step.id), effects)
 
 
+def resumed(cluster: Cluster, job_id: int, now_s: int) -> Outcome:
+    """A job goes on: so does its queue, and the sruns that have come meanwhile are to ask again."""
+    cluster, calls = step_ends.call_all(cluster, job_id)
+    steps = cluster.steps.get(job_id, NO_STEPS)
+    if not steps.queued:
+        return Outcome(cluster, effects=calls)
+    steps, begun = step_queue.go_on(cluster, cluster.jobs[job_id], steps, now_s)
+    return Outcome(_put(cluster, job_id, steps, now_s), effects=(*begun, *calls))
+
+
 def launched(cluster: Cluster, command: StepLaunched) -> Outcome:
     """Note that a node has taken a step; where it has refused it, the step has failed on all."""
     steps = cluster.steps.get(command.job_id, NO_STEPS)

@@ -6,7 +6,7 @@ only when it can have the same ones again. Jobs that take turns have their cores
 
 from flurm.core.commands import PauseTold, SuspendJob, TakeTurns
 from flurm.core.effects import Effect, PauseJob, ScheduleSoon
-from flurm.core.jobs import step_ends
+from flurm.core.jobs import steps
 from flurm.core.jobs.lifecycle import next_state
 from flurm.core.jobs.on_target import on_target
 from flurm.core.jobs.targets import Target
@@ -53,13 +53,13 @@ def suspend(cluster: Cluster, job: Job, now_s: int, *, keeps_cores: bool = False
 
 def _resume(cluster: Cluster, job: Job, now_s: int) -> Outcome:
     stood_s = max(0, now_s - job.pause.since_s)
-    if (steps := cluster.steps.get(job.id)) is not None:
-        running = tuple(step.with_(stood_s=step.stood_s + stood_s) for step in steps.running)
-        cluster = cluster.with_(steps=cluster.steps.set(job.id, steps.with_(running=running)))
+    if (own := cluster.steps.get(job.id)) is not None:
+        running = tuple(step.with_(stood_s=step.stood_s + stood_s) for step in own.running)
+        cluster = cluster.with_(steps=cluster.steps.set(job.id, own.with_(running=running)))
     later = job.with_(end_s=job.end_s + stood_s, warned_s=job.warned_s and job.warned_s + stood_s)
-    cluster, calls = step_ends.call_all(cluster, job.id)
-    outcome = _stored(cluster, _turned(later, "resume", now_s, job.pause.ran_s), now_s, is_idle=False)
-    return outcome._replace(effects=(*outcome.effects, *calls))
+    cluster, _, told = _stored(cluster, _turned(later, "resume", now_s, job.pause.ran_s), now_s, is_idle=False)
+    outcome = steps.resumed(cluster, job.id, now_s)
+    return outcome._replace(effects=(*told, *outcome.effects))
 
 
 def _turned(job: Job, event: str, now_s: int, ran_s: int) -> Job:
