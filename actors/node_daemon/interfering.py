@@ -8,7 +8,9 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
 from actors.node_daemon.launching import facts_of, proven
-from flurm.node.programs import epilog_environment
+from actors.node_daemon.settings import Settings
+from flurm.node.from_wire import bare_facts
+from flurm.node.programs import JobFacts, epilog_environment
 from flurm.node.spec import SignalTarget
 from protocol.constants import BATCH_STEP, JOB_STATE_BASE, NO_VAL, JobState, KillFlag, MessageType, Signal
 from protocol.errno import Errno
@@ -97,12 +99,14 @@ def _signal_target(record: SignalTasks) -> SignalTarget | None:
 
 
 def _with_credential(request: m.Terminate, exchange: Exchange, system: NodeSystem) -> m.Terminate:
-    """Which run ends and what the epilog is told come with the order to end the job, in its credential; an order
-    without is all that an unknown job gets. A job that is back in the queue has the count of its next run already."""
+    """Which run ends and what the epilog is told come with the order to end the job, in its credential. A job that is
+    back in the queue has the count of its next run already; one that has lost this node may have no credential any
+    more, and of an unknown job not even the user is said."""
     record: KillJob = exchange.record
     settings = system.env.settings
     if not record.has_slurm_cred:
-        return request
+        has_epilog = settings.programs.epilog and exchange.frame.msg_type != MessageType.REQUEST_ABORT_JOB
+        return _with_epilog(request, record, bare_facts(record), settings) if has_epilog else request
     job_id = record.step_id.job_id
     credential = proven(record.slurm_cred, job_id, exchange, exchange.frame.version, system)
     if credential is None:
@@ -111,7 +115,10 @@ def _with_credential(request: m.Terminate, exchange: Exchange, system: NodeSyste
     request = msgspec.structs.replace(request, next_run=credential.job_restart_cnt + (not is_requeued))
     if not settings.programs.epilog:
         return request
-    facts = facts_of(credential, record, settings)
+    return _with_epilog(request, record, facts_of(credential, record, settings), settings)
+
+
+def _with_epilog(request: m.Terminate, record: KillJob, facts: JobFacts, settings: Settings) -> m.Terminate:
     environment = epilog_environment(
         facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf,
         exit_status=record.exit_code, derived_status=record.derived_ec,

@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import structlog
+from msgspec import structs
 
 from actors.node_daemon import messages as m
 from actors.node_daemon import reports
@@ -38,6 +39,7 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     state.around.release(request.job_id)
     state.suspended.pop(request.job_id, None)
     job = state.jobs.get(request.job_id)
+    request = _with_its_epilog(request, job)
     if job is None:
         state.launcher.release(request.job_id)
         if not _needs_epilog(steps, request) or state.around.is_concluded(request.end):
@@ -159,6 +161,16 @@ def sweep(steps: Process, state: State) -> None:
         is_needed = job.running or job.unacknowledged or job.ending or job.is_announced
         if not is_needed and _is_old(job_id, state):
             forget(job_id, state)
+
+
+def _with_its_epilog(request: m.Terminate, job: Job | None) -> m.Terminate:
+    """An order that names no run brings an epilog only for a job that is here and was given none: it may be repeated
+    after any other."""
+    if request.next_run is not None or request.epilog is None:
+        return request
+    if job is None:
+        return structs.replace(request, epilog=None)
+    return structs.replace(job.end, grace_s=request.grace_s) if job.end and job.end.epilog else request
 
 
 def _is_over(steps: Process, request: m.Terminate, job: Job, state: State) -> bool:

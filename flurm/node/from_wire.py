@@ -20,7 +20,7 @@ from flurm.node.spec import BATCH_STEP, MEM_PER_CPU, NO_VAL, LaunchSpec, OpenMod
 from protocol.constants import CORE_SPEC_THREAD, NO_VAL16, JobShared
 from protocol.hostlist import expand
 from protocol.messages.credentials import CredentialBody
-from protocol.messages.launch import BatchLaunch, LaunchTasks
+from protocol.messages.launch import BatchLaunch, KillJob, LaunchTasks
 from protocol.spank import control_variables
 from protocol.versions import Version
 
@@ -160,6 +160,20 @@ def _with_sharing(facts: JobFacts, credential: CredentialBody, version: int) -> 
         exclusive=exclusive,
         core_spec_count=str(spared & ~CORE_SPEC_THREAD),
         core_spec_type="threads" if spared & CORE_SPEC_THREAD else "cores",
+    )
+
+
+def bare_facts(record: KillJob) -> JobFacts:
+    """What an epilog is told where a termination has no credential."""
+    return JobFacts(
+        job_id=record.step_id.job_id,
+        uid=record.job_uid,
+        gid=record.job_gid,
+        het_job_id=0 if record.het_job_id == NO_VAL else record.het_job_id,
+        user_name=_user_name(record.job_uid),
+        node_list=record.nodes or "",
+        work_dir=record.work_dir or "",
+        control=control_variables(record.spank_job_env),
     )
 
 

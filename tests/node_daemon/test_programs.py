@@ -175,6 +175,17 @@ def test_a_new_daemon_runs_no_prolog_under_a_job_that_has_had_it(site, left):
 
 
 @thorough_only
+def test_a_job_that_has_lost_the_node_and_waits_again_has_its_epilog_there_once(site):
+    site.program("epilog", f"echo $SLURM_JOB_ID $SLURM_JOB_USER >> {site.place}/runs")
+    site.start()
+    site.launch(7, "sleep 600")
+    without_nodes = {"has_slurm_cred": 0, "job_uid": USER.pw_uid, "job_gid": USER.pw_gid}
+    assert (site.terminate(7, **without_nodes), site.epilog(7)) == (0, 0)
+    until(lambda: site.terminate(7, **without_nodes) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)
+    assert (site.place / "runs").read_text() == f"7 {USER.pw_name}\n"
+
+
+@thorough_only
 def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site):
     site.start()
     site.jobs.add(7)
