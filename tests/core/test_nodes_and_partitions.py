@@ -120,6 +120,17 @@ def test_a_node_whose_prolog_or_epilog_fails_gets_no_further_job():
     assert (world.node("n2").reason, world.node("n2").jobs) == ("Epilog error", ())
 
 
+@pytest.mark.parametrize(("is_resumed", "reason"), [(True, "Epilog error"), (False, "broken")])
+def test_nor_does_one_that_the_job_has_left_before(is_resumed, reason):
+    world = World(nodes=1)
+    job_id = world.start()
+    world.do(c.UpdateNode(now_s=1010, user_id=ROOT, names="n1", state="down", reason="broken"))
+    if is_resumed:
+        world.do(c.UpdateNode(now_s=1010, user_id=ROOT, names="n1", state="resume"))
+    world.do(c.EpilogDone(now_s=1011, job_id=job_id, node="n1", return_code=256))
+    assert (world.node("n1").reason, world.node("n1").is_schedulable) == (reason, False)
+
+
 def test_a_job_that_a_node_could_not_launch_is_held_and_says_so():
     world = World(nodes=1)
     job_id = world.start()

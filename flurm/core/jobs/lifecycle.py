@@ -67,6 +67,7 @@ _OWN_ENDS = ("succeed", "fail")
 """Who works in an allocation ends it so himself."""
 OUT_OF_MEMORY = 253
 """What nodes tell in place of the wait status of what was killed for its memory."""
+EPILOG_FAILED = "Epilog error"
 FREED: tuple[Effect, ...] = (ScheduleSoon(),)
 """A node may have room now."""
 HOLD_FLAGS = JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.RESV_DEL_HOLD
@@ -335,12 +336,15 @@ def epilog_done(cluster: Cluster, command: EpilogDone) -> Outcome:
     job = cluster.jobs.get(command.job_id)
     if node is not None and command.job_id in node.lost:
         node = node.with_(lost=tuple(job_id for job_id in node.lost if job_id != command.job_id))
+        if command.return_code and node.state is not NodeState.DOWN and cluster.machine_version >= 2:
+            node = drained(node, EPILOG_FAILED, command.now_s)
+            cluster = cluster.with_(nodes_changed_s=command.now_s)
         cluster = put_node(cluster, node)
     if node is None or job is None or not job.completing >> node.index & 1:
         came_back = node is not None and node.state is NodeState.DOWN
         return Outcome(cluster, effects=(PingNodes((command.node,)),) if came_back else (ScheduleSoon(),))
     if command.return_code:
-        cluster = _drain(cluster, node.name, "Epilog error", command.now_s)
+        cluster = _drain(cluster, node.name, EPILOG_FAILED, command.now_s)
         node = cluster.nodes[node.name]
     cluster = vacate(cluster, job, node, command.now_s)
     job = settled(cluster, job.with_(completing=job.completing & ~(1 << node.index)), command.now_s)
