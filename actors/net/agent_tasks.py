@@ -148,8 +148,10 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
     match task.kind:
         case Kind.PING:
             return node.state is not NodeState.FUTURE
-        case Kind.PROLOG:
-            return job is not None and job.state is JobState.RUNNING and job.restarts == task.restarts
+        case Kind.PROLOG | Kind.SIGNAL:
+            if job is None or job.restarts != task.restarts:
+                return False
+            return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case Kind.LAUNCH:
             if job is None or (job.restarts, job.batch_host) != (task.restarts, task.node):
                 return False  # a launch that failed and waits to be tried again, of a run that is no more
@@ -160,10 +162,6 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
             return job.id not in node.jobs and (not again or node.state is NodeState.DOWN or job.id in node.lost)
         case Kind.NOTIFY:
             return job is not None and job.state is JobState.RUNNING
-        case Kind.SIGNAL:
-            if job is None or job.restarts != task.restarts:
-                return False
-            return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case Kind.PAUSE:
             return job is not None and not job.is_completing and job.id in node.jobs and task.node in job.pause.untold
         case Kind.LAUNCH_STEP:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from actors.net.agent_tasks import Kind, tasks_of
+from actors.net.agent_tasks import Kind, is_wanted, tasks_of
 from flurm.bridge.configure import _settings
 from flurm.bridge.nodes import launch, orders, reports
 from flurm.bridge.nodes.programs import awaits_prologs
@@ -10,6 +10,7 @@ from flurm.bridge.shown.jobs import reason_number
 from flurm.bridge.shown.steps import ready_bits
 from flurm.config import Config
 from flurm.core import commands as c
+from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Settings
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
@@ -37,7 +38,8 @@ def seen(job):
 
 
 def asked(effects, world):
-    return [task.node for effect in effects for task in tasks_of(effect, world.cluster) if task.kind is Kind.PROLOG]
+    tasks = (task for effect in effects for task in tasks_of(effect, world.cluster))
+    return [task.node for task in tasks if task.kind is Kind.PROLOG and is_wanted(task, world.cluster)]
 
 
 @pytest.mark.parametrize(
@@ -62,6 +64,15 @@ def test_a_node_that_has_not_told_is_asked_again_by_a_new_leader_and_when_it_reg
     world, job_id = started()
     tells(world, job_id, "n1")
     assert asked(outstanding(world.cluster), world) == ["n2"]
+    world.register("n2")
+    assert asked(world.effects, world) == ["n2"]
+
+
+def test_also_while_the_job_is_suspended():
+    world, job_id = started()
+    tells(world, job_id, "n1")
+    world.do(c.SuspendJob(now_s=world.now_s, user_id=ROOT, target=Target(job_id)))
+    assert world.job(job_id).pause.by_hand
     world.register("n2")
     assert asked(world.effects, world) == ["n2"]
 
