@@ -40,6 +40,16 @@ def test_the_end_of_a_step_is_heard_though_no_job_is_named(capfd, jobs, said, ki
     assert [each.step_id.job_id for each in controller.kept] == killed
 
 
+@pytest.mark.parametrize(("end", "kills"), [(step_id(7, 0), 1), (signal.SIGTERM, 2)])
+def test_a_step_that_is_killed_before_its_nodes_have_it_is_killed_again_once_they_all_do(end, kills):
+    controller, step = Slurmctld(), step_id(7, 0)
+    tasks = Tasks(step, wire.StepLayout(node_list="n[1-2]", tids=[[0], [1]]), set())
+    heard = iter([end, *(wire.LaunchTasksResponse(step_id=step, node_name=node) for node in ("n1", "n2")), None])
+    watch = Watch([tasks], controller, Voice("srun", False), Manners(False, 0, False, "tell"))
+    watch.follow(SimpleNamespace(next=lambda until_s: next(heard)))
+    assert controller.kept == [wire.KillStep(step, signal=signal.SIGKILL)] * kills
+
+
 def test_a_later_part_finds_the_others():
     assert [each.job_id for each in allocation.parts_of(8, Slurmctld())] == [7, 8]
 

@@ -61,6 +61,8 @@ class Tasks:
         self.ended: dict[int, int] = {}
         self.awaited = set(range(len(self.on)))
         """Nodes whose output is waited for, by their place."""
+        self.unlaunched = set(self.on)
+        """Nodes that have not said yet how their launch went."""
         self._drained = drained
 
     @property
@@ -84,6 +86,7 @@ class Tasks:
     def without(self, node: str) -> None:
         """Wait for nothing of a node."""
         self.awaited.discard(self.place_of(node))
+        self.unlaunched.discard(node)
         self.ended = dict.fromkeys(self.on[node], int(signal.SIGKILL)) | self.ended
 
 
@@ -142,6 +145,8 @@ class Watch:
                 for task in part.on[node]:
                     self._voice.complain(f"task {task} launch failed: {errno_text(heard.return_code)}")
                 self._not_launched(part, node, heard.return_code)
+            case wire.LaunchTasksResponse(step_id=part.step, node_name=str(node)):
+                self._launched(part, node)
             case NotLaunched(part.step, node, error):
                 self._voice.complain(error.message)
                 self._voice.complain(f"Task launch for {part.name} failed on node {node}: {error}")
@@ -165,6 +170,12 @@ class Watch:
             self._send(Signal.TERM_KILL)
         if self._manners.wait_s and self._kill_at_s is None:
             self._kill_at_s = time.monotonic() + self._manners.wait_s
+
+    def _launched(self, part: Tasks, node: str) -> None:
+        """A kill that has come to a node before the launch has found nothing there."""
+        part.unlaunched.discard(node)
+        if self._leave_at_s is not None and not any(each.unlaunched for each in self._parts):
+            self._kill()
 
     def _not_launched(self, part: Tasks, node: str, number: int) -> None:
         """The controller hears it from here: the node may not know of the step."""
