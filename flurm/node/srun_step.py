@@ -99,7 +99,11 @@ class SrunStep(StepManager):
         """Has the server ready that the tasks will look for."""
         from flurm.node.pmix.server import PmixServer  # other steps are forked the faster without it
 
-        server = PmixServer(self.loop, self.plan, self.cgroup, self._give_up)
+        def give_up(reason: str) -> None:
+            if self.ending.killed_s is None:  # else the server was killed with the step
+                self._give_up(reason)
+
+        server = PmixServer(self.loop, self.plan, self.cgroup, give_up)
         self.ending.uncounted.add(server.pid)
         while not (server.is_ready or self._is_off()):
             self._serve()

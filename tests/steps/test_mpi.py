@@ -66,3 +66,10 @@ def test_the_pmix_server_is_the_users_and_leaves_nothing_behind(site):
 def test_mpich_across_the_parts_of_a_heterogeneous_job(site):
     build(site, "mpich")
     assert site.does("srun -Q --mpi=pmi2 -w n1 -n2 ./sum : -w n2 -n2 ./sum | sort") == SUMS
+
+
+@thorough_only
+def test_a_step_that_is_cancelled_as_its_pmix_server_starts_does_not_blame_that(site):
+    cancel = "printf '#!/bin/sh\\nscancel $SLURM_JOB_ID.0' > cancel; chmod +x cancel"
+    done = site.tries(f"{cancel}; srun --mpi=pmix --prolog=$PWD/cancel -N2 sleep 20")
+    assert done.stderr and "mpi/pmix" not in done.stderr, done
