@@ -111,7 +111,8 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
             state.untold.answer(key, 0)
         else:
             error = ran.failure or "ended before its prolog was over"
-            status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (int(signal.SIGTERM), 0)
+            ended = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)  # that one only ever ends with its job
+            status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (ended, 0)
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
                 state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
             state.untold.answer(key, rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED))

@@ -230,6 +230,18 @@ def test_a_prolog_that_the_controller_asks_for_is_run_once_and_the_launch_waits_
     assert site.ended(7).job_rc == 5 << 8
 
 
+@thorough_only
+def test_the_extern_step_of_a_job_that_ends_during_its_prolog_was_not_killed(site):
+    site.sets("PrologFlags=Contain")
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said")
+    site.start()
+    request = PrologLaunch(job_id=7, nodes="n1", slurm_cred=site.credential(7), work_dir="/")
+    assert site.node.code(MessageType.REQUEST_LAUNCH_PROLOG, request) == 0
+    assert (site.said("prolog"), site.terminate(7)) == ("begun", 0)
+    (site.place / "prolog.said").write_text("go\n")
+    assert site.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record.step_rc == 0
+
+
 def test_health_is_checked_before_the_node_registers_and_when_asked(site):
     site.says("health", "checked $SLURMD_NODENAME")
     site.start()
