@@ -126,6 +126,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - the mail about an array tells of tasks that were out of time, or preempted (`flurm.core.around.mail`);
 - that tasks were requeued is told once, at the end of their array (the same);
 - a job that depends on another's end waits for its EpilogSlurmctld too (`flurm.core.jobs.dependencies`);
+- with ACCRUE_ALWAYS a requeued job ages from its requeue (`flurm.core.policy.priority`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
