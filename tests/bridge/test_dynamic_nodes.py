@@ -3,6 +3,7 @@
 import dataclasses
 
 import pytest
+from msgspec.structs import replace
 
 from flurm.bridge.nodes.reports import OF_FLURM, UNHEARD
 from flurm.config import load
@@ -12,7 +13,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
 from protocol import messages as wire
 from protocol.constants import DynamicNode, MessageType
-from tests.bridge.sent import ALICE, ROOT, ask, cluster, context
+from tests.bridge.sent import ALICE, CONFIG, ROOT, ask, cluster, context
 
 LINE = "NodeName=d1 CPUs=2 Boards=1 SocketsPerBoard=1 CoresPerSocket=2 RealMemory=500 Feature=x,y Weight=7 Gres=gpu:2"
 
@@ -198,3 +199,16 @@ def test_a_dynamic_node_follows_its_daemon_to_another_address(is_silent, started
     if is_silent:
         state = apply(state, c.NodesMissing(("d1",), now_s=0)).cluster
     assert apply(state, said_from(state, "10.0.0.6", started_s)).cluster.nodes["d1"].address == address
+
+
+@pytest.mark.parametrize(
+    ("overrides", "flags", "is_drained"), [(True, 0, False), (False, 0, True), (True, OF_FLURM, True)]
+)
+def test_with_config_overrides_slurmd_may_have_less_memory_and_disk_than_its_node(overrides, flags, is_drained):
+    before = cluster()
+    node = before.nodes["n1"].with_(tmp_disk_mib=100)
+    before = before.with_(nodes=before.nodes.set("n1", node))
+    record = wire.NodeRegistration(node_name="n1", cpus=node.cpus, real_memory=1, flags=flags)
+    config = replace(CONFIG, config_overrides=overrides)
+    command = mapped("MESSAGE_NODE_REGISTRATION_STATUS", record, state=before, config=config).command
+    assert bool(apply(before, command).cluster.nodes["n1"].flags & NodeFlag.INVALID_REG) is is_drained

@@ -76,18 +76,19 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     said_s = min(record.timestamp or context.now_s, context.now_s)
     is_unheard = bool(record.flags & OF_FLURM and record.flags & UNHEARD)
+    joins = _joins(name, record, context)
     return for_jobs(
         RegisterNode(
             now_s=context.now_s,
             name=name,
-            facts=_facts(name, record, context),
+            facts=_overridden(_facts(name, record, context), joins or context.cluster.nodes.get(name), context),
             jobs=jobs,
             steps=_steps(record) if context.cluster.machine_version >= 2 else (),
             since_s=said_s - context.config.batch_start_timeout,
             startup=bool(record.flags & RegistrationFlag.RESP),
             unheard=is_unheard,
             sender=context.peer[0] if is_unheard else "",
-            joins=_joins(name, record, context),
+            joins=joins,
             reached_at=_reached_at(name, record, context),
             drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
             found=node_gres.found_in(record.gres_info, context.version)
@@ -181,6 +182,16 @@ def _partitions_of(record: wire.NodeRegistration) -> tuple[str, ...]:
     """Where the node belongs, as FLURM's daemon says it: in a field that slurmctld looks at for other nodes only."""
     key, _, names = (record.dynamic_feature or "").partition("=")
     return tuple(name for name in names.split(",") if name) if key == PARTITIONS else ()
+
+
+def _overridden(facts: NodeFacts, node: Node | None, context: Context) -> NodeFacts:
+    """With config_overrides slurmd tells the CPUs that are configured, but the memory and disk that there are."""
+    if node is None or facts.is_flurm or not context.config.config_overrides:
+        return facts
+    return facts.with_(
+        real_memory_mib=max(facts.real_memory_mib, node.real_memory_mib),
+        tmp_disk_mib=max(facts.tmp_disk_mib, node.tmp_disk_mib),
+    )
 
 
 def _facts(name: str, record: wire.NodeRegistration, context: Context) -> NodeFacts:
