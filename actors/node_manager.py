@@ -419,7 +419,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 if (doubt := state.doubts.beat(node, asks=asks_all)) and name not in state.silences.by_node:
                     self._set_aside(node, doubt)
                 if _is_watched(node):
-                    is_untold = cluster.machine_version >= 2 and _devices_are_untold(node)
+                    is_untold = equipment.is_untold(cluster, node)
                     hopeless = state.doubts.hopeless(name, cluster, self.system.env.config.beats_until_down)
                     asks = asks_all or is_untold or hopeless or name in state.doubts.owing
                     self._send(agent.Task(agent.Kind.REGISTER if asks else agent.Kind.PING, name), state)
@@ -481,14 +481,6 @@ def _sparing(command: c.RegisterNode, taken: set[agent.Task], cluster: Cluster) 
     jobs = map(cluster.jobs.__getitem__, cluster.nodes[name].jobs)
     starts_s = (job.start_s for job in jobs if agent.Task(agent.Kind.LAUNCH, name, job.id, job.restarts) in taken)
     return command.with_(since_s=min((command.since_s, *starts_s)))
-
-
-def _devices_are_untold(node: Node) -> bool:
-    """It has registered before the state machine could keep them, or while jobs had the former ones; until it does
-    so again no job gets one."""
-    if node.flags & NodeFlag.INVALID_REG:
-        return equipment.fault_has_passed(node)
-    return bool(node.gres and node.facts and node.found is None)
 
 
 def _is_watched(node: Node) -> bool:

@@ -22,6 +22,7 @@ from flurm.bridge.nodes import answers, launch, orders, step_launch
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.core import commands as c
+from flurm.core.nodes import equipment
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import Job
@@ -289,7 +290,7 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 
 
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
-    if node.facts is None or node.state is not NodeState.IDLE or node.sleep:
+    if node.facts is None or node.state is not NodeState.IDLE or node.sleep or equipment.is_untold(cluster, node):
         return (yield from _register(task, attempt, cluster, node, env))
     said = (yield from _order(node, MessageType.REQUEST_PING, None, env)).body
     load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None

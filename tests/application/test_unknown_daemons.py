@@ -7,12 +7,15 @@ import pytest
 
 from actors.net.agent import Course, Kind, Task
 from flurm.config import Config
+from flurm.core.records.enums import NodeState
+from flurm.core.records.gres import declared
+from flurm.core.records.nodes import NodeFacts
 from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import DecodeError
 from protocol.messages import ReturnCode
-from protocol.versions import Version
+from protocol.versions import NEWEST, Version
 from tests.bridge.test_steps import a_job_of_two_nodes
 
 
@@ -40,3 +43,17 @@ def test_one_that_refuses_the_controller_has_not_answered(kind, number, hint):
     while question is not None:
         question = course.go_on(rpc.Answer(None, MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=number)))
     assert (told[0].reached, told[0].done, hint in told[0].error) == (False, False, True)
+
+
+def test_a_node_whose_cards_are_not_known_is_asked_to_register_at_the_first_ping():
+    """As after an import: until then no job gets one."""
+    cluster, _ = a_job_of_two_nodes()
+    node = cluster.nodes["n1"].with_(gres="gpu:2", state=NodeState.IDLE, facts=NodeFacts(protocol_version=NEWEST))
+    env = SimpleNamespace(clock=time, config=Config(), node_uids={})
+
+    def asked(node):
+        there = cluster.with_(nodes=cluster.nodes.set("n1", node), machine_version=2)
+        return Course(Task(Kind.PING, "n1"), 0, there, env, [].append).go_on().msg_type
+
+    assert asked(node) == MessageType.REQUEST_NODE_REGISTRATION_STATUS
+    assert asked(node.with_(found=declared("gpu:2"))) == MessageType.REQUEST_PING

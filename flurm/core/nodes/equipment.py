@@ -6,6 +6,7 @@ Jobs know their cards by number, so no other list is taken while a job has one: 
 from collections import Counter
 
 from flurm.core.records.cluster import Cluster
+from flurm.core.records.enums import NodeFlag
 from flurm.core.records.gres import COUNTED, Devices, declared, in_service, totals
 from flurm.core.records.nodes import Node
 
@@ -30,6 +31,16 @@ def fault_has_passed(node: Node) -> bool:
     if not node.reason or _IN_USE not in node.reason:
         return False
     return not any(node.reason.startswith(f"gres/{each.name} ") for each in node.used_gres)
+
+
+def is_untold(cluster: Cluster, node: Node) -> bool:
+    """Whether it has registered with a slurmctld, before the state machine could keep its devices, or while jobs had
+    the former ones; until it does so again no job gets one."""
+    if cluster.machine_version < 2:
+        return False
+    if node.flags & NodeFlag.INVALID_REG:
+        return fault_has_passed(node)
+    return bool(node.gres and node.facts and node.found is None)
 
 
 def loss(node: Node, found: Devices) -> str | None:
