@@ -206,7 +206,8 @@ class Courier(Embedded):
         self._copy_registry(connection)
         if connection.version >= Version.V24_11:
             with contextlib.suppress(TurnedDown):  # as when it does not know the cluster
-                self._inherited |= record_numbers(connection.ask, self.own_cluster)
+                jobs = self._env.published.cluster.jobs.values()
+                self._inherited |= record_numbers(connection.ask, self.own_cluster, jobs)
         log.info("registered for accounting", release=connection.version.name)
 
     def _have_siblings_told(self, connection: Connection) -> None:

@@ -25,17 +25,17 @@ _EACH = JobCondFlag.DUP | JobCondFlag.NO_STEP | JobCondFlag.NO_TRUNC
 
 def record_number(ask: Callable[[int, Any], Any], cluster: str, job_id: int, submit_s: int) -> int:
     """That of one record; 0 where the daemon has none such."""
-    which = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL)]
-    cond = wire.DbJobCond(cluster_list=[cluster], step_list=which, flags=_EACH, db_flags=DbJobFlag.NOTSET)
-    found = ask(Dbd.DBD_GET_JOBS_COND, cond).items or ()
+    found = _records_of(ask, cluster, [job_id])
     return next((job.db_index for job in found if (job.jobid, job.submit) == (job_id, submit_s)), 0)
 
 
-def record_numbers(ask: Callable[[int, Any], Any], cluster: str) -> dict[int, int]:
-    """Their numbers by those that we would give them; `ask` gives the daemon's answer to a request."""
+def record_numbers(ask: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Job]) -> dict[int, int]:
+    """Their numbers by those that we would give them; `ask` gives the daemon's answer to a request. Of those `jobs`
+    that have shrunk the earlier records count too: steps end in the one in which they began."""
     states: list[str | None] = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
     found = ask(Dbd.DBD_GET_JOBS_COND, wire.DbJobCond(cluster_list=[cluster], state_list=states, flags=_EACH))
-    numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in found.items or ())
+    earlier = _records_of(ask, cluster, [job.id for job in jobs if job.resized_s])
+    numbers = ((index_of(job.jobid, job.submit), job.db_index) for job in (*earlier, *(found.items or ())))
     return {own: theirs for own, theirs in numbers if own != theirs}
 
 
@@ -48,3 +48,11 @@ def unknown_runs(ask: Callable[[int, Any], Any], cluster: str, jobs: Iterable[Jo
     unended.state_list = [str(int(each)) for each in (JobState.RUNNING, JobState.SUSPENDED)]
     found = ask(Dbd.DBD_GET_JOBS_COND, unended).items or ()
     return sorted(running - {job.jobid for job in found if job.start and job.eligible})
+
+
+def _records_of(ask: Callable[[int, Any], Any], cluster: str, job_ids: list[int]) -> Iterable[wire.DbJob]:
+    if not job_ids:
+        return ()
+    which = [wire.SelectedStep(wire.StepId(0, job_id, NO_VAL, NO_VAL), NO_VAL, NO_VAL) for job_id in job_ids]
+    cond = wire.DbJobCond(cluster_list=[cluster], step_list=which, flags=_EACH, db_flags=DbJobFlag.NOTSET)
+    return ask(Dbd.DBD_GET_JOBS_COND, cond).items or ()

@@ -8,6 +8,10 @@ from structlog.testing import capture_logs
 
 from actors.accounting.courier import Courier
 from actors.net.members import Members
+from flurm.accounting.chronicle.jobs import index_of
+from flurm.accounting.inherited import record_numbers
+from flurm.core.records.enums import JobState
+from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.net.persistent import connect
 from flurm.net.rpc import Unreachable
 from protocol import messages as w
@@ -79,3 +83,14 @@ def test_a_leader_that_has_missed_a_part_of_the_log_while_the_daemon_was_away_st
                 assert jobs_at(port) == ids
             finally:
                 process.kill()
+
+
+def test_steps_of_a_job_that_has_shrunk_under_another_controller_end_in_its_earlier_record():
+    def ask(_, cond):
+        rows = [w.DbJob(jobid=7, submit=200, db_index=22)]
+        if [each.step_id.job_id for each in cond.step_list or ()] == [7]:
+            rows.append(w.DbJob(jobid=7, submit=100, db_index=11))
+        return SimpleNamespace(items=rows)
+
+    shrunk = Job(7, JobSpec(), state=JobState.RUNNING, start_s=100, queued_s=200, allocation=Allocation(()))
+    assert record_numbers(ask, "c", [shrunk, Job(8, JobSpec())]) == {index_of(7, 100): 11, index_of(7, 200): 22}
