@@ -9,6 +9,7 @@ import pytest
 
 from actors.health_checker import census
 from flurm.bridge.nodes.power_saving import config_in_force
+from flurm.bridge.shown.nodes import nodes_response, one_node_response
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
 from flurm.core.records.enums import Refusal
@@ -17,6 +18,7 @@ from flurm.rest.tables.words import NODE_STATE
 from protocol import messages as wire
 from protocol.constants import MessageType, NodeStateFlag
 from protocol.field_constants import UpdateMode
+from protocol.versions import NEWEST
 from tests.accounting.ledger import ANN, Ledger
 from tests.bridge.sent import ALICE, ROOT, ask, context
 from tests.power.site import SAVING, Cloud
@@ -91,3 +93,13 @@ def test_rest_has_the_words_of_scontrol(order):
     state = NODE_STATE.read([order.upper()], SimpleNamespace(version=45))
     record = wire.NodeUpdate(node_names="n1", node_state=state)
     assert ask(MessageType.REQUEST_UPDATE_NODE, record, at(Cloud())).command.state == order
+
+
+def test_a_node_is_shown_with_the_suspend_time_that_holds_for_it():
+    site = Cloud(
+        "NodeName=far State=CLOUD", "NodeName=other State=CLOUD", "PartitionName=far Nodes=far SuspendTime=500"
+    )
+    listed = nodes_response(site.cluster, NEWEST, 0, site.now_s, lambda _: None).node_array
+    shown = {info.name: info.suspend_time for info in listed}
+    assert (shown["far"], shown["other"]) == (500, site.cluster.settings.power.suspend_time_s)
+    assert one_node_response(site.cluster, "far", NEWEST, site.now_s, lambda _: None).node_array[0].suspend_time == 500

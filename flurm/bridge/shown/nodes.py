@@ -14,6 +14,7 @@ from typing import NamedTuple
 from flurm.bridge.shown import gres
 from flurm.bridge.shown.resources import tres_text
 from flurm.core.jobs.targets import describe
+from flurm.core.nodes.power.idle import Span
 from flurm.core.policy import tres
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
@@ -74,8 +75,18 @@ def nodes_response(
             infos.append(None)
         else:
             infos.append(_EMPTY)
-    infos = _with_plans(cluster, _with_reservations(cluster, infos), version)
+    infos = _with_plans(cluster, _with_reservations(cluster, _with_suspend_times(cluster, infos)), version)
     return NodeInfoResponse(len(infos), now_s, infos, Bits(count, hidden))
+
+
+def _with_suspend_times(cluster: Cluster, infos: list[NodeInfo | None]) -> list[NodeInfo | None]:
+    """Under power saving, nodes say how long they may be idle."""
+    if (power := cluster.settings.power) is not None:
+        span = Span(cluster, "suspend_time_s", power.suspend_time_s)
+        for info in filter(None, infos):
+            if (node := cluster.nodes.get(info.name or "")) is not None:
+                info.suspend_time = span.of(node)
+    return infos
 
 
 def _with_plans(cluster: Cluster, infos: list[NodeInfo | None], version: int) -> list[NodeInfo | None]:
@@ -126,7 +137,7 @@ def one_node_response(
         return NodeInfoResponse(0, now_s, [], None)
     load = loads(node.name) or _unknown_load(version)
     infos = _with_reservations(cluster, [node_info(node, load, show_flags, cluster)])
-    return NodeInfoResponse(1, now_s, _with_plans(cluster, infos, version), None)
+    return NodeInfoResponse(1, now_s, _with_plans(cluster, _with_suspend_times(cluster, infos), version), None)
 
 
 def hidden_nodes(cluster: Cluster, show_flags: int, closed: frozenset[str] = frozenset()) -> int:
