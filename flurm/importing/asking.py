@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from flurm.bridge.importing.answers import Answers
+from flurm.bridge.importing.holdings import names_of
 from flurm.bridge.importing.jobs import job_id_of
 from flurm.client.accounting.asking import Accounts
 from flurm.client.errors import Refused
@@ -60,11 +61,10 @@ class Asking:
 
     def all(self, state_save_location: Path | None) -> Answers:
         """All that there is, environments from `state_save_location` where that is given."""
-        all_nodes = wire.NodeInfoRequest(0, _ALL | ShowFlag.FUTURE)
-        nodes = self._fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO, all_nodes)
         partitions = self._fetch(
             wire.PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, wire.PartitionInfoRequest(0, _ALL)
         )
+        nodes = self._nodes(partitions.partition_array)
         reservations = self._fetch(
             wire.ReservationInfoResponse, MessageType.REQUEST_RESERVATION_INFO, wire.ReservationInfoRequest()
         )
@@ -85,7 +85,7 @@ class Asking:
             release=build.version or "",
             next_job_id=build.next_job_id,
             jobs=tuple(jobs),
-            nodes=tuple(node for node in nodes.node_array if node is not None and node.name),
+            nodes=tuple(nodes),
             partitions=tuple(partitions.partition_array),
             steps=tuple(steps),
             reservations=tuple(reservations.reservation_array),
@@ -136,6 +136,17 @@ class Asking:
                 "another one than this machine's"
             )
         raise CannotImport(f"no slurmctld answers: {problem}")
+
+    def _nodes(self, partitions: list[wire.PartitionInfo]) -> list[wire.NodeInfo]:
+        """22.05 tells of a cloud node that is powered down only when it is asked for by its name."""
+        flags = _ALL | ShowFlag.FUTURE
+        listed = self._fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO, wire.NodeInfoRequest(0, flags))
+        nodes = list(listed.node_array)
+        known = {node.name for node in nodes if node is not None}
+        for name in dict.fromkeys(name for each in partitions for name in names_of(each.nodes) if name not in known):
+            request = wire.NodeInfoSingleRequest(name, flags)
+            nodes += self._fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, request).node_array
+        return [node for node in nodes if node is not None and node.name]
 
     def _jobs(self) -> list[wire.JobInfo]:
         request = wire.JobInfoRequest(show_flags=_ALL)
