@@ -39,8 +39,9 @@ from protocol.errors import ProtocolError
 from protocol.versions import name as version_name
 
 NEVER_TOLD = (
-    "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --open-mode where it "
-    "is not in the script, --overcommit where tasks are no more than CPUs, and what SPANK plugins asked for"
+    "--signal, --no-kill, --cpu-bind, --mem-bind, --acctg-freq, --wait-all-nodes, --distribution, --open-mode where it "
+    "is not in the script, --overcommit where tasks are no more than CPUs, what SPANK plugins asked for, and that an "
+    "operator has set something beyond a limit"
 )
 """What no answer of slurmctld says of a job, only its file `job_state`; what is not known counts as not given."""
 _ENDED_IN_VAIN = "\nslurmctld has ended, and nothing is imported: start it again, it goes on where it was."
@@ -165,7 +166,8 @@ def _check_cluster(answers: Answers, config: Config, source: str) -> None:
 def _translated(answers: Answers, config: Config) -> Imported:
     # As the controller will find it when it starts, so that it keeps the changes of administrators.
     configured = configure.command(config, now_s=int(time.time()), keep_changes=True)
-    return cluster_of(answers, configured, users.user_name)
+    set_features = {name: each.feature for name, each in config.node_sets.items()}
+    return cluster_of(answers, configured, users.user_name, set_features)
 
 
 def _counts(cluster: Cluster) -> dict[str, int]:

@@ -1,17 +1,28 @@
 """What an import makes of the odd things in a queue. tests/slurm/test_import_living.py has them under real Slurm."""
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
+from flurm.bridge.importing import states
+from flurm.bridge.importing.answers import Answers
+from flurm.bridge.importing.cluster import cluster_of
+from flurm.bridge.importing.terms import with_one_qos
+from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.jobs import warning
+from flurm.core.places.wanted import tasks_follow_nodes
 from flurm.core.policy.tres import WALL
 from flurm.core.records.enums import JobState, NodeFlag, Reason
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import BILLING, CPU
 from protocol import messages as wire
-from protocol.constants import WARN_SENT, JobFlag, PartitionFlag
+from protocol.constants import NO_VAL, WARN_SENT, JobFlag, JobStateFlag, PartitionFlag
+from protocol.messages.stepmgr import AcctPolicyLimit
 from protocol.wire import Bits
 from tests.bridge import importing
 from tests.bridge.importing import NOW_S, running, step, taken, waiting
@@ -207,3 +218,92 @@ def test_memory_that_was_not_asked_for_follows_the_partition():
     jobs = [waiting(70000), waiting(70001, bitflags=int(JobFlag.MEM_SET)), waiting(70002, pn_min_memory=500)]
     found = taken(jobs).cluster.jobs
     assert [found[job_id].spec.memory_is_default for job_id in sorted(found)] == [True, False, False]
+
+
+def test_what_an_operator_has_set_beyond_a_limit_stays_exempt_from_it():
+    def waivers(**given):
+        return taken([waiting(70000)], saved=kept(limit_set=AcctPolicyLimit(**given))).cluster.jobs[70000].spec.waivers
+
+    assert waivers(time=1, tres=[1, 0]) == ()
+    assert waivers(time=0xFFFF, tres=[0, 0xFFFF, 0]) == ("time", "mem")
+    assert waivers(qos=0xFFFF, tres=[0xFFFF]) == ("cpu", "qos")
+
+
+@pytest.mark.parametrize(("job", "partition", "limit", "set_by", "then"), [
+    (waiting, "long", NO_VAL, 0, (None, True)),
+    (waiting, "long", 10, 1, (10, True)),
+    (running, "long", 10, 1, (None, True)),
+    (running, "long", 10, 0, (10, False)),
+    (waiting, "debug", 10, 1, (10, False)),
+])  # fmt: skip
+def test_a_job_that_has_named_no_time_goes_on_following_its_limits(job, partition, limit, set_by, then):
+    known = kept(time_limit=limit, limit_set=AcctPolicyLimit(time=set_by))
+    spec = taken([job(70000, partition=partition)], saved=known).cluster.jobs[70000].spec
+    assert (spec.time_limit_min, spec.takes_max_time) == then
+
+
+def test_a_job_with_a_list_of_qos_waits_in_the_best_of_them():
+    def row(name, priority):
+        return SimpleNamespace(qos=SimpleNamespace(name=name, priority=priority))
+
+    job = Job(1, JobSpec(qos="low,high,gone"))
+    assert with_one_qos(job, [row("low", 1), row("high", 5), row("other", 9)]).spec.qos == "high"
+    imported = taken([waiting(70000, qos="low,high")])
+    assert (imported.cluster.jobs[70000].spec.qos, len(imported.differs)) == ("low", 1)
+
+
+@pytest.mark.parametrize(("told", "tasks"), [
+    ({"ntasks_per_node": 3, "tres_req_str": "cpu=6,node=2", "num_nodes": 2}, 6),
+    ({"num_tasks": 4, "tres_req_str": "cpu=4,node=1"}, 4),
+    ({"num_tasks": 2, "tres_req_str": "cpu=2,node=2", "num_nodes": 2}, None),
+])  # fmt: skip
+def test_tasks_are_counted_that_were_not_given_with_n(told, tasks):
+    assert taken([waiting(70000, **told)]).cluster.jobs[70000].spec.num_tasks == tasks
+
+
+def test_a_number_of_tasks_that_was_given_does_not_grow_with_the_nodes():
+    job = waiting(70000, bitflags=int(JobFlag.NTASKS_SET), num_tasks=2, ntasks_per_node=2, max_nodes=2)
+    assert not tasks_follow_nodes(taken([job]).cluster.jobs[70000].spec)
+
+
+def test_a_job_that_runs_keeps_its_list_of_node_counts():
+    known = kept({"details_job_size_bitmap": Bits(4, 0b1010)})
+    assert taken([running(70000)], saved=known).cluster.jobs[70000].spec.node_counts == (1, 3)
+
+
+@pytest.mark.parametrize(("flags", "then"), [(JobFlag.MAGNETIC, None), (0, "course")])
+def test_a_job_that_a_reservation_has_drawn_in_leaves_it_when_it_is_requeued(flags, then):
+    cluster = taken([running(70000, resv_name="course", bitflags=int(flags))]).cluster
+    job = cluster.jobs[70000]
+    assert (None if job.is_drawn else job.spec.reservation) == then
+
+
+def test_a_job_that_a_signal_has_stopped_is_shown_so():
+    assert taken([running(70000, job_state=1 | int(JobStateFlag.STOPPED))]).cluster.jobs[70000].pause.by_signal
+
+
+def test_a_suspended_job_that_its_node_has_forgotten_is_requeued():
+    cluster = taken([running(70000, job_state=int(JobState.SUSPENDED))]).cluster
+    facts = NodeFacts(cpus=64, real_memory_mib=1 << 20)
+    cluster = apply(cluster, c.RegisterNode(now_s=NOW_S, name="n1", facts=facts, since_s=NOW_S, startup=True)).cluster
+    assert cluster.jobs[70000].state is JobState.PENDING
+
+
+@pytest.mark.parametrize(("gres", "flags", "then"), [
+    ("gpu:a100:2(S:0),scratch:1K", 0, "gpu:2,scratch:1024"),
+    ("gpu:2,scratch:50", 0, "gpu:2,scratch:50"),
+    ("gpu:1,scratch:1K", NodeFlag.INVALID_REG, "gpu:2,scratch:1024"),
+])  # fmt: skip
+def test_amounts_that_an_administrator_has_changed_on_a_node_come_along(gres, flags, then):
+    site = importing.site()
+    node = site.nodes["n1"].with_(gres="gpu:2,scratch:1024")
+    told = replace(node_info(node.with_(flags=NodeFlag(flags)), None), gres=gres)
+    assert states.node_of(told, node, site).gres == then
+
+
+def test_a_partition_that_was_given_a_node_set_takes_in_nodes_that_join_with_its_feature():
+    site = importing.site()
+    told = replace(partition_info(site, site.partitions["long"]), nodesets="bigs,rack")
+    answers = Answers(0x2D00, NOW_S, "testc", "26.05.5", 1, partitions=(told,))
+    imported = cluster_of(answers, importing.configured(site), {}.get, {"bigs": "big", "rack": None})
+    assert imported.cluster.partitions["long"].dynamic_features == ("big",)

@@ -8,11 +8,12 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Mapping
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from flurm.bridge.importing import saved, states
+from flurm.bridge.importing import saved, states, terms
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, with_forgotten_failures
 from flurm.bridge.importing.buffers import with_buffer
@@ -47,6 +48,7 @@ from flurm.core.reservations.access import names_in
 from protocol.constants import JobFlag as BitFlag
 from protocol.constants import JobStateFlag
 from protocol.messages import JobInfo
+from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
 
 __all__ = ["Imported", "cluster_of", "login_environment"]
@@ -82,13 +84,16 @@ class _Building:
         return digest
 
 
-def cluster_of(answers: Answers, configure: Configure, user_name: UserName) -> Imported:
-    """Everything that was told, as a cluster that `configure` has been applied to."""
+def cluster_of(
+    answers: Answers, configure: Configure, user_name: UserName, set_features: Mapping[str, str | None] | None = None
+) -> Imported:
+    """Everything that was told, as a cluster that `configure` has been applied to. `set_features` has the Feature of
+    each NodeSet line, by its name."""
     for record in answers.records():
         make_readable(record)
     build = _Building(apply(machine.switch(Cluster(), max(machine.VERSIONS)), configure).cluster)
     _take_nodes(build, answers)
-    _take_partitions(build, answers)
+    _take_partitions(build, answers, set_features or {})
     _take_reservations(build, answers)
     _take_exclusions(build, answers)
     answers = with_requeues_timed(answers)
@@ -155,11 +160,11 @@ def _take_nodes(build: _Building, answers: Answers) -> None:
     build.cluster = with_members(build.cluster, build.cluster.configured_s)
 
 
-def _take_partitions(build: _Building, answers: Answers) -> None:
+def _take_partitions(build: _Building, answers: Answers, set_features: Mapping[str, str | None]) -> None:
     told = set()
     for info in answers.partitions:
         told.add(info.name)
-        partition, changed = states.changed_partition(info, build.cluster)
+        partition, changed = states.changed_partition(info, build.cluster, set_features)
         if not changed:
             continue
         build.taken.append(f"partition {partition.name}: {', '.join(changed)} as changed at run time")
@@ -279,7 +284,7 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     except LookupError:
         build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
         return
-    job = job if kept is None else saved.with_course(job, kept, build.cluster.partitions)
+    job = _with_one_qos(build, answers, job if kept is None else _with_kept(job, kept, build.cluster))
     job = _with_blobs(build, answers, _with_default_memory(job, build.cluster), info)
     job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
@@ -296,6 +301,20 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     if job.id in build.cluster.active:
         build.cluster = occupy(build.cluster, job, job.start_s)
         build.cluster = mark_completing(build.cluster, job)
+
+
+def _with_kept(job: Job, kept: JobRecord, cluster: Cluster) -> Job:
+    job = terms.with_waivers(saved.with_course(job, kept, cluster.partitions), kept)
+    return terms.with_open_time(job, kept, cluster.partitions.get(job.spec.partitions[0]))
+
+
+def _with_one_qos(build: _Building, answers: Answers, job: Job) -> Job:
+    if "," not in (job.spec.qos or ""):
+        return job
+    chosen = terms.with_one_qos(job, (answers.usage and answers.usage.qos_list) or ())
+    if not job.state.is_finished:
+        build.differs.append(Note(f"job {job.id}", f"a job has one QOS: of {job.spec.qos} it keeps {chosen.spec.qos}"))
+    return chosen
 
 
 def _with_default_memory(job: Job, cluster: Cluster) -> Job:

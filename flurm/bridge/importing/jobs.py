@@ -23,6 +23,7 @@ from protocol.constants import (
     NO_VAL,
     NO_VAL16,
     JobReason,
+    JobStateFlag,
 )
 from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo
@@ -34,11 +35,10 @@ UserName = Callable[[int], str | None]
 
 _BASE_STATE = 0xFF
 _WORKED_OUT = (
-    BitFlag.TRES_STR_CALC | BitFlag.NTASKS_SET | BitFlag.CPUS_SET | BitFlag.ACCRUE_OVER | BitFlag.WAS_RUNNING
-    | BitFlag.USE_DEFAULT_ACCT | BitFlag.USE_DEFAULT_QOS | BitFlag.USE_DEFAULT_WCKEY | BitFlag.DEPENDENT
+    BitFlag.TRES_STR_CALC | BitFlag.ACCRUE_OVER | BitFlag.WAS_RUNNING | BitFlag.DEPENDENT
     | BitFlag.PART_ASSIGNED | BitFlag.BACKFILL_SCHED | BitFlag.BACKFILL_LAST | BitFlag.BACKFILL_TEST
     | BitFlag.CRON_JOB | BitFlag.HAS_STATE_DIR | BitFlag.HET_JOB_FLAG | BitFlag.TOP_PRIO_TMP
-    | BitFlag.IMPLICIT_MAX_NODES
+    | BitFlag.IMPLICIT_MAX_NODES | BitFlag.MAGNETIC | BitFlag.NEED_MORE_FEATURES
 )  # fmt: skip
 """Flags that tell how a job stands, not how it was submitted."""
 
@@ -92,10 +92,9 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     flags = BitFlag(info.bitflags)
     min_nodes = _count(info.tres_req_str, "node") or max(info.num_nodes, 1)
     min_cpus = _count(info.tres_req_str, "cpu") or max(info.num_cpus, 1)
-    has_tasks = flags & BitFlag.NTASKS_SET or 0 < info.ntasks_per_tres < NO_VAL16
-    tasks = info.num_tasks if has_tasks and info.num_tasks != NO_VAL else None
     cpus_per_task = info.cpus_per_task if flags & BitFlag.CPUS_SET and info.cpus_per_task != NO_VAL16 else None
     waits = state is JobState.PENDING
+    tasks = _tasks(info, min_nodes, waits=waits)
     least_cpus = max((cpus_per_task or 1) * (info.ntasks_per_node or 1), 1)
     per_cpu = bool(info.pn_min_memory & MEM_PER_CPU)
     memory_mib = None if info.mem_per_tres else info.pn_min_memory & ~MEM_PER_CPU  # a default, which does not count
@@ -111,6 +110,16 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
         "memory_per_cpu_mib": memory_mib if per_cpu else None,
         "memory_per_node_mib": None if per_cpu else memory_mib,
     }
+
+
+def _tasks(info: JobInfo, min_nodes: int, *, waits: bool) -> int | None:
+    """A number is told of every job. Of one that waits and has asked for none, it is that of its nodes."""
+    told = _given(info.num_tasks, (NO_VAL,))
+    if info.bitflags & BitFlag.NTASKS_SET or 0 < info.ntasks_per_tres < NO_VAL16:
+        return told
+    if 0 < info.ntasks_per_node < NO_VAL16:
+        return info.ntasks_per_node * min_nodes
+    return told if waits and (told or 0) > max(min_nodes, info.num_nodes) else None
 
 
 def _max_nodes(info: JobInfo, min_nodes: int) -> int | None:
@@ -187,7 +196,7 @@ def job_of(
         reason=_reason(info.state_reason),
         reason_text=info.state_desc,
         priority=info.priority or int(stands),
-        pause=Pause(info.suspend_time, info.pre_sus_time, stands and not info.priority) if holds else NO_PAUSE,
+        pause=_pause(info, stands=stands) if holds else NO_PAUSE,
         hold=_hold(info) if waits and not info.priority else None,
         array=array,
         partition=spec.partitions[0] if spec.partitions else "",
@@ -211,8 +220,14 @@ def job_of(
         derived_exit_status=info.derived_ec,
         restarts=info.restart_cnt,
         requeue_held=waits and (bool(info.job_state & JobFlag.REQUEUE_HOLD) or info.state_desc in _HELD_WHEN_REQUEUED),
+        is_drawn=bool(info.bitflags & BitFlag.MAGNETIC and spec.reservation) and not waits,
         parts=parts_of(info),
     )
+
+
+def _pause(info: JobInfo, *, stands: bool) -> Pause:
+    is_stopped = bool(info.job_state & JobStateFlag.STOPPED)
+    return Pause(info.suspend_time, info.pre_sus_time, by_hand=stands and not info.priority, by_signal=is_stopped)
 
 
 def parts_of(info: JobInfo) -> tuple[int, ...]:
@@ -247,7 +262,8 @@ def _scheduled_by(info: JobInfo) -> str | None:
 
 def _launch(info: JobInfo, state: JobState) -> str | None:
     """A script that waits for its node to be ready has not been sent; a node that has it says so when it is sent."""
-    if state is not JobState.RUNNING or info.job_state & JobFlag.COMPLETING or not runs_script(info):
+    has_begun = state in (JobState.RUNNING, JobState.SUSPENDED)
+    if not has_begun or info.job_state & JobFlag.COMPLETING or not runs_script(info):
         return None
     return "wanted" if info.job_state & JobFlag.CONFIGURING else "sent"
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Container, Mapping
 
+from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import X11, ArrayTask, Job, JobSpec, Script
 from protocol.codec import unpack_at
 from protocol.constants import NO_VAL, NO_VAL16, WARN_SENT, JobFlag
@@ -71,7 +72,9 @@ def with_saved(spec: JobSpec, record: JobRecord, info: JobInfo) -> JobSpec:
     """What a job asks for, with what clients are not told of it. A held job's most nodes are told as an estimate."""
     details = record.job_details
     max_nodes = None if info.bitflags & JobFlag.IMPLICIT_MAX_NODES else _given(details.details_max_nodes, NO_VAL)
+    counts = details.details_job_size_bitmap
     return spec.with_(
+        node_counts=tuple(bits_of(counts.mask)) if counts else spec.node_counts,
         max_nodes=max_nodes and max(max_nodes, spec.min_nodes),
         open_mode=details.details_open_mode,
         overcommit=bool(details.details_overcommit),

@@ -7,7 +7,8 @@ has a place for it. Compared is what clients are shown, so that defaults count a
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping
 
 from flurm.bridge.importing.holdings import names_of
 from flurm.bridge.shown.nodes import NEXT_STATES, node_info
@@ -15,6 +16,7 @@ from flurm.bridge.shown.partitions import partition_info
 from flurm.core.nodes.power.states import powered_down
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
+from flurm.core.records.gres import declared
 from flurm.core.records.nodes import Node, NodeFacts, Partition, Reboot
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import (
@@ -120,7 +122,15 @@ def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
         changes["features"] = _words(info.features)
     if _words(info.features_act) != _words(info.features):
         changes["active_features"] = _words(info.features_act)
+    is_at_fault = node.flags & NodeFlag.INVALID_REG or (node.reason or "").startswith("gres/")
+    if not is_at_fault and _amounts(info.gres) != _amounts(node.gres):
+        changes["gres"] = info.gres or None
     return changes
+
+
+def _amounts(gres: str | None) -> Counter[str]:
+    """By name alone: slurmctld adds the types and sockets that a node's daemon has found."""
+    return sum((Counter({each.name: each.count}) for each in declared(gres)), Counter())
 
 
 def _words(text: str | None) -> tuple[str, ...]:
@@ -206,7 +216,9 @@ def joined(info: NodeInfo, index: int) -> Node:
 Convert = Callable[[PartitionInfo], object]
 
 
-def changed_partition(info: PartitionInfo, cluster: Cluster) -> tuple[Partition, list[str]]:
+def changed_partition(
+    info: PartitionInfo, cluster: Cluster, set_features: Mapping[str, str | None]
+) -> tuple[Partition, list[str]]:
     """The partition as it stands, and the names of what is otherwise than slurm.conf has it; all of it where that
     names no such partition."""
     configured = cluster.partitions.get(info.name or "")
@@ -219,6 +231,9 @@ def changed_partition(info: PartitionInfo, cluster: Cluster) -> tuple[Partition,
             ours, theirs = set(names_of(ours)), set(names_of(theirs))  # in whatever order
         if configured is None or (theirs or None) != (ours or None):
             changes |= {field: convert(info) for field, convert in converts.items()}
+    features = tuple(filter(None, map(set_features.get, _words(info.nodesets))))
+    if features and set(features) != set(known.dynamic_features):
+        changes["dynamic_features"] = features
     if configured is None:
         return known.with_(**changes), ["all of it"]
     different = {name: value for name, value in changes.items() if value != getattr(known, name)}
