@@ -112,6 +112,16 @@ def test_nodes_and_cpus_are_those_that_slurm_gives(request_, expected):
 
 
 @pytest.mark.parametrize(
+    ("tasks", "expected"),
+    [(6, "n1:2 n2:2 n3:2"), (7, "n1:4 n2:2 n3:2"), (10, "n1:6 n2:2 n3:2"), (13, "n1:8 n2:4 n3:2")],
+)
+def test_no_core_is_taken_for_tasks_that_the_second_threads_of_later_nodes_have_room_for(tasks, expected):
+    nodes = tuple(node_of(f"n{i}", cpus=8, memory_mib=8000, threads_per_core=2) for i in (1, 2, 3))
+    cluster = cluster_of(0, extra_nodes=nodes, partitions=(Partition("debug", nodes="n[1-3]"),))
+    assert placed(cluster, nodes=3, tasks=tasks) == expected
+
+
+@pytest.mark.parametrize(
     ("request_", "expected"),
     [
         ({"partition": "fat", "nodes": 2, "tasks": 8}, "n5:4 n6:4"),

@@ -91,7 +91,7 @@ class Capacities(dict[int, int]):
                     break
 
     def allocation(self, chosen: dict[int, int]) -> Allocation | None:
-        """Each node gives its floor, earlier ones as much as they can, but no half core that later ones can spare."""
+        """Each node gives its floor, earlier ones as much as they can, but no core that later ones can spare."""
         demand, shares, layout = self._demand, [], self._free.layout
         counts, floors = self._deal_devices(chosen)
         if self._own_floors:
@@ -99,11 +99,16 @@ class Capacities(dict[int, int]):
         if demand.is_even:
             floors = _levelled(floors, list(chosen.values()), demand)
         cpus, later_floors, later_most = demand.cpus, sum(floors), sum(chosen.values())
+        spares = self._spare_threads(chosen, floors) if demand.unit == 1 and layout.most_threads > 1 else {}
+        later_spare = sum(spares.values())
         for (index, most), own, floor in zip(chosen.items(), counts, floors, strict=True):
             later_floors, later_most = later_floors - floor, later_most - most
             here = max(floor, min(most, cpus - later_floors))
-            if later_most and demand.unit == 1 and layout.most_threads > 1:
-                whole = here - here % min(demand.threads, layout.nodes[index].cpus_per_core)
+            if later_most and spares:
+                later_spare -= spares[index]
+                threads, needed = self._threads(index), max(floor, cpus - later_floors - later_spare)
+                here = min(here, needed + -needed % threads)
+                whole = here - here % threads
                 here = whole if whole >= max(floor, cpus - later_most) else here
             here = min(most, here + -here % demand.unit)
             cpus -= here
@@ -112,6 +117,14 @@ class Capacities(dict[int, int]):
             shares.append(share)
         shares.sort(key=lambda share: share.node)
         return Allocation(tuple(shares), demand.whole_nodes)
+
+    def _threads(self, index: int) -> int:
+        return min(self._demand.threads, self._free.layout.nodes[index].cpus_per_core)
+
+    def _spare_threads(self, chosen: dict[int, int], floors: list[int]) -> dict[int, int]:
+        """For each node how many CPUs the cores of its floor have beyond that."""
+        pairs = zip(chosen.items(), floors, strict=True)
+        return {index: max(0, min(most - floor, -floor % self._threads(index))) for (index, most), floor in pairs}
 
     def _deal_devices(self, chosen: Collection[int]) -> tuple[list[tuple[int, ...]], list[int]]:
         """For each node how many it gives for each ask (0: as that says), and the least CPUs that go with them."""
