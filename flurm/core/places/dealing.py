@@ -107,7 +107,7 @@ class Capacities(dict[int, int]):
             if later_most and spares:
                 later_spare -= spares[index]
                 threads, needed = self._threads(index), max(floor, cpus - later_floors - later_spare)
-                here = min(here, needed + -needed % threads)
+                here = min(here, needed + -needed % threads) if threads > 1 else here  # Slurm fills such a node
                 whole = here - here % threads
                 here = whole if whole >= max(floor, cpus - later_most) else here
             here = min(most, here + -here % demand.unit)
