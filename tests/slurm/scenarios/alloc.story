@@ -50,12 +50,12 @@ file alice job.sh
 A = alice: sbatch -N 4 --exclusive --wrap 'sleep 300'
 wait $A RUNNING
 alice: chmod +x job.sh; ./job.sh salloc < /dev/null > /dev/null 2>&1 &
-until PENDING in alice: squeue -h -n gone -o %T
+until queued in alice: grep -so queued log
 alice: scancel -n gone
 until is in alice: grep ^is log
 alice: grep -v revoked log | sort; rm log
 alice: ./job.sh srun < /dev/null > /dev/null 2>&1 &
-until PENDING in alice: squeue -h -n gone -o %T
+until queued in alice: grep -so queued log
 alice: scancel -n gone
 until is in alice: grep ^is log
 alice: grep -v revoked log | sort
