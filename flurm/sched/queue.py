@@ -72,7 +72,7 @@ class Queue:
                     tier = max(self._tiers.get(name, 0) for name in named) + self._might.get(spec.qos, 0)
                     rank = ranks[kind] = -tier - (_RESERVED if spec.reservation else 0)
                 if (array := job.array) is None:
-                    places[job.id] = rank, -job.priority, job.queued_s or job.submit_s, job.id, 0, job.id
+                    places[job.id] = rank, -job.priority, job.entered_s, job.id, 0, job.id
                 else:
                     places[job.id] = rank, -job.priority, job.submit_s, array.job_id, next_task(array), job.id
         return places

@@ -120,7 +120,7 @@ def revoked(was: Job | None, change: Change) -> Iterator[Report]:
 
 
 def _pause(was: Job, now_s: int, cluster: Cluster) -> DbdJobSuspend:
-    association, queued_s = association_of(cluster, was.spec, was.partition), was.queued_s or was.submit_s
+    association, queued_s = association_of(cluster, was.spec, was.partition), was.entered_s
     state = JobState.SUSPENDED if was.state is JobState.RUNNING else JobState.RUNNING
     return DbdJobSuspend(
         association.id if association else 0, index_of(was.id, queued_s), was.id, state, queued_s, now_s
@@ -135,7 +135,7 @@ def _pause_goes_on(was: Job, job: Job, cluster: Cluster) -> Iterator[Report]:
 
 
 def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
-    spec, script, queued_s = job.spec, job.script, job.queued_s or job.submit_s
+    spec, script, queued_s = job.spec, job.script, job.entered_s
     association, partition = association_of(cluster, spec, job.partition), cluster.partitions.get(job.partition)
     cpus, qos = requested.requested_cpus(job), cluster.registry.qos.get((spec.qos or "").lower())
     memory_mib = requested.requested_memory_mib(cluster, job, _sizes(cluster.fingerprint, cluster.shape_version))
@@ -233,7 +233,7 @@ def _tell_allocation(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
 
 
 def _end(job: Job, state: int, change: Change) -> Report:
-    cluster, command, queued_s = change.outcome.cluster, change.command, job.queued_s or job.submit_s
+    cluster, command, queued_s = change.outcome.cluster, change.command, job.entered_s
     flags, association = cluster.accounting.stored, association_of(cluster, job.spec, job.partition)
     return Dbd.DBD_JOB_COMPLETE, DbdJobComplete(
         admin_comment=job.spec.admin_comment,

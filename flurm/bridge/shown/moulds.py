@@ -124,7 +124,7 @@ class Moulds:
                 blank, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
                 job.priority if mould.shows_priority else 0,
-                job.resubmitted_s if job.queued_s else job.submit_s,
+                job.resubmitted_s if job.queued_s else job.submit_s,  # the same, without the call
                 eligible_s, job.ageless_s if 0 < eligible_s < job.ageless_s else eligible_s, start_s,
                 job.end_s if mould.expected_s is None else start_s and start_s + mould.expected_s,
                 job.last_evaluated_s or job.submit_s,

@@ -115,7 +115,7 @@ def is_below_threshold(cluster: Cluster, terms: Terms) -> bool:
 
 def queued_anew(job: Job, now_s: int) -> Job:
     """The job as a further record of the history, which tells those of one job apart by that time."""
-    return job.with_(queued_s=max(now_s, (job.queued_s or job.submit_s) + 1))
+    return job.with_(queued_s=max(now_s, job.entered_s + 1))
 
 
 def change_registry(cluster: Cluster, command: ChangeRegistry) -> Outcome:

@@ -48,7 +48,7 @@ def jobs_of(cluster: Cluster, user_id: int) -> Iterator[tuple[Job, Recurrence]]:
 
 def was_queued_ahead_of(job: Job, now_s: int) -> bool:
     """Whether it waits for a time that was found by a clock which has been corrected since, or may be."""
-    return job.is_pending and min(job.queued_s or job.submit_s, job.spec.begin_s) > now_s + CORRECTION_S
+    return job.is_pending and min(job.entered_s, job.spec.begin_s) > now_s + CORRECTION_S
 
 
 def recur(cluster: Cluster, command: Recur) -> Outcome:

@@ -429,6 +429,11 @@ class Job(Record, frozen=True):
         return self.queued_s if has_run and self.queued_s != self.run_queued_s else 0
 
     @property
+    def entered_s(self) -> int:
+        """When its present record began: it was submitted, requeued or resized then."""
+        return self.queued_s or self.submit_s
+
+    @property
     def resubmitted_s(self) -> int:
         """When it was submitted or last requeued: by that, Slurm's clients find its record in the history."""
         return (self.run_queued_s if self.resized_s else self.queued_s) or self.submit_s
