@@ -5,6 +5,7 @@ import pytest
 from flurm.bridge.shares import assoc_mgr_info, share_info
 from flurm.bridge.shown.jobs import REASONS
 from flurm.core import commands as c
+from flurm.core.effects import Done
 from flurm.core.jobs import acceptance
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.policy import limits, terms
@@ -91,11 +92,22 @@ def test_a_job_that_is_changed_behind_the_plans_back_is_looked_at_anew():
     assert site.reason(job) == "AssocMaxWallDurationPerJobLimit"
 
 
-@pytest.mark.parametrize("changes", [{"qos": "high"}, {"reservation": None}, {"licenses": "all:9"}])
+@pytest.mark.parametrize("changes", [{"qos": "high"}, {"reservation": "r"}, {"licenses": "all:9"}])
 def test_a_running_job_keeps_the_terms_that_it_was_started_on(changes):
     site = Site()
     site.qos("high")
     assert site.do(c.UpdateJob(ALICE, Target(site.run()), changes, now_s=site.now_s)).code is Refusal.JOB_NOT_PENDING
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [{"partitions": ("debug",)}, {"qos": "normal"}, {"reservation": None}, {"features": None}, {"std_out": None}],
+)
+def test_an_update_may_repeat_what_a_running_job_has(changes):
+    site = Site()
+    job = site.run()
+    assert site.do(c.UpdateJob(ALICE, Target(job), changes | {"comment": "x"}, now_s=site.now_s)) == Done()
+    assert site.job(job).script.comment == "x"
 
 
 def test_the_job_of_a_user_who_was_removed_does_not_start_free_of_limits():

@@ -1,5 +1,7 @@
 """What users and administrators change in jobs that exist: fields, dependencies, priorities and holds."""
 
+from typing import Any
+
 import msgspec
 
 from flurm.core.commands import UpdateJob
@@ -34,6 +36,8 @@ _PENDING_ONLY = frozenset(
     }
 )  # fmt: skip
 _DECIDED_AT_START = frozenset({*Wanted._fields, "prefer", "wckey", "mcs_label"} - {"time_limit_min"})
+_SETTLED = _PENDING_ONLY | _DECIDED_AT_START | {"account", "qos", "reservation"}
+_OWN = frozenset(Script.__struct_fields__)
 _HIS_FILES = frozenset({"work_dir", "std_out", "std_err", "std_in", "name", "container"})
 """Who could change these could have anything read and written as the owner; the name is %x in those of files."""
 _FIELD_TYPES = {field.name: field.type for kind in (JobSpec, Script) for field in msgspec.structs.fields(kind)}
@@ -85,6 +89,8 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         return rejected(cluster, Refusal.JOB_FINISHED)
     if shrinking.is_asked_for(cluster, job, command.spec_changes):
         return _update_with_size(cluster, job, command)
+    if job.state is not JobState.PENDING and cluster.machine_version >= 2:
+        command = command.with_(spec_changes=_without_repeated(job, command.spec_changes))
     refusal = _check_changes(cluster, job, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
@@ -111,6 +117,20 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     if command.priority not in (None, 0, UNLIMITED) and not is_operator(cluster, command.user_id):
         return Outcome(cluster, Rejected(Refusal.PRIORITY_MAY_CHANGE))
     return Outcome(cluster)
+
+
+def _without_repeated(job: Job, changes: dict[str, object]) -> dict[str, object]:
+    """What a job has started with cannot change, but it may be said again."""
+
+    def is_repeated(name: str, value: object) -> bool:
+        has = (job.partition,) if name == "partitions" else getattr(job.script if name in _OWN else job.spec, name)
+        return bool(_typed(name, value) == has)
+
+    return {name: value for name, value in changes.items() if not (name in _SETTLED and is_repeated(name, value))}
+
+
+def _typed(name: str, value: object) -> Any:
+    return msgspec.convert(value, _FIELD_TYPES[name], strict=False)
 
 
 def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job | Rejected:
@@ -234,12 +254,10 @@ def _may_set_priority(job: Job, command: UpdateJob) -> bool:
 
 
 def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
-    changes = {
-        name: msgspec.convert(value, _FIELD_TYPES[name], strict=False) for name, value in command.spec_changes.items()
-    }
+    changes = {name: _typed(name, value) for name, value in command.spec_changes.items()}
     if job.state is not JobState.PENDING:
         changes.pop("nice", None)
-    own = {name: changes.pop(name) for name in command.spec_changes if name in Script.__struct_fields__}
+    own = {name: changes.pop(name) for name in command.spec_changes if name in _OWN}
     if own:
         job = job.with_(script=job.script.with_(**own))
     if not changes:
