@@ -2,7 +2,10 @@
 
 import pytest
 
+from flurm.core.commands import Reserve
+from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
+from flurm.core.records.reservations import Wish
 from protocol.message_types import MessageType
 from tests.bridge.sent import description
 from tests.scheduling.site import Site
@@ -42,3 +45,36 @@ def test_nodes_of_another_reservation_are_the_last_to_be_chosen(first, second):
     site.reserve("one", node_count=1, flags=second)
     site.reserve("both", node_count=2, flags="OVERLAP")
     assert [site.cluster.reservations[name].nodes for name in ("one", "both")] == [("n2",), ("n1", "n2")]
+
+
+def change(site, **wish):
+    return site.do(Reserve(0, "r", Wish(**wish), False, now_s=site.now_s))
+
+
+@pytest.mark.parametrize(
+    ("wish", "nodes", "follows"),
+    [
+        ({"nodes": "n2"}, ("n2",), False),
+        ({"nodes": "-n2"}, ("n1",), False),
+        ({"node_count": 1}, ("n1",), False),
+        ({"core_counts": (1, 1)}, ("n1", "n2"), False),
+        ({"nodes": "ALL"}, ("n1", "n2"), True),
+        ({"duration_s": 600}, ("n1", "n2"), True),
+    ],
+)
+def test_one_that_is_given_other_nodes_no_longer_follows_its_partition(wish, nodes, follows):
+    site = Site(nodes=2)
+    site.reserve(nodes="ALL", flags="PART_NODES", plain={"partition": "debug"})
+    assert change(site, **wish) == Done()
+    site.wait()
+    reservation = site.cluster.reservations["r"]
+    assert (reservation.nodes, reservation.has("PART_NODES")) == (nodes, follows)
+
+
+def test_one_is_made_to_follow_its_partition_only_by_asking_for_all_its_nodes():
+    site = Site(nodes=2)
+    assert site.reserve(nodes="n1", flags="PART_NODES", plain={"partition": "debug"}).code is Refusal.INVALID_NODE_NAME
+    site.reserve(nodes="n1", plain={"partition": "debug"})
+    assert change(site, flags=("PART_NODES",)).code is Refusal.INVALID_NODE_NAME
+    assert change(site, flags=("PART_NODES",), nodes="ALL") == Done()
+    assert change(site, flags=("PART_NODES",)) == Done()

@@ -171,8 +171,7 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     new = new if wish.nodes is None else _with_named_nodes(cluster, new, wish.nodes)
     if new.has("REPLACE", "REPLACE_DOWN") and new.has("SPEC_NODES"):
         raise _Refused(Refusal.INVALID_NODE_NAME, _REPLACED)
-    if new.has("PART_NODES") and new.partition is None:
-        raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
+    new = _with_part_nodes(new, was, wish) if new.has("PART_NODES") else new
     if wish.nodes and wish.node_count and not (wish.core_counts or new.core_counts or new.gres):
         new = _with_resources(cluster, new, was, wish.with_(nodes=None, node_count=None), now_s)
         if not was.end_s:  # as in Slurm, a new one has the nodes that it names; one that is changed, then the count
@@ -191,6 +190,16 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     if refusal := choosing.clash(cluster, new, now_s, nodes_of(cluster, was) if new.start_s >= was.start_s else 0):
         raise _Refused(refusal)
     return new
+
+
+def _with_part_nodes(new: Reservation, was: Reservation, wish: Wish) -> Reservation:
+    """One that is given some of its partition's nodes no longer follows that, or it would have all of them again."""
+    is_all = (wish.nodes or "").upper() == "ALL"
+    is_some = bool(wish.node_count or wish.core_counts or (wish.nodes is not None and not is_all))
+    if new.partition is None or not (is_all or was.has("PART_NODES")):
+        raise _Refused(Refusal.INVALID_NODE_NAME, "PART_NODES needs a partition and Nodes=ALL")
+    is_changed = is_some and was.has("PART_NODES")
+    return new.with_(flags=tuple(flag for flag in new.flags if flag != "PART_NODES")) if is_changed else new
 
 
 def _check_features(cluster: Cluster, new: Reservation) -> None:
