@@ -18,7 +18,6 @@ from flurm.node.spec import StepKey
 __all__ = ["HeldOrders"]
 
 Order = dict[str, Any]
-_RECORD = "orders"
 
 
 class HeldOrders:
@@ -30,7 +29,7 @@ class HeldOrders:
 
     def expect(self, key: StepKey) -> None:
         """This step waits, perhaps since an earlier daemon."""
-        self._held[key] = spool.read_record(self._spool_dir / key.name, _RECORD) or {}
+        self._held[key] = spool.read_record(self._spool_dir / key.name, spool.ORDERS) or {}
 
     def hold(self, order: Order, is_meant: Callable[[StepKey], bool]) -> bool:
         """Whether it is kept for any step."""
@@ -41,7 +40,7 @@ class HeldOrders:
         for key in meant:
             self._held[key][matter] = order
             with contextlib.suppress(OSError):
-                spool.write_record(self._spool_dir / key.name, _RECORD, self._held[key])
+                spool.write_record(self._spool_dir / key.name, spool.ORDERS, self._held[key])
         return bool(meant)
 
     def take(self, key: StepKey) -> list[Order]:

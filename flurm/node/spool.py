@@ -37,7 +37,7 @@ from flurm.portable import files
 from flurm.storage import trusted_paths
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
-WAITS = "waits"
+WAITS, ORDERS = "waits", "orders"
 _ACL, _NOBODY = "system.posix_acl_access", 0xFFFFFFFF
 _OWNER, _USER, _GROUP, _MASK, _OTHERS = 0x01, 0x02, 0x04, 0x10, 0x20
 """Whom an entry of an access control list is about (acl(5), linux/posix_acl_xattr.h)."""
