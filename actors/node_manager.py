@@ -235,7 +235,11 @@ class NodeManager(GenServer[ControllerEnvironment]):
             if node is not None and self.system.env.published.in_charge and state.doubts.is_hearsay(command, node):
                 self._check(command, node, reply_to, state)
                 return
-            if node is not None:
+        self._register(command, reply_to, state)
+
+    def _register(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+        with self._failures.of("registrations of nodes"):
+            if (node := self._cluster().nodes.get(command.name)) is not None:
                 if (held := state.held.pop(node.name, None)) is not None:
                     self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
                 self._tell_of(node, state.doubts.registered(command, node))
@@ -353,6 +357,9 @@ class NodeManager(GenServer[ControllerEnvironment]):
         for command in sent.commands:
             self.cast(CONSENSUS, m.propose(command))
         if (node := self._cluster().nodes.get(name)) is not None:
+            if (successor := state.doubts.successor(sent, node)) is not None:
+                self._register(successor.with_(now_s=int(self.now_s())), None, state)
+                return
             self._tell_of(node, state.doubts.sent(sent, node))
         if sent.done:
             return

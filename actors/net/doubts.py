@@ -7,6 +7,7 @@ has, and after a few of them gets no further job. It is not set down: its jobs m
 A registration shows only that some daemon has the name. One that comes because its daemon hears of no controller is
 hearsay: it must neither keep a node up that cannot be reached, nor take the jobs of a namesake. The node is asked at
 its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
+A cloud instance that begins elsewhere and lacks them has the node if that question gets no answer.
 Where the node's own daemon answers, jobs that the other has are of a machine that was the node before. They have been
 taken for lost, and no order reaches them: so the answer to that daemon waits for the check, and tells it to end them.
 Not so a step that the cluster counts on and the node's own daemon lacks: srun may have begun it at the old address.
@@ -64,7 +65,7 @@ class Doubts(msgspec.Struct):
         if not _is_awake_flurmd(node):
             return False
         is_unasked = command.startup or node.name not in self.owing
-        if command.reached_at is not None and command.reached_at[0] != node.address:
+        if _is_elsewhere(command, node):
             return (command.unheard or is_unasked) and _may_be_former_instance(command, node)
         return command.unheard or (is_unasked and _is_new_and_lacks_jobs(command, node))
 
@@ -93,6 +94,13 @@ class Doubts(msgspec.Struct):
         self.owing.setdefault(command.name, 0)
         self.hearsay[command.name] = command
 
+    def successor(self, sent: Sent, node: Node) -> RegisterNode | None:
+        """The word of a cloud instance that has begun elsewhere, where this shows that the one before it is gone."""
+        other = self.hearsay.get(node.name)
+        if other is None or sent.reached or sent.task.kind not in (Kind.PING, Kind.REGISTER):
+            return None
+        return other if other.startup and _is_elsewhere(other, node) else None
+
     def registered(self, command: RegisterNode, node: Node) -> str | None:
         """A registration is taken."""
         self.owing.pop(node.name, None)
@@ -101,7 +109,8 @@ class Doubts(msgspec.Struct):
         other = self.hearsay.pop(node.name, command)
         if other.facts.daemon_start_s == command.facts.daemon_start_s or command.startup:
             return _left_to_slurmd(command, node)
-        where = f" at {other.sender}" if other.sender else ""
+        sender = other.reached_at[0] if other.reached_at else other.sender
+        where = f" at {sender}" if sender else ""
         return f"a second daemon{where} registers by its name, beside that at {_place(node)}"
 
     def forgiven(self, command: UpdateNode, cluster: Cluster) -> list[str]:
@@ -200,9 +209,15 @@ class Doubts(msgspec.Struct):
         return self.owing.get(name, 0) > PATIENCE_BEATS
 
 
+def _is_elsewhere(command: RegisterNode, node: Node) -> bool:
+    return command.reached_at is not None and command.reached_at[0] != node.address
+
+
 def _may_be_former_instance(command: RegisterNode, node: Node) -> bool:
-    """A cloud node follows its own daemon and one that begins to another address; any other only where it is silent."""
-    return _is_new(command, node) and not command.startup and not node.flags & NodeFlag.NO_RESPOND
+    """A cloud node follows its own daemon to another address, and one that begins where that costs no job; any other
+    only where it is silent."""
+    is_harmless = command.startup and set(node.jobs) <= set(command.jobs)
+    return _is_new(command, node) and not is_harmless and not node.flags & NodeFlag.NO_RESPOND
 
 
 def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:

@@ -25,13 +25,33 @@ def test_an_instance_that_was_replaced_does_not_take_its_cloud_node_back(is_unhe
 @pytest.mark.parametrize(
     ("said", "answers"),
     [({"unheard": True}, True), ({"startup": True, "start_s": 2}, True), ({"unheard": True, "start_s": 2}, False)],
-    ids=["its own daemon", "one that begins", "another, while its own is silent"],
+    ids=["its own daemon", "one that begins with its jobs", "another, while its own is silent"],
 )
 def test_a_cloud_node_follows_a_daemon_to_another_address(said, answers):
     site = Site()
     site.answers = answers
     site.beats(2, reached_at=ELSEWHERE, **said)
     assert site.node.address == ELSEWHERE[0]
+
+
+def test_an_instance_that_begins_after_its_successor_takes_no_jobs_from_that():
+    site = Site()
+    address = site.node.address
+    site.beats(1, startup=True, start_s=2, jobs=(), reached_at=ELSEWHERE)
+    site.beats(2)
+    job = site.core.cluster.jobs[site.job_id]
+    assert (site.node.address, job.state, job.restarts) == (address, JobState.RUNNING, 0)
+    assert "a second daemon at 10.0.0.9" in site.failing
+
+
+def test_but_has_the_node_as_soon_as_nobody_answers_at_its_address():
+    site = Site()
+    site.answers = False
+    site.says(startup=True, start_s=2, jobs=(), reached_at=ELSEWHERE)
+    site.system.sleep(0.1)
+    site.answers, site.own_word = True, {"start_s": 2, "jobs": ()}
+    assert site.beats(1) == [True]
+    assert (site.node.address, site.failing) == (ELSEWHERE[0], "")
 
 
 @pytest.mark.parametrize("own_has_it", [False, True])
