@@ -12,6 +12,7 @@ from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.settings import Settings
 from actors.node_daemon.untold import Untold
 from flurm.node.launcher import Launcher
+from flurm.node.pause_notes import PauseNotes
 from flurm.node.spec import StepKey
 from flurm.otp import GenServer
 
@@ -57,11 +58,16 @@ class State(msgspec.Struct):
     around: Around
     settings: Settings
     untold: Untold
+    pauses: PauseNotes
     jobs: dict[int, Job] = msgspec.field(default_factory=dict)
     over: OrderedDict[StepKey, int] = msgspec.field(default_factory=OrderedDict)
     revoked: OrderedDict[int, tuple[int, int | None]] = msgspec.field(default_factory=OrderedDict)
-    suspended: dict[int, float] = msgspec.field(default_factory=dict)
-    """Since when, also of jobs that have nothing here: a step that was granted before may be on its way."""
+
+
+def owner_of(job_id: int, state: State) -> int | None:
+    """The user of a job that is here, or has had its prolog under an earlier daemon; None for any other."""
+    job = state.jobs.get(job_id)
+    return job.uid if job else prolog_notes.owner(state.settings.spool_dir, job_id)
 
 
 def configured(steps: Process) -> Settings:

@@ -37,7 +37,7 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     """Take the order to end a job: what runs is ended, and no launch from before is taken any more."""
     _remember(state.revoked, request.job_id, (request.decided_s, request.next_run))
     state.around.release(request.job_id)
-    state.suspended.pop(request.job_id, None)
+    state.pauses.forget(request.job_id)
     job = state.jobs.get(request.job_id)
     request = _with_its_epilog(request, job)
     if job is None:
@@ -147,6 +147,7 @@ def forget(job_id: int, state: State) -> None:
     if job.ending or job.ends_at_once:  # one that is only swept may go on with further steps
         state.around.release(job_id)
     del state.jobs[job_id]
+    state.pauses.forget(job_id)
     state.launcher.forget(job_id)
     state.launcher.release(job_id)
     for key in job.acknowledged:

@@ -54,7 +54,7 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
     job.ends_at_once, job.start_s = request.ends_at_once, max(job.start_s, spec.start_s)
     job.leader = spec.het_job_id or job.leader
     job.running.add(spec.key)
-    if spec.key.is_sruns and request.allocated_s < state.suspended.get(spec.job_id, 0):
+    if spec.key.is_sruns and request.allocated_s < state.pauses.since_s(spec.job_id):
         state.launcher.suspend(spec.job_id, of=lambda key: key == spec.key)
     if prolog is not None:
         await_prolog(spec.key, prolog, job, state)

@@ -14,7 +14,6 @@ How a step starts is in step_starts.py, how it ends and is forgotten in step_end
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -29,6 +28,7 @@ from actors.node_daemon.jobs import Job, State
 from actors.node_daemon.untold import Untold
 from flurm.node import spool
 from flurm.node.launcher import Launcher, Which
+from flurm.node.pause_notes import PauseNotes
 from flurm.node.spec import (
     BATCH_STEP,
     NO_VAL,
@@ -67,7 +67,7 @@ class Steps(GenServer[NodeEnvironment]):
         )
         around = Around(lambda: system.env.settings.programs, lambda event: system.info(pid, event), settings.spool_dir)
         untold = Untold(settings.spool_dir, self.cast, self.reply)
-        state = State(launcher, around, settings, untold)
+        state = State(launcher, around, settings, untold, PauseNotes(settings.spool_dir))
         try:
             launcher.start()
             self._recover(state)
@@ -164,6 +164,7 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _recover(self, state: State) -> None:
         """Take up what an earlier daemon, or an earlier one of this process, left behind."""
+        state.pauses.recover()
         left = state.launcher.recover()
         dead = self._died_with_the_node(left, state)
         for key in (each.key for each in left if isinstance(each, RunningStep)):  # an older release leaves no notes
@@ -216,9 +217,9 @@ class Steps(GenServer[NodeEnvironment]):
 
     def _suspend(self, request: m.Suspend, state: State) -> bool:
         if request.resume:
-            state.suspended.pop(request.job_id, None)
+            state.pauses.forget(request.job_id)
             return state.launcher.resume(request.job_id)
-        state.suspended[request.job_id] = time.time()
+        state.pauses.note(request.job_id)
         return state.launcher.suspend(request.job_id)
 
     def _signal(self, request: m.Signal, state: State) -> bool:

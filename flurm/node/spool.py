@@ -13,6 +13,7 @@
     n1_42.4294967291      where Slurm's programs ask a step that runs (see `step_socket`)
     outputs/              where the last jobs have written (see `outputs`)
     prologs/              for which jobs the prolog has run (see `prolog_notes`)
+    pauses/               which jobs are suspended (see `pause_notes`)
 
 A directory gets its final name by one rename when its content is complete, so what has a name was accepted. No
 `started` means: may be handed to a manager. `started`, no `status` and no lock means: the manager died or the machine
@@ -38,6 +39,7 @@ from flurm.storage import trusted_paths
 
 PLAN, SCRIPT, LOCK, CONTROL, STARTED, STATUS = "plan", "slurm_script", "lock", "control", "started", "status"
 WAITS, ORDERS = "waits", "orders"
+PAUSES = "pauses"
 _ACL, _NOBODY = "system.posix_acl_access", 0xFFFFFFFF
 _OWNER, _USER, _GROUP, _MASK, _OTHERS = 0x01, 0x02, 0x04, 0x10, 0x20
 """Whom an entry of an access control list is about (acl(5), linux/posix_acl_xattr.h)."""

@@ -186,17 +186,23 @@ def test_a_job_that_has_lost_the_node_and_waits_again_has_its_epilog_there_once(
 
 
 @thorough_only
-def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site):
+@pytest.mark.parametrize("is_restarted", [False, True])
+def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site, is_restarted):
     site.start()
     site.jobs.add(7)
     node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
     with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        request = srun.request("sleep", "600")
         site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=0))
-        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("sleep", "600")).body.return_code == 0
+        if is_restarted:
+            site.stop(signal.SIGKILL)
+            site.start()
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, request).body.return_code == 0
         task = psutil.Process(srun.launched().local_pids[0])
         until(lambda: task.status() == psutil.STATUS_STOPPED)
         site.node.code(MessageType.REQUEST_SUSPEND_INT, SuspendStep(job_id=7, op=1))
         until(lambda: task.status() != psutil.STATUS_STOPPED)
+    assert not list(site.place.glob("**/pauses/7"))
 
 
 def test_an_epilog_that_fails_is_reported(site):

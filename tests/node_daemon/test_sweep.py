@@ -23,7 +23,7 @@ def swept(spool, reported_s_ago, private_dirs=()):
     os.utime(mark, (time.time() - reported_s_ago,) * 2)
     at_start = SimpleNamespace(spool_dir=str(spool), private_dirs=())
     around = Around(Mock(), Mock(), str(spool))
-    state = State(Mock(Launcher), around, at_start, Mock(), {7: Job(1000, acknowledged={key})})
+    state = State(Mock(Launcher), around, at_start, Mock(), Mock(), {7: Job(1000, acknowledged={key})})
     steps = Mock()
     steps.system.env.settings.private_dirs = private_dirs
     step_ends.sweep(steps, state)
