@@ -105,8 +105,11 @@ def _with_credential(request: m.Terminate, exchange: Exchange, system: NodeSyste
     record: KillJob = exchange.record
     settings = system.env.settings
     if not record.has_slurm_cred:
-        has_epilog = settings.programs.epilog and exchange.frame.msg_type != MessageType.REQUEST_ABORT_JOB
-        return _with_epilog(request, record, bare_facts(record), settings) if has_epilog else request
+        if not settings.programs.epilog:
+            return request
+        is_unknown = exchange.frame.msg_type == MessageType.REQUEST_ABORT_JOB
+        owner = system.call(m.STEPS, m.OwnerOf(request.job_id), CALL_TIMEOUT_S) if is_unknown else None
+        return _with_epilog(request, record, bare_facts(record, owner), settings)
     job_id = record.step_id.job_id
     credential = proven(record.slurm_cred, job_id, exchange, exchange.frame.version, system)
     if credential is None:

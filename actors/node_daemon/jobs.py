@@ -11,6 +11,7 @@ from actors.node_daemon.around import Around
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.settings import Settings
 from actors.node_daemon.untold import Untold
+from flurm.node import prolog_notes
 from flurm.node.launcher import Launcher
 from flurm.node.pause_notes import PauseNotes
 from flurm.node.spec import StepKey

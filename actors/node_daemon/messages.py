@@ -85,7 +85,7 @@ class Terminate(msgspec.Struct, frozen=True):
     reason: str = ""
     decided_s: int = 0
     epilog: dict[str, str] | None = None
-    """The environment of the job's epilog, None where the controller does not know the job."""
+    """The environment of the job's epilog, None where it is to have none."""
     started_s: int = 0
     restart_count: int = 0
     uid: int = 0

@@ -19,7 +19,7 @@ from msgspec import structs
 from actors.node_daemon import messages as m
 from actors.node_daemon import reports
 from actors.node_daemon.around import EpilogRan
-from actors.node_daemon.jobs import Job, Process, State, configured
+from actors.node_daemon.jobs import Job, Process, State, configured, owner_of
 from flurm.node import spool
 from flurm.node.spec import StepEnded, StepFailedToStart, StepKey
 from protocol.errno import Errno
@@ -36,10 +36,10 @@ log = structlog.get_logger(__name__)
 def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     """Take the order to end a job: what runs is ended, and no launch from before is taken any more."""
     _remember(state.revoked, request.job_id, (request.decided_s, request.next_run))
+    request = _with_its_epilog(request, state)
     state.around.release(request.job_id)
     state.pauses.forget(request.job_id)
     job = state.jobs.get(request.job_id)
-    request = _with_its_epilog(request, job)
     if job is None:
         state.launcher.release(request.job_id)
         if not _needs_epilog(steps, request) or state.around.is_concluded(request.end):
@@ -164,14 +164,15 @@ def sweep(steps: Process, state: State) -> None:
             forget(job_id, state)
 
 
-def _with_its_epilog(request: m.Terminate, job: Job | None) -> m.Terminate:
+def _with_its_epilog(request: m.Terminate, state: State) -> m.Terminate:
     """An order that names no run brings an epilog only for a job that is here and was given none: it may be repeated
     after any other."""
     if request.next_run is not None or request.epilog is None:
         return request
-    if job is None:
+    if owner_of(request.job_id, state) is None:
         return structs.replace(request, epilog=None)
-    return structs.replace(job.end, grace_s=request.grace_s) if job.end and job.end.epilog else request
+    job = state.jobs.get(request.job_id)
+    return structs.replace(job.end, grace_s=request.grace_s) if job and job.end and job.end.epilog else request
 
 
 def _is_over(steps: Process, request: m.Terminate, job: Job, state: State) -> bool:

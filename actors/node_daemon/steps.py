@@ -24,7 +24,7 @@ from actors.node_daemon import messages as m
 from actors.node_daemon import reports, step_ends, step_starts
 from actors.node_daemon.around import Around, EpilogRan, PrologRan
 from actors.node_daemon.environment import NodeEnvironment
-from actors.node_daemon.jobs import Job, State
+from actors.node_daemon.jobs import Job, State, owner_of
 from actors.node_daemon.untold import Untold
 from flurm.node import spool
 from flurm.node.launcher import Launcher, Which
@@ -111,8 +111,7 @@ class Steps(GenServer[NodeEnvironment]):
             case m.Notify():
                 return Reply(state.launcher.notify(request.job_id, request.text), state)
             case m.OwnerOf(job_id):
-                job = state.jobs.get(job_id)
-                return Reply(job.uid if job else None, state)
+                return Reply(owner_of(job_id, state), state)
             case m.ListSteps():
                 return Reply(tuple(self._steps(state)), state)
             case m.WindDown():

@@ -163,18 +163,27 @@ def _with_sharing(facts: JobFacts, credential: CredentialBody, version: int) -> 
     )
 
 
-def bare_facts(record: KillJob) -> JobFacts:
-    """What an epilog is told where a termination has no credential."""
+def bare_facts(record: KillJob, owner: int | None = None) -> JobFacts:
+    """What an epilog is told where a termination has no credential. `owner`: the user as this node knows him, of a job
+    that the controller has forgotten."""
+    uid, gid = (record.job_uid, record.job_gid) if owner is None else (owner, _usual_group(owner))
     return JobFacts(
         job_id=record.step_id.job_id,
-        uid=record.job_uid,
-        gid=record.job_gid,
+        uid=uid,
+        gid=gid,
         het_job_id=0 if record.het_job_id == NO_VAL else record.het_job_id,
-        user_name=_user_name(record.job_uid),
+        user_name=_user_name(uid),
         node_list=record.nodes or "",
         work_dir=record.work_dir or "",
         control=control_variables(record.spank_job_env),
     )
+
+
+def _usual_group(uid: int) -> int:
+    try:
+        return pwd.getpwuid(uid).pw_gid
+    except KeyError:
+        return uid
 
 
 def _user_name(uid: int) -> str:

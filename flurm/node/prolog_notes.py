@@ -14,7 +14,7 @@ from typing import Any
 from flurm.node import spool
 from flurm.portable.machine import boot_id
 
-__all__ = ["FOLDER", "forget", "has_run", "note"]
+__all__ = ["FOLDER", "forget", "has_run", "note", "owner"]
 
 FOLDER = "prologs"
 
@@ -29,17 +29,28 @@ def note(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> None:
 def has_run(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> bool:
     """Whether it has for this very job: a cluster that begins anew gives its number to another. Credentials of 22.05
     do not tell when a job has started."""
-    try:
-        noted = spool.read_record(f"{spool_dir}/{FOLDER}", str(job_id))
-    except OSError:
-        return False
+    noted = _noted(spool_dir, job_id)
     return noted is not None and all(noted.get(name, value) == value for name, value in _record(environment).items())
+
+
+def owner(spool_dir: str, job_id: int) -> int | None:
+    """The user of the job for which it has run; None where it has not."""
+    uid = (_noted(spool_dir, job_id) or {}).get("SLURM_JOB_UID")
+    return None if uid is None else int(uid)
 
 
 def forget(spool_dir: str, job_id: int) -> None:
     """The job is over here."""
     with contextlib.suppress(OSError):
         os.unlink(f"{spool_dir}/{FOLDER}/{job_id}")  # noqa: PTH108
+
+
+def _noted(spool_dir: str, job_id: int) -> dict[str, Any] | None:
+    try:
+        noted = spool.read_record(f"{spool_dir}/{FOLDER}", str(job_id))
+    except OSError:
+        return None
+    return noted if noted is not None and noted.get("boot") == boot_id() else None
 
 
 def _record(environment: Mapping[str, str]) -> dict[str, Any]:

@@ -17,7 +17,7 @@ from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCode
 from tests.application.controllers import until
 from tests.node_daemon.conftest import USER
-from tests.node_daemon.controller import Node, launch
+from tests.node_daemon.controller import Node, kill, launch
 from tests.node_daemon.srun import Srun, step_of
 from tests.thorough import thorough_only
 
@@ -183,6 +183,27 @@ def test_a_job_that_has_lost_the_node_and_waits_again_has_its_epilog_there_once(
     assert (site.terminate(7, **without_nodes), site.epilog(7)) == (0, 0)
     until(lambda: site.terminate(7, **without_nodes) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE)
     assert (site.place / "runs").read_text() == f"7 {USER.pw_name}\n"
+
+
+@thorough_only
+@pytest.mark.parametrize("left", ["a note", "a script that runs"])
+def test_so_has_one_that_the_controller_has_forgotten(site, left):
+    site.program("prolog", "true")
+    site.program("epilog", f"echo $SLURM_JOB_ID $SLURM_JOB_USER $SLURM_JOB_GID >> {site.place}/runs")
+    site.start()
+    if left == "a note":
+        site.node.code(MessageType.REQUEST_LAUNCH_PROLOG, PrologLaunch(job_id=7, slurm_cred=site.credential(7)))
+        site.controller.wait_for(MessageType.REQUEST_COMPLETE_PROLOG)
+    else:
+        site.launch(7, "sleep 600")
+        until((site.work / "slurm-7.out").exists)
+    site.stop(signal.SIGKILL)
+    site.start()
+    gone = Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
+    assert site.node.code(MessageType.REQUEST_ABORT_JOB, kill(8)) == gone
+    assert (site.node.code(MessageType.REQUEST_ABORT_JOB, kill(7)), site.epilog(7)) == (0, 0)
+    until(lambda: site.node.code(MessageType.REQUEST_ABORT_JOB, kill(7)) == gone)
+    assert (site.place / "runs").read_text() == f"7 {USER.pw_name} {USER.pw_gid}\n"
 
 
 @thorough_only
