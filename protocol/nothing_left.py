@@ -1,11 +1,35 @@
-"""What FLURM's controller and flurmd tell each other so that a job ends with its script, without a further request.
+"""What FLURM's controller and flurmd tell each other about a script beyond Slurm's words: that its job may end with it,
+without a further request, and which run of the job has ended.
 
 Each stands in a field that no other daemon reads, so slurmd, slurmctld and earlier releases go the long way.
 """
 
-__all__ = ["ENDS_AT_ONCE", "NOTHING_LEFT"]
+from typing import NamedTuple
+
+__all__ = ["ENDS_AT_ONCE", "ScriptEnd"]
 
 ENDS_AT_ONCE = 0x464C524D
-"""As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `NOTHING_LEFT`."""
-NOTHING_LEFT = 0xFFFFFFFF
-"""In place of the user, who never has that number, where such a script has ended: nobody need come to end its job."""
+"""As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `nothing_left`."""
+_MARK, _NOTHING_LEFT, _LAST_RUN = 0xFFFC0000, 0x10000, 0xFFFF
+
+
+class ScriptEnd(NamedTuple):
+    """In place of the user where a script has ended."""
+
+    run: int | None = None
+    """The job's restart count; None where it is not said, or more than a launch can tell."""
+    nothing_left: bool = False
+    """Whether nobody need come to end its job."""
+
+    @property
+    def number(self) -> int:
+        """As the wire has it."""
+        return _MARK | _NOTHING_LEFT * self.nothing_left | (_LAST_RUN if self.run is None else min(self.run, _LAST_RUN))
+
+    @classmethod
+    def of(cls, number: int) -> "ScriptEnd":
+        """What a number says; that of a user says nothing."""
+        if number & ~(_NOTHING_LEFT | _LAST_RUN) != _MARK:
+            return cls()
+        run = number & _LAST_RUN
+        return cls(None if run == _LAST_RUN else run, bool(number & _NOTHING_LEFT))

@@ -202,8 +202,7 @@ class Report(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """How a step ended and whose it was."""
+    """How a step ended."""
 
     event: StepEnded | StepFailedToStart
-    uid: int
     nothing_left: bool = False

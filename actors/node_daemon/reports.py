@@ -11,7 +11,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
-from protocol.nothing_left import NOTHING_LEFT
+from protocol.nothing_left import ScriptEnd
 
 _SIGKILL = 9
 
@@ -26,7 +26,7 @@ def batch_complete(ended: m.Ended, node_name: str) -> m.Report:
         job_rc=event.wait_status,
         slurm_rc=event.slurm_rc,
         step_id=StepId(job_id=event.key.job_id, step_id=BATCH_STEP, step_het_comp=NO_VAL),
-        user_id=NOTHING_LEFT if ended.nothing_left else ended.uid,
+        user_id=ScriptEnd(event.key.restart_count, ended.nothing_left).number,
         node_name=node_name,
     )
     name = f"end {event.key.restart_count} {event.key.step_id}"

@@ -72,7 +72,7 @@ def ended(steps: Process, event: StepEnded | StepFailedToStart, state: State) ->
     if event.key.is_sruns:
         state.untold.end(event)
         steps.send_after(SRUN_WAITS_S, ("release", event.key))
-    end = job.unacknowledged[event.key] = m.Ended(event, job.uid, _leaves_nothing(steps, event, job))
+    end = job.unacknowledged[event.key] = m.Ended(event, _leaves_nothing(steps, event, job))
     if isinstance(event, StepFailedToStart):
         log.info("step not begun", step=event.key.name, stage=event.stage, reason=event.error)
     log.info("job ended", job=event.key.job_id, wait_status=event.wait_status, slurm_rc=event.slurm_rc)

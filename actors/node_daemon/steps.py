@@ -171,7 +171,7 @@ class Steps(GenServer[NodeEnvironment]):
         for found in left:
             directory = Path(state.settings.spool_dir) / found.key.name
             plan = spool.read_record(directory, spool.PLAN) or {}
-            job = state.jobs.setdefault(found.key.job_id, Job(uid := plan.get("uid", 0), plan.get("het_job_id", 0)))
+            job = state.jobs.setdefault(found.key.job_id, Job(plan.get("uid", 0), plan.get("het_job_id", 0)))
             if not isinstance(found, FinishedStep):
                 job.running.add(found.key)
                 if isinstance(found, WaitingStep):
@@ -186,7 +186,7 @@ class Steps(GenServer[NodeEnvironment]):
             if (directory / step_ends.REPORTED).exists():
                 job.acknowledged.add(found.key)
             else:
-                job.unacknowledged[found.key] = m.Ended(found.event, uid)
+                job.unacknowledged[found.key] = m.Ended(found.event)
         if state.jobs:
             log.info("recovered jobs", jobs=len(state.jobs))
 

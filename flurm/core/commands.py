@@ -378,6 +378,8 @@ class BatchEnded(Command, frozen=True):
     used: Used = NOTHING_USED
     nothing_left: bool = False
     """Whether the node has nothing more to do about the job, unless that has had steps."""
+    run: int | None = None
+    """The restart count with which the script began, where its node says that."""
 
 
 class PrologDone(Command, frozen=True):

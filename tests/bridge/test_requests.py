@@ -22,6 +22,7 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import BATCH_STEP, NICE_OFFSET, NO_VAL, JobStateFlag, KillFlag, MessageType
+from protocol.nothing_left import ScriptEnd
 from tests.bridge.sent import ALICE, BOB, CONFIG, NOW_S, ROOT, SLURM, ask, cluster, context, releases_of, sent, with_job
 from tests.core.world import World
 
@@ -485,6 +486,14 @@ def test_a_node_whose_prolog_failed_is_drained(prolog_rc, drained):
     assert (answer != Done()) == drained
     if drained:
         assert (answer.command.names, answer.command.state, answer.command.reason) == ("n1", "drain", "Prolog error")
+
+
+@pytest.mark.parametrize(("is_flurm", "run"), [(True, 2), (False, None)])
+def test_only_a_flurmd_says_which_run_has_ended(is_flurm, run):
+    world = World(nodes=1)
+    world.do(c.RegisterNode("n1", world.node("n1").facts.with_(is_flurm=is_flurm), now_s=world.now_s))
+    record = wire.BatchComplete(job_id=4, user_id=ScriptEnd(2).number, node_name="n1")
+    assert command("REQUEST_COMPLETE_BATCH_SCRIPT", record, ROOT, state=world.cluster).run == run
 
 
 def test_a_second_launch_that_was_refused_does_not_end_the_first():

@@ -144,3 +144,15 @@ def test_a_job_that_is_released_no_longer_has_the_exit_status_of_its_last_run(ve
     world.update(job, priority=UNLIMITED)
     world.kill(job)
     assert (world.state(job), world.job(job).exit_status) == (JobState.CANCELLED, status)
+
+
+def test_the_end_of_a_former_run_does_not_end_the_next_on_a_node_of_the_same_name():
+    world = World(nodes=1, settings=SITE)
+    job = world.start()
+    world.requeue(job)
+    world.clean(job)
+    assert world.schedule() == [job]
+    assert code(world.do(c.BatchEnded(job, "n1", 3 << 8, run=0, now_s=world.now_s))) is Refusal.ALREADY_DONE
+    assert world.state(job) is JobState.RUNNING
+    world.do(c.BatchEnded(job, "n1", 0, run=1, now_s=world.now_s))
+    assert world.state(job) is JobState.COMPLETED

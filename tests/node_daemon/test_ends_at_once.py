@@ -3,9 +3,8 @@
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.messages.replies import ReturnCode
-from protocol.nothing_left import ENDS_AT_ONCE, NOTHING_LEFT
+from protocol.nothing_left import ENDS_AT_ONCE, ScriptEnd
 from tests.node.node import wait_until
-from tests.node_daemon.conftest import USER
 from tests.node_daemon.controller import kill
 from tests.thorough import thorough_only
 
@@ -14,14 +13,18 @@ def test_a_job_is_forgotten_once_its_end_is_known_and_still_runs_only_once(clust
     entry = cluster.place / "spool" / "job00007.0.batch"
     assert cluster.launch(7, "echo ran >> count; exit 3", profile=ENDS_AT_ONCE) == 0
     ended = cluster.ended(7)
-    assert (ended.job_rc, ended.user_id) == (3 << 8, NOTHING_LEFT)
+    assert (ended.job_rc, ScriptEnd.of(ended.user_id)) == (3 << 8, ScriptEnd(0, nothing_left=True))
     wait_until(lambda: not entry.exists())
     assert cluster.launch(7, "echo ran >> count", profile=ENDS_AT_ONCE) == 0
     assert cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, kill(7)) == Errno.ESLURMD_KILL_JOB_ALREADY_COMPLETE
     assert (cluster.work / "count").read_text() == "ran\n"
 
-    assert cluster.launch(8, "true") == 0
-    assert cluster.ended(8).user_id == USER.pw_uid, "a controller that has offered nothing hears what slurmd says"
+    assert cluster.launch(8, "true", restarts=2) == 0
+    assert ScriptEnd.of(cluster.ended(8).user_id) == ScriptEnd(2), "its controller has offered nothing"
+
+
+def test_neither_a_user_nor_a_count_that_a_launch_has_cut_off_names_a_run():
+    assert {ScriptEnd.of(number) for number in (0, 1000, 0xFFFFFFFE, ScriptEnd(0xFFFF).number)} == {ScriptEnd()}
 
 
 def test_a_later_job_with_the_id_of_one_that_is_over_runs(cluster):
@@ -48,6 +51,6 @@ def test_a_job_that_has_an_epilog_to_come_is_not_over_with_its_script(site):
     site.says("epilog", "ran")
     site.start()
     assert site.launch(7, "true", profile=ENDS_AT_ONCE) == 0
-    assert site.ended(7).user_id == USER.pw_uid
+    assert not ScriptEnd.of(site.ended(7).user_id).nothing_left
     assert site.terminate(7) == 0
     assert site.said("epilog") == "ran"

@@ -24,7 +24,7 @@ from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
-from protocol.nothing_left import NOTHING_LEFT
+from protocol.nothing_left import ScriptEnd
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -222,6 +222,7 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Mapped:
     """REQUEST_COMPLETE_BATCH_SCRIPT."""
     if record.slurm_rc == Errno.ESLURM_DUPLICATE_JOB_ID:
         return Rejected(Refusal.ALREADY_DONE)
+    said = ScriptEnd.of(record.user_id) if ends_at_once(context.cluster, record.node_name or "") else ScriptEnd()
     command = BatchEnded(
         now_s=context.now_s,
         job_id=record.job_id or record.step_id.job_id,
@@ -230,7 +231,8 @@ def batch_complete(record: wire.BatchComplete, context: Context) -> Mapped:
         slurm_rc=record.slurm_rc if record.slurm_rc in _NODE_FAULTS else 0,
         drain_reason=_drain_reason(record.slurm_rc, context.cluster.nodes.get(record.node_name or "")),
         used=measured.from_wire(record.jobacct),
-        nothing_left=record.user_id == NOTHING_LEFT and ends_at_once(context.cluster, record.node_name or ""),
+        nothing_left=said.nothing_left,
+        run=said.run,
     )
     return for_jobs(command)
 

@@ -153,6 +153,8 @@ def _script_ended(cluster: Cluster, command: BatchEnded) -> Outcome:
         return rejected(cluster, Refusal.ALREADY_DONE)
     if job.state is JobState.PENDING:
         return rejected(cluster, Refusal.JOB_PENDING)
+    if command.run is not None and command.run < job.restarts:  # on a machine that was this node then
+        return rejected(cluster, Refusal.ALREADY_DONE)
     if command.slurm_rc:
         if command.drain_reason and command.node in cluster.nodes:
             cluster = _drain(cluster, command.node, command.drain_reason, command.now_s)
