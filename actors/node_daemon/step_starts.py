@@ -46,6 +46,8 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
     except OSError as error:
         log.error("launch failed", job=spec.job_id, reason=str(error))
         return _failed(steps, spec.key, error, state)
+    if not fresh and (ending := state.jobs.get(spec.job_id)) and ending.ending and spec.key.is_batch:
+        return Errno.ESLURMD_CREDENTIAL_REVOKED  # made after that end, so of a namesake: it is sent again
     if not fresh:
         log.info("launch repeated", job=spec.job_id)
         return repeated

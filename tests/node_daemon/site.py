@@ -36,6 +36,11 @@ class Site(Cluster):
         with (self.place / "slurm.conf").open("a") as conf:
             conf.write("".join(f"{line}\n" for line in lines))
 
+    def close(self) -> None:
+        """Jobs that are left have their epilogs now, and nobody would listen."""
+        self.program("epilog", "true")
+        super().close()
+
     def program(self, name: str, body: str) -> None:
         path = self.place / name
         path.write_text(f"#!/bin/sh\n{body}\n")

@@ -226,6 +226,21 @@ def test_a_step_that_was_on_its_way_when_its_job_was_suspended_stops_too(site, i
     assert not list(site.place.glob("**/pauses/7"))
 
 
+@thorough_only
+def test_a_job_waits_while_a_forgotten_one_of_its_number_has_its_epilog(site):
+    site.says("epilog", "begun", f"read go < {site.place}/epilog.said")
+    site.start()
+    site.launch(7, "true", start_s=1000)
+    site.ended(7)
+    site.node.code(MessageType.REQUEST_ABORT_JOB, kill(7, ago_s=5))
+    assert site.said("epilog") == "begun"
+    answer = site.launch(7, "exit 4", start_s=2000)
+    (site.place / "epilog.said").write_text("go\n")
+    assert (answer, site.epilog(7)) == (Errno.ESLURMD_CREDENTIAL_REVOKED, 0)
+    until(lambda: site.launch(7, "exit 4", start_s=2000) == 0)
+    assert site.ended(7).job_rc == 4 << 8
+
+
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()
