@@ -53,8 +53,10 @@ def terminate(exchange: Exchange, system: NodeSystem) -> Response:
     record: KillJob = exchange.record
     msg_type = exchange.frame.msg_type
     settings = system.env.settings
-    grace_s = 0 if msg_type == MessageType.REQUEST_ABORT_JOB else settings.kill_wait_s
+    grace_s = settings.kill_wait_s
     reason = REASONS.get(msg_type) or STATE_REASONS.get(record.job_state & JOB_STATE_BASE, "")
+    if msg_type == MessageType.REQUEST_ABORT_JOB:  # of a job that is not known it has no state, which reads as PENDING
+        grace_s, reason = 0, reason if record.job_state else ""
     if msg_type in REASONS and record.step_id.step_id < BATCH_STEP:
         system.call(m.STEPS, m.EndStep(record.step_id.job_id, record.step_id.step_id, grace_s, reason), CALL_TIMEOUT_S)
         return code(0)

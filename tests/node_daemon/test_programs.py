@@ -241,6 +241,17 @@ def test_a_job_waits_while_a_forgotten_one_of_its_number_has_its_epilog(site):
     assert site.ended(7).job_rc == 4 << 8
 
 
+@thorough_only
+def test_a_forgotten_job_is_not_told_that_it_is_requeued(site):
+    site.start()
+    site.launch(7, "echo begun; exec sleep 600")
+    until(lambda: (site.work / "slurm-7.out").exists() and site.output(7))
+    site.node.code(MessageType.REQUEST_ABORT_JOB, kill(7, state=0))
+    site.ended(7)
+    assert "CANCELLED" in site.output(7)
+    assert "REQUEUE" not in site.output(7)
+
+
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()
