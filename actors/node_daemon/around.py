@@ -99,8 +99,9 @@ class Around:
         return is_reported
 
     def take_as_prepared(self, run: Run) -> None:
-        """Its prolog has run under an earlier daemon."""
-        _remember(self._prologs, run, PrologRan(*run, None))
+        """Its prolog has run under an earlier daemon, or it has begun while the site had none."""
+        if run not in self._prologs:
+            _remember(self._prologs, run, PrologRan(*run, None))
 
     def unprepare(self, run: Run) -> None:
         """The prolog that has run under this name was another job's."""
@@ -115,6 +116,10 @@ class Around:
     def is_preparing(self, job_id: int) -> bool:
         """Whether a prolog of a job runs."""
         return any(run[0] == job_id for run in self._preparing)
+
+    def is_concluding(self, job_id: int) -> bool:
+        """Whether an epilog of a job runs."""
+        return job_id in self._epilogs
 
     @property
     def is_at_work(self) -> bool:

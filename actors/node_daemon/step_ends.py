@@ -42,7 +42,7 @@ def terminate(steps: Process, request: m.Terminate, state: State) -> m.Fate:
     job = state.jobs.get(request.job_id)
     if job is None:
         state.launcher.release(request.job_id)
-        if not _needs_epilog(steps, request) or state.around.is_concluded(request.end):
+        if not _needs_epilog(steps, request, state) or state.around.is_concluded(request.end):
             return m.Fate.GONE
         job = state.jobs[request.job_id] = Job(request.uid)
     elif _is_over(steps, request, job, state):
@@ -87,7 +87,7 @@ def conclude(steps: Process, job_id: int, state: State) -> None:
     job = state.jobs.get(job_id)
     if job is None or job.end is None or job.running or state.around.is_preparing(job_id):
         return
-    if job.epilog_rc is None and _needs_epilog(steps, job.end):
+    if job.epilog_rc is None and _needs_epilog(steps, job.end, state):
         state.around.conclude(job_id, job.end.epilog or {})
     else:
         steps.cast(m.REPORTER, reports.epilog_complete(job_id, state.settings.node_name, job.epilog_rc or 0))
@@ -179,11 +179,13 @@ def _is_over(steps: Process, request: m.Terminate, job: Job, state: State) -> bo
     """Whether nothing of a job is left to be done here."""
     if job.running or job.unacknowledged or state.around.is_preparing(request.job_id):
         return False
-    return not _needs_epilog(steps, request) and job.epilog_rc is None
+    return not _needs_epilog(steps, request, state) and job.epilog_rc is None
 
 
-def _needs_epilog(steps: Process, request: m.Terminate) -> bool:
-    return bool(configured(steps).programs.epilog) and request.epilog is not None
+def _needs_epilog(steps: Process, request: m.Terminate, state: State) -> bool:
+    """One that runs counts, though it has been taken out of the configuration."""
+    is_configured = bool(configured(steps).programs.epilog) and request.epilog is not None
+    return is_configured or state.around.is_concluding(request.job_id)
 
 
 def _leaves_nothing(steps: Process, event: StepEnded | StepFailedToStart, job: Job) -> bool:

@@ -35,7 +35,7 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
     if _overtakes_an_end(request, state.jobs.get(spec.job_id)):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
     settings = configured(steps)
-    prolog = request.prolog if settings.programs.prolog else None
+    prolog = request.prolog if _has_prolog(steps, spec.job_id, state) else None
     try:
         fresh = state.launcher.launch(
             spec, _step_programs(settings), prolog=prolog, propagation=settings.programs.propagation
@@ -60,6 +60,8 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
         state.launcher.suspend(spec.job_id, of=lambda key: key == spec.key)
     if prolog is not None:
         await_prolog(spec.key, prolog, job, state)
+    else:
+        state.around.take_as_prepared((spec.job_id, spec.restart_count))
     log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
     return 0
 
@@ -82,11 +84,11 @@ def prepare(steps: Process, request: m.Prepare, state: State) -> int:
     if request.allocated_s < revoked_s or (request.extern and request.allocated_s == revoked_s):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
     state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
-    if configured(steps).programs.prolog:
+    if has_prolog := _has_prolog(steps, request.job_id, state):
         state.around.prepare((request.job_id, request.restart_count), request.prolog, reported=True)
     if request.extern:  # without it the job runs all the same, and nobody logs in
         launch(steps, m.Launch(request.extern, request.allocated_s, request.prolog), state)
-    if not configured(steps).programs.prolog:
+    if not has_prolog:
         steps.cast(m.REPORTER, reports.prolog_complete(request.job_id, state.settings.node_name))
     return 0
 
@@ -127,6 +129,11 @@ def await_prolog(key: StepKey, prolog: dict[str, str], job: Job, state: State) -
     """Hold a step back until its job's prolog has run, which begins now unless it has."""
     job.waiting.add(key)
     state.around.prepare((key.job_id, key.restart_count), prolog)
+
+
+def _has_prolog(steps: Process, job_id: int, state: State) -> bool:
+    """One that runs counts, though it has been taken out of the configuration."""
+    return bool(configured(steps).programs.prolog) or state.around.is_preparing(job_id)
 
 
 def _step_programs(settings: Settings) -> StepPrograms:

@@ -1,8 +1,10 @@
 """A node daemon whose site has programs around jobs."""
 
 import os
+import signal
 
 from protocol.constants import MessageType
+from tests.node.node import wait_until
 from tests.node_daemon.conftest import USER, Cluster
 from tests.node_daemon.controller import KillJob, kill, launch
 
@@ -35,6 +37,15 @@ class Site(Cluster):
         """Lines that its slurm.conf has as well."""
         with (self.place / "slurm.conf").open("a") as conf:
             conf.write("".join(f"{line}\n" for line in lines))
+
+    def changes(self, old: str, new: str) -> None:
+        """Has its slurm.conf say otherwise, and a daemon that runs go by that."""
+        conf = self.place / "slurm.conf"
+        conf.write_text(conf.read_text().replace(old, new))
+        if self.process is not None:
+            times = self.log.read_text().count("reconfigured")
+            self.process.send_signal(signal.SIGHUP)
+            wait_until(lambda: self.log.read_text().count("reconfigured") > times)
 
     def close(self) -> None:
         """Jobs that are left have their epilogs now, and nobody would listen."""

@@ -252,6 +252,46 @@ def test_a_forgotten_job_is_not_told_that_it_is_requeued(site):
     assert "REQUEUE" not in site.output(7)
 
 
+@thorough_only
+def test_a_prolog_that_is_put_into_the_configuration_does_not_run_under_a_job_that_has_begun(site):
+    site.program("prolog", f"echo $SLURM_JOB_ID >> {site.place}/runs")
+    site.changes("Prolog=", "#Prolog=")
+    site.start()
+    site.launch(7, "exec sleep 600")
+    site.changes("#Prolog=", "Prolog=")
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+    site.launch(8, "true")
+    site.ended(8)
+    assert (site.place / "runs").read_text() == "8\n"
+
+
+@thorough_only
+def test_one_that_is_taken_out_while_it_runs_is_waited_for(site):
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said")
+    site.start()
+    site.node.code(MessageType.REQUEST_LAUNCH_PROLOG, PrologLaunch(job_id=7, slurm_cred=site.credential(7)))
+    assert site.said("prolog") == "begun"
+    site.changes("Prolog=", "#Prolog=")
+    site.launch(7, "true")
+    waits = (site.place / "spool" / "job00007.0.batch" / "waits").exists()
+    (site.place / "prolog.said").write_text("go\n")
+    assert (waits, site.ended(7).job_rc) == (True, 0)
+
+
+@thorough_only
+def test_so_is_an_epilog(site):
+    site.says("epilog", "begun", f"read go < {site.place}/epilog.said; exit 1")
+    site.start()
+    site.terminate(7)
+    assert site.said("epilog") == "begun"
+    site.changes("Epilog=", "#Epilog=")
+    answer = site.terminate(7)
+    (site.place / "epilog.said").write_text("go\n")
+    assert (answer, site.epilog(7)) == (0, Errno.ESLURMD_EPILOG_FAILED)
+
+
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()
