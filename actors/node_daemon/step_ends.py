@@ -20,8 +20,9 @@ from actors.node_daemon import messages as m
 from actors.node_daemon import reports
 from actors.node_daemon.around import EpilogRan
 from actors.node_daemon.jobs import Job, Process, State, configured, owner_of
+from flurm.bridge.nodes.reports import PROLOG_ERROR
 from flurm.node import spool
-from flurm.node.spec import StepEnded, StepFailedToStart, StepKey
+from flurm.node.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
 from protocol.errno import Errno
 
 REPORTED = "reported"
@@ -108,9 +109,11 @@ def launch_failed(steps: Process, job_id: int, restart_count: int, done: object 
 
 
 def resend(steps: Process, state: State) -> None:
-    """Report again whatever no controller has acknowledged."""
+    """Report again whatever no controller has acknowledged. That a prolog has failed may have got lost with it."""
     for job_id, job in state.jobs.items():
         for end in job.unacknowledged.values():
+            if _shows_an_unfit_node(end.event):
+                steps.cast(m.REPORTER, reports.drain(job_id, state.settings.node_name, PROLOG_ERROR))
             _report_end(steps, end, state)
         conclude(steps, job_id, state)
 
@@ -194,6 +197,11 @@ def _leaves_nothing(steps: Process, event: StepEnded | StepFailedToStart, job: J
         return False
     has_ended_well = isinstance(event, StepEnded) and not (event.lost or event.unkillable or event.slurm_rc)
     return has_ended_well and not (configured(steps).programs.epilog or configured(steps).private_dirs)
+
+
+def _shows_an_unfit_node(event: StepEnded | StepFailedToStart) -> bool:
+    is_refused = isinstance(event, StepFailedToStart) and event.stage == PROLOG_STAGE
+    return is_refused and event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED
 
 
 def _report_end(steps: Process, end: m.Ended, state: State) -> None:

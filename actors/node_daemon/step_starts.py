@@ -15,7 +15,7 @@ from actors.node_daemon.registrar import PROLOG_FAILED
 from actors.node_daemon.settings import Settings
 from flurm.bridge.nodes.answers import NODE_FAILS
 from flurm.node.plan import LaunchRefusedError, StepPrograms
-from flurm.node.spec import EXTERN_STEP, StepKey
+from flurm.node.spec import EXTERN_STEP, PROLOG_STAGE, StepKey
 from flurm.os_errors import is_shortage
 from protocol.errno import Errno
 
@@ -120,7 +120,9 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
                 state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
             state.untold.answer(key, rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED))
-            step_ends.ended(steps, state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc), state)
+            stage = PROLOG_STAGE if ran.is_the_nodes_fault else "plugins"
+            refused = state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc, stage=stage)
+            step_ends.ended(steps, refused, state)
     if not waiting:
         step_ends.conclude(steps, ran.job_id, state)
 

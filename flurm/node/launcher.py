@@ -36,6 +36,7 @@ from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting, wake
 from flurm.node.spec import (
     BATCH_STEP,
+    PROLOG_STAGE,
     Event,
     FinishedStep,
     LaunchSpec,
@@ -211,13 +212,15 @@ class Launcher:
             for order in self._held.take(key):
                 self._command(key.job_id, order, lambda each: each == key)
 
-    def refuse(self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0) -> StepFailedToStart:
+    def refuse(
+        self, key: StepKey, error: str, *, wait_status: int, slurm_rc: int = 0, stage: str = PROLOG_STAGE
+    ) -> StepFailedToStart:
         """Ends a step that has waited, without starting it; durable. Returns its story, which nobody announces."""
-        status = {"stage": "prolog", "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
+        status = {"stage": stage, "error": error, "wait_status": wait_status, "slurm_rc": slurm_rc}
         with self._lock:
             self._held.take(key)
         ends.write_down(self.spool_dir / key.name, status)
-        return StepFailedToStart(key, "prolog", error, wait_status, slurm_rc)
+        return StepFailedToStart(key, stage, error, wait_status, slurm_rc)
 
     def complain(self, key: StepKey, text: str) -> None:
         """Has a line written to the error output of a batch step that has waited, as its user; waits for nothing."""

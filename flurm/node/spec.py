@@ -225,6 +225,9 @@ class StepEnded(msgspec.Struct, frozen=True):
     unkillable: bool = False
 
 
+PROLOG_STAGE = "prolog"
+
+
 class StepFailedToStart(msgspec.Struct, frozen=True):
     """The script was never executed: `stage` and `error` say what failed; the numbers are as for `StepEnded`."""
 

@@ -292,6 +292,19 @@ def test_so_is_an_epilog(site):
     assert (answer, site.epilog(7)) == (0, Errno.ESLURMD_EPILOG_FAILED)
 
 
+@thorough_only
+def test_a_prolog_that_has_failed_unheard_drains_the_node_under_the_next_daemon(site):
+    site.program("prolog", "exit 3")
+    site.start()
+    site.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=11))
+    site.launch(7, "true")
+    site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7)
+    site.stop(signal.SIGKILL)
+    site.controller.answers = None
+    site.start()
+    assert site.controller.wait_for(MessageType.REQUEST_UPDATE_NODE).record.reason == "Prolog error"
+
+
 def test_an_epilog_that_fails_is_reported(site):
     site.program("epilog", "exit 1")
     site.start()

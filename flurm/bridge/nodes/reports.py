@@ -61,7 +61,7 @@ UNHEARD = 0x1000
 PARTITIONS = "Partitions"
 """The key with which a node daemon names its partitions when it joins."""
 
-_PROLOG_ERROR = "Prolog error"
+PROLOG_ERROR = "Prolog error"
 _PROLOG_FAULTS = (Errno.ESLURMD_PROLOG_FAILED, Errno.ESLURMD_SETUP_ENVIRONMENT_ERROR)
 """What a registration tells of the last job: a real daemon registers anew when its prolog failed."""
 
@@ -90,7 +90,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             sender=context.peer[0] if is_unheard else "",
             joins=joins,
             reached_at=_reached_at(name, record, context),
-            drain_reason=_PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
+            drain_reason=PROLOG_ERROR if record.status in _PROLOG_FAULTS else None,
             found=node_gres.found_in(record.gres_info, context.version)
             if context.cluster.machine_version >= 2
             else None,
@@ -249,7 +249,7 @@ def _drain_reason(slurm_rc: int, node: Node | None) -> str | None:
         return None
     if slurm_rc == Errno.ESLURMD_FORK_FAILED and node is not None and node.facts is not None and node.facts.is_flurm:
         return "No job can begin: out of processes, or SlurmdSpoolDir is full or damaged"
-    return _PROLOG_ERROR if slurm_rc == Errno.ESLURMD_PROLOG_FAILED else "batch job complete failure"
+    return PROLOG_ERROR if slurm_rc == Errno.ESLURMD_PROLOG_FAILED else "batch job complete failure"
 
 
 def _status(record: wire.BatchComplete) -> int:
@@ -291,7 +291,7 @@ def prolog_complete(record: wire.PrologComplete, context: Context) -> Mapped:
         return Done()
     if not record.prolog_rc:
         return for_jobs(PrologDone(job.id, name, now_s=context.now_s)) if job and job.preparing else Done()
-    command = UpdateNode(now_s=context.now_s, user_id=context.uid, names=name, state="drain", reason=_PROLOG_ERROR)
+    command = UpdateNode(now_s=context.now_s, user_id=context.uid, names=name, state="drain", reason=PROLOG_ERROR)
     return for_jobs(command)
 
 
