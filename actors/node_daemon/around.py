@@ -99,9 +99,16 @@ class Around:
         return is_reported
 
     def take_as_prepared(self, run: Run) -> None:
-        """Its prolog has run under an earlier daemon, or it has begun while the site had none."""
+        """Its prolog has run under an earlier daemon."""
+        _remember(self._prologs, run, PrologRan(*run, None))
+
+    def go_without(self, run: Run, environment: dict[str, str], *, is_noted: bool) -> None:
+        """It begins while the site has no prolog: one that is configured later is not to run under its feet.
+        `is_noted`: no script of it will be here to tell a later daemon."""
         if run not in self._prologs:
-            _remember(self._prologs, run, PrologRan(*run, None))
+            self.take_as_prepared(run)
+            if is_noted:
+                prolog_notes.note(self._spool_dir, run[0], environment)
 
     def unprepare(self, run: Run) -> None:
         """The prolog that has run under this name was another job's."""

@@ -61,7 +61,7 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
     if prolog is not None:
         await_prolog(spec.key, prolog, job, state)
     else:
-        state.around.take_as_prepared((spec.job_id, spec.restart_count))
+        state.around.go_without((spec.job_id, spec.restart_count), request.prolog, is_noted=spec.key.is_sruns)
     log.info("job launched", job=spec.job_id, uid=spec.uid, restarts=spec.restart_count)
     return 0
 

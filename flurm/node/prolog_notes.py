@@ -20,7 +20,7 @@ FOLDER = "prologs"
 
 
 def note(spool_dir: str, job_id: int, environment: Mapping[str, str]) -> None:
-    """Notes that a prolog with this environment has ended well."""
+    """Notes that a prolog with this environment has ended well, or that the job has begun where there was none."""
     with contextlib.suppress(OSError):
         os.makedirs(f"{spool_dir}/{FOLDER}", 0o700, exist_ok=True)  # noqa: PTH103
         spool.write_record(f"{spool_dir}/{FOLDER}", str(job_id), _record(environment))

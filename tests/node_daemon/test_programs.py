@@ -253,15 +253,26 @@ def test_a_forgotten_job_is_not_told_that_it_is_requeued(site):
 
 
 @thorough_only
-def test_a_prolog_that_is_put_into_the_configuration_does_not_run_under_a_job_that_has_begun(site):
+@pytest.mark.parametrize("is_restarted", [False, True], ids=["under a script", "between two steps, by a restart"])
+def test_a_prolog_that_is_put_into_the_configuration_does_not_run_under_a_job_that_has_begun(site, is_restarted):
+    def step(number):
+        with contextlib.closing(Srun(site.signer, step_of(7, number))) as srun:
+            assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+            site.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE)
+
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
     site.program("prolog", f"echo $SLURM_JOB_ID >> {site.place}/runs")
     site.changes("Prolog=", "#Prolog=")
     site.start()
-    site.launch(7, "exec sleep 600")
+    if is_restarted:
+        step(0)
+    else:
+        site.launch(7, "exec sleep 600")
     site.changes("#Prolog=", "Prolog=")
-    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
-    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
-        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+    if is_restarted:
+        site.stop()
+        site.start()
+    step(1)
     site.launch(8, "true")
     site.ended(8)
     assert (site.place / "runs").read_text() == "8\n"
