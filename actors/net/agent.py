@@ -21,6 +21,7 @@ from flurm.bridge.jobs import owner
 from flurm.bridge.nodes import answers, launch, orders, step_launch
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
+from flurm.config.select_types import plugin_of_slurmd
 from flurm.core import commands as c
 from flurm.core.nodes import equipment
 from flurm.core.records.cluster import Cluster
@@ -232,6 +233,7 @@ def _terminate(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surr
         now_s=_now_s(env),
         cluster=cluster,
         signer=env.authority.launch_signer,
+        plugin=plugin_of_slurmd(env.config),
     )
     answer = yield from _order(node, msg_type, record, env)
     if answers.is_already_gone(answer.msg_type, answer.body):
@@ -275,7 +277,9 @@ def _expire_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     """Have a node end a step in its own way: it is warned first, and its output says why."""
     job = cluster.jobs.get(task.job_id)
     if job is not None:
-        record = orders.step_timeout(job, task.step_id or 0, node, now_s=_now_s(env))
+        record = orders.step_timeout(
+            job, task.step_id or 0, node, now_s=_now_s(env), plugin=plugin_of_slurmd(env.config)
+        )
         yield from _call(node, MessageType.REQUEST_KILL_TIMELIMIT, record, env)
     return Sent(task, attempt, reached=job is not None, done=True)
 

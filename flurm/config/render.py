@@ -15,6 +15,7 @@ from flurm.config.addresses import uses_ipv6
 from flurm.config.munge_key import SYSTEM_SOCKET, munge_socket_path
 from flurm.config.plugstack import plugstack_file
 from flurm.config.records import Config, ControllerAddress, NodeConfig, PartitionConfig
+from flurm.config.select_types import unsaid
 from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.keys import RecordKind, Told
 from flurm.config.slurmconf.record_keys import NODE_NAME, PARTITION_NAME
@@ -47,6 +48,7 @@ def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
     addresses = [host.rpartition("(")[2].rstrip(")") for host in _hosts(config)]
     own = _made_of_several(config) | texts_for_clients(config, addresses) | (binding_told(config) if for_client else {})
     usual = {} if for_client else _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
+    own |= dict.fromkeys(unsaid(config, for_client=for_client))
     for key in SLURM_CONF.keys:
         if key.sets in ("controllers", "cluster_name") or (
             for_client and key.told is Told.NEVER and key.name not in own

@@ -14,6 +14,7 @@ from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
+from flurm.config.select_types import plugin_of_slurmd
 from flurm.core.commands import CreateStep, UpdateStep, WatchSteps
 from flurm.core.effects import Rejected, StepCreated
 from flurm.core.jobs.step_tasks import ARBITRARY, way_of
@@ -25,7 +26,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.steps import NO_STEPS, Srun, StepSpec, number_of
 from protocol import messages as wire
-from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, SELECT_CONS_TRES, MessageType, StepFlag
+from protocol.constants import MEM_PER_CPU, NO_VAL, NO_VAL16, NO_VAL64, MessageType, StepFlag
 from protocol.credential import launch_credential
 from protocol.errno import Errno
 from protocol.hostlist import fold
@@ -281,7 +282,7 @@ def created(reply: StepCreated, context: Context, asked: Record | None = None) -
         slurm_cred=launch_credential(body, version, signer, context.now_s),
         has_cred=True,
         state=JobState.RUNNING,
-        select_jobinfo=SELECT_CONS_TRES,
+        select_jobinfo=plugin_of_slurmd(context.config),
         switch_step=wire.SwitchStepinfo(plugin_id=_NO_SWITCH if version <= Version.V23_02 else 0),
         use_protocol_ver=layout.start_protocol_ver,
     )

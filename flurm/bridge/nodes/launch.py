@@ -20,6 +20,7 @@ from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import requested_memory
 from flurm.bridge.shown.resources import cpu_groups
 from flurm.config.records import Config
+from flurm.config.select_types import plugin_of_slurmd
 from flurm.core.jobs.defaults import with_cpus_of_a_task
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -29,7 +30,6 @@ from protocol.constants import (
     BATCH_STEP,
     EXTERN_STEP,
     NO_VAL,
-    SELECT_CONS_TRES,
 )
 from protocol.credential import sluid_text, unsigned_or_token
 from protocol.hostlist import fold
@@ -102,7 +102,7 @@ def batch_launch(
         environment=list(environment),
         cred_version=version,
         cred=unsigned_or_token(credential, version, signer, now_s),
-        select_jobinfo=SELECT_CONS_TRES,
+        select_jobinfo=plugin_of_slurmd(config),
         account=spec.account,
         qos=spec.qos,
         resv_name=spec.reservation,

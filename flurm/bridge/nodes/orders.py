@@ -44,14 +44,15 @@ def termination(
     now_s: int,
     cluster: Cluster | None = None,
     signer: object = None,
+    plugin: int = SELECT_CONS_TRES,
 ) -> tuple[MessageType, wire.KillJob]:
     """The message that ends all of a job on a node; a job that the cluster does not know is aborted.
 
     With `cluster` it carries the job's credential, from which a real slurmd makes the epilog's environment;
-    `signer` is the controller's.
+    `signer` is the controller's, `plugin` the number of that slurmd's SelectType.
     """
     step_id = wire.StepId(sluid=sluid_of(job, version), job_id=job_id, step_id=NO_VAL, step_het_comp=NO_VAL)
-    record = wire.KillJob(step_id=step_id, nodes=node.name, time=now_s, select_jobinfo=SELECT_CONS_TRES)
+    record = wire.KillJob(step_id=step_id, nodes=node.name, time=now_s, select_jobinfo=plugin)
     if job is None:
         return MessageType.REQUEST_ABORT_JOB, record
     record.job_uid = job.spec.user_id
@@ -75,11 +76,11 @@ def termination(
     return MessageType.REQUEST_KILL_TIMELIMIT if expired else MessageType.REQUEST_TERMINATE_JOB, record
 
 
-def step_timeout(job: Job, step_id: int, node: Node, *, now_s: int) -> wire.KillJob:
+def step_timeout(job: Job, step_id: int, node: Node, *, now_s: int, plugin: int) -> wire.KillJob:
     """The record of REQUEST_KILL_TIMELIMIT for a step."""
     return wire.KillJob(
         step_id=step_ids.to_wire(job.id, step_id), job_uid=job.spec.user_id,
-        job_gid=job.spec.group_id, nodes=node.name, time=now_s, start_time=job.start_s, select_jobinfo=SELECT_CONS_TRES,
+        job_gid=job.spec.group_id, nodes=node.name, time=now_s, start_time=job.start_s, select_jobinfo=plugin,
     )  # fmt: skip
 
 
