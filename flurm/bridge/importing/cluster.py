@@ -125,8 +125,8 @@ def _take_reservations(build: _Building, answers: Answers) -> None:
         table = build.cluster.reservations.set(known.name, known)
         build.cluster = build.cluster.with_(reservations=table, next_reservation=known.id + 1)
         build.taken.append(f"{about}: {info.node_list or info.licenses}")
-        if info.burst_buffer or "gres" in (info.tres_str or ""):
-            build.differs.append(Note(about, "keeps its nodes, cores and licenses, and nothing else"))
+        if info.burst_buffer:
+            build.differs.append(Note(about, f"reserves no burst buffer any more: it had {info.burst_buffer}"))
 
 
 def _next_priority(cluster: Cluster) -> int:

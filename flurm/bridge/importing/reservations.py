@@ -5,6 +5,7 @@ from __future__ import annotations
 from flurm.bridge import users
 from flurm.bridge.reservations import FIELDS, LISTS, flag_words
 from flurm.core.jobs.targets import parse_array
+from flurm.core.places.asks import counts_in
 from flurm.core.records.bits import as_mask
 from flurm.core.records.reservations import Reservation
 from flurm.sched.calendars import utc_offset_s
@@ -27,7 +28,17 @@ def reservation_of(info: ReservationInfo, place: int, now_s: int) -> Reservation
         info.name or "", FIRST_ID + place, info.start_time, info.end_time, flags,
         lead_s=max(0, info.start_time - now_s), utc_offset_s=utc_offset_s(info.start_time),
         nodes=tuple(expand(info.node_list)) if info.node_list else (), node_count=info.node_cnt, cores=cores,
-        core_counts=tuple(each.bit_count() for each in cores.values()),
+        core_counts=tuple(each.bit_count() for each in cores.values()), gres=_gres(info.tres_str),
         uids={name: -1 if uid is None else uid for name, uid in uids.items()},
         used_s=now_s, has_begun=info.start_time <= now_s and "TIME_FLOAT" not in flags,
     ).with_(**lists, **{field: getattr(info, name) for field, name in FIELDS.items()})  # fmt: skip
+
+
+def _gres(tres: str | None) -> str | None:
+    """As it would be asked for. In TRES the count of a name includes those of its types."""
+    counts = counts_in(tres)
+    for (name, kind), count in list(counts.items()):
+        if kind and (name, "") in counts:
+            counts[name, ""] -= count
+    asked = (f"gres/{':'.join(filter(None, key))}={count}" for key, count in counts.items() if count > 0)
+    return ",".join(asked) or None

@@ -64,6 +64,19 @@ def chosen(cluster: Cluster, wanted: Reservation, now_s: int, kept: int = 0, shu
     return apart or _chosen(cluster, wanted, now_s, kept, shunned)
 
 
+def with_its_devices(cluster: Cluster, known: Reservation, now_s: int) -> Reservation:
+    """One that was imported, with devices on the nodes that it has, once these have told theirs. Those that no job of
+    others is on come first."""
+    total = sum(gres_of(known).values())
+    wanted = known.with_(node_count=min(len(known.nodes), total), core_counts=(), features=None)
+    for of_jobs in (True, False):
+        free = Free.empty(Layout(cluster))
+        _take_devices(cluster, known, now_s, free, of_jobs=of_jobs)
+        if found := _with_devices(cluster, wanted, free, nodes_of(cluster, known)):
+            return known.with_(grants=found.grants)
+    return known
+
+
 def _shared(cluster: Cluster, wanted: Reservation, now_s: int) -> int:
     """The nodes of those that hold at the same time and are no `rivals`."""
     found = 0

@@ -11,7 +11,7 @@ from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import DAY_S, Reservation
 from flurm.core.records.tables import put
 from flurm.core.reservations.access import jobs_in, names_in, nodes_of
-from flurm.core.reservations.choosing import chosen
+from flurm.core.reservations.choosing import chosen, with_its_devices
 
 
 def tend(cluster: Cluster, command: TendReservations) -> Outcome:
@@ -45,6 +45,8 @@ def _has_begun(known: Reservation, now_s: int) -> bool:
 
 
 def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Reservation:
+    if known.gres and not known.grants:
+        known = with_its_devices(cluster, known, now_s)
     partition = cluster.partitions.get(known.partition or "")
     if known.has("ALL_NODES", "PART_NODES") and not known.cores:
         if known.partition and partition is None:
