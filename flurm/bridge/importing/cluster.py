@@ -105,11 +105,11 @@ def cluster_of(
     for take in (with_crontabs, with_usage):
         build.cluster, notes = take(build.cluster, answers)
         build.differs += notes
+    build.cluster = build.cluster.with_(next_priority=_next_priority(build.cluster))
     build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
     build.differs += notes
     cluster = with_triggers(build.cluster, answers).with_(
         next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
-        next_priority=_next_priority(build.cluster),
         steps=steps_of(build.cluster, answers),
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,

@@ -12,7 +12,8 @@ from collections.abc import Callable
 
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.jobs.fields import split, told
-from flurm.core.jobs.submission import LAUNCH_FAILED_HELD, REQUEUED_HELD, TOO_MANY_LAUNCHES_HELD
+from flurm.core.jobs.lifecycle import HOLD_FLAGS
+from flurm.core.jobs.submission import AFTER_A_FAILURE, REQUEUED_HELD
 from flurm.core.places import licenses
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
@@ -186,6 +187,7 @@ def job_of(
     waits, stands = state is JobState.PENDING, state is JobState.SUSPENDED
     allocation = allocation and allocation.with_(is_idle=stands)
     has_notice = state is JobState.RUNNING and info.preempt_time >= info.start_time > 0
+    is_held = not info.priority and (waits or info.state_reason in (JobReason.HELD, JobReason.HELD_USER))
     mask = allocation.node_mask if allocation is not None and completing else 0
     return Job(
         id=job_id_of(info),
@@ -195,9 +197,9 @@ def job_of(
         flags=JobFlag(info.job_state & _KEPT_FLAGS),
         reason=_reason(info.state_reason),
         reason_text=info.state_desc,
-        priority=info.priority or int(stands),
+        priority=info.priority or int(stands and not is_held),
         pause=_pause(info, stands=stands) if holds else NO_PAUSE,
-        hold=_hold(info) if waits and not info.priority else None,
+        hold=_hold(info) if is_held else None,
         array=array,
         partition=spec.partitions[0] if spec.partitions else "",
         time_limit_min=None if waits else info.time_limit,
@@ -219,7 +221,7 @@ def job_of(
         exit_status=info.exit_code,
         derived_exit_status=info.derived_ec,
         restarts=info.restart_cnt,
-        requeue_held=waits and (bool(info.job_state & JobFlag.REQUEUE_HOLD) or info.state_desc in _HELD_WHEN_REQUEUED),
+        requeue_held=waits and _was_held_when_requeued(info),
         is_drawn=bool(info.bitflags & BitFlag.MAGNETIC and spec.reservation) and not waits,
         parts=parts_of(info),
     )
@@ -239,8 +241,13 @@ def parts_of(info: JobInfo) -> tuple[int, ...]:
     return info.het_job_id, *(job_id for job_id in ids if job_id != info.het_job_id)
 
 
-_HELD_WHEN_REQUEUED = (REQUEUED_HELD, LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD)
-_KEPT_FLAGS = int(JobFlag.COMPLETING | JobFlag.SPECIAL_EXIT | JobFlag.REQUEUE_HOLD | JobFlag.LAUNCH_FAILED)
+_KEPT_FLAGS = int(JobFlag.COMPLETING | JobFlag.LAUNCH_FAILED | HOLD_FLAGS)
+
+
+def _was_held_when_requeued(info: JobInfo) -> bool:
+    return bool(info.job_state & JobFlag.REQUEUE_HOLD) or (info.state_desc or "").endswith(
+        (REQUEUED_HELD, AFTER_A_FAILURE)
+    )
 
 
 def _reason(number: int) -> Reason:

@@ -15,7 +15,7 @@ from flurm.bridge.importing import saved
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.jobs import job_id_of
 from flurm.core.jobs import dependencies
-from flurm.core.jobs.submission import waiting_reason
+from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Dependency, Job
@@ -40,6 +40,10 @@ def with_reasons(cluster: Cluster, told: Iterable[JobInfo], now_s: int) -> tuple
             if lost:
                 text = f"depends on {lost}, which FLURM cannot test: held; `scontrol release {job.id}` lets it go"
                 notes.append(Note(f"job {job.id}", text))
+        if job.reason is Reason.BAD_CONSTRAINTS and job.hold == "user":
+            cluster, priority = first_priority(cluster, job.spec, held=False)
+            job = job.with_(priority=priority, hold=None)
+            notes.append(Note(f"job {job.id}", "no node has what it asks for: not held, it starts when one has"))
         if not job.completing:
             job = waiting_reason(cluster, job, now_s)
         cluster = put(cluster, job)

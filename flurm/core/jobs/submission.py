@@ -116,13 +116,15 @@ def _held(job: Job) -> Job:
     reason = Reason.HELD_ADMIN if job.hold == "admin" else Reason.HELD_USER
     text = None
     if job.requeue_held:
-        text = job.reason_text if job.reason_text in (LAUNCH_FAILED_HELD, TOO_MANY_LAUNCHES_HELD) else REQUEUED_HELD
+        text = job.reason_text if (job.reason_text or "").endswith(AFTER_A_FAILURE) else REQUEUED_HELD
     return job.with_(reason=reason, reason_text=text, start_s=job.spec.begin_s, planned_nodes=0)
 
 
 REQUEUED_HELD = "job requeued in held state"
-LAUNCH_FAILED_HELD = "launch failed requeued held"
-TOO_MANY_LAUNCHES_HELD = "launch failure limit exceeded requeued held"
+AFTER_A_FAILURE = "requeued held"
+"""How the reasons end that say what has failed; an imported job may have one of slurmctld's."""
+LAUNCH_FAILED_HELD = f"launch failed {AFTER_A_FAILURE}"
+TOO_MANY_LAUNCHES_HELD = f"launch failure limit exceeded {AFTER_A_FAILURE}"
 _STANDING = (
     Reason.HELD_USER,
     Reason.HELD_ADMIN,
