@@ -20,7 +20,7 @@ from msgspec.structs import replace
 from actors.accounting.embedded import UNSENT, Embedded
 from actors.net.peers import PeerError
 from flurm.accounting import reports
-from flurm.accounting.chronicle import census_of_jobs
+from flurm.accounting.chronicle import census_of_jobs, texts_of
 from flurm.accounting.chronicle.nodes import resources
 from flurm.accounting.errors import Away
 from flurm.accounting.inherited import record_number, record_numbers, unknown_runs
@@ -152,6 +152,7 @@ class Courier(Embedded):
             missing = unknown_runs(connection.ask, self.own_cluster, reported)
         if told := [*census_of_jobs(cluster, missing, now_s)]:
             log.warning("the accounting daemon lacks running jobs, and is told of them again", jobs=len(missing))
+            told += texts_of(cluster, missing, self._env.store.blobs.get)
         self._send(connection, [(Dbd.DBD_CLUSTER_TRES, resources(cluster, now_s)), *told])
         self._registered = None
 

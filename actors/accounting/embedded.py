@@ -127,7 +127,11 @@ class Embedded(Keeper):
         from flurm.accounting.history.taking import take_census
 
         cluster, now_s = self._env.published.cluster, int(time.time())
-        take_census(database, self.own_cluster, list(chronicle.census(cluster, now_s)), list(cluster.jobs), now_s)
+        told = [
+            *chronicle.census(cluster, now_s),
+            *chronicle.texts_of(cluster, cluster.jobs, self._env.store.blobs.get),
+        ]
+        take_census(database, self.own_cluster, told, list(cluster.jobs), now_s)
 
     def _copy(self, database: Database, member: str, after: int, upto: int) -> bool:
         """False where that member misses something itself. Raises PeerError."""

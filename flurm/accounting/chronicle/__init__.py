@@ -4,7 +4,7 @@ report, and every controller finds the same."""
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from flurm.accounting import reports
 from flurm.accounting.chronicle import deeds, jobs, nodes, reservations, steps
@@ -19,7 +19,7 @@ from flurm.storage.errors import StorageError
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdClusterTres
 
-__all__ = ["census", "census_of_jobs", "reports_of"]
+__all__ = ["census", "census_of_jobs", "reports_of", "texts_of"]
 
 
 def reports_of(change: Change, read_blob: Callable[[str], bytes]) -> Iterator[Report]:
@@ -31,18 +31,37 @@ def reports_of(change: Change, read_blob: Callable[[str], bytes]) -> Iterator[Re
         if not after.jobs and after.accounting.keeper == "controllers":
             yield Dbd.DBD_FLUSH_JOBS, DbdClusterTres(event_time=command.now_s)
         yield from census(after, command.now_s)
+        yield from texts_of(after, sorted(after.jobs), read_blob)
         return
-    yield from _of_records(change)
+    yield from (told := list(_of_records(change)))
     yield from deeds.of(change)
     if isinstance(command, ChangeRegistry) and command.reports and reply == Done():
         yield from reports.decode(command.reports)
-    for each in _scripts(change) if after.accounting.stored else ():
-        script, environment = jobs.stored(after, each)
+    if after.accounting.stored:
+        yield from _texts(after, [*_scripts(change), *_imported_scripts(change, told)], read_blob)
+
+
+def texts_of(cluster: Cluster, ids: Iterable[int], read_blob: Callable[[str], bytes]) -> Iterator[Report]:
+    """The scripts and environments of these jobs that are to be kept. They go behind the jobs' records: slurmdbd takes
+    none that no record has named."""
+    return _texts(cluster, (cluster.jobs[each].script for each in ids), read_blob)
+
+
+def _texts(cluster: Cluster, scripts: Iterable[Script], read_blob: Callable[[str], bytes]) -> Iterator[Report]:
+    pairs = (zip(jobs.stored(cluster, each), (True, False), strict=True) for each in scripts)
+    for digest, is_script in dict.fromkeys(one for pair in pairs for one in pair):
         with contextlib.suppress(StorageError):  # a replay, of a job that is forgotten and was reported long ago
-            if script:
-                yield Own.TEXT, Text(script, read_blob(script), True)
-            if environment:
-                yield Own.TEXT, Text(environment, read_blob(environment).replace(b"\0", b"\n") + b"\n", False)
+            if digest:
+                content = read_blob(digest)
+                yield Own.TEXT, Text(digest, content if is_script else content.replace(b"\0", b"\n") + b"\n", is_script)
+
+
+def _imported_scripts(change: Change, told: list[Report]) -> list[Script]:
+    """Those of imported jobs whose records are told: the history has them under slurmctld's digests, if at all."""
+    after = change.outcome.cluster
+    ids = (each.job_id for kind, each in told if kind == Dbd.DBD_JOB_START)
+    known = (change.before.jobs.get(each) or after.jobs[each] for each in ids)
+    return [job.script for job in known if job.submit_s <= after.imported_s]
 
 
 def _scripts(change: Change) -> list[Script]:

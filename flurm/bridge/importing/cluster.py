@@ -110,6 +110,7 @@ def cluster_of(
     build.differs += notes
     cluster = with_triggers(build.cluster, answers).with_(
         next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
+        imported_s=max([answers.asked_s, *(job.submit_s for job in build.cluster.jobs.values())]),
         steps=steps_of(build.cluster, answers),
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,

@@ -255,6 +255,8 @@ class Cluster(Record, frozen=True):
     claims: Map[int, Claim] = Map()
     watches: Map[int, Awaits] = Map()
     """Both by the id of a sibling's job."""
+    imported_s: int = 0
+    """Jobs that were submitted up to then have come from a slurmctld."""
     reported_index: int = 0
     """An accounting daemon has all up to this entry of the log."""
     touched: Index[tuple[Any, ...] | None] = None
