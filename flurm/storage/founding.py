@@ -10,9 +10,10 @@ from flurm.core.records.cluster import Cluster
 from flurm.raft.records import Configuration, HardState
 from flurm.storage.blobs import BlobStore
 from flurm.storage.errors import from_os_error
+from flurm.storage.files import make_directory
 from flurm.storage.hard_state import HardStateFile
 from flurm.storage.lock import StateDirLock
-from flurm.storage.placing import check_empty, staged
+from flurm.storage.placing import RESTORED_HISTORY, check_empty, staged
 from flurm.storage.snapshots import SnapshotStore
 
 __all__ = ["check_free", "found"]
@@ -56,6 +57,8 @@ def found(
                 finally:
                     store.close()
                 SnapshotStore(staging / "snapshots").write(_INDEX, _TERM, snapshot.parts(cluster), alone)
+                if force:  # the history stays, and has to be made to agree with this state
+                    make_directory(staging / RESTORED_HISTORY)
                 HardStateFile(staging / "raft" / "hard_state").save(HardState(_TERM))
     except OSError as error:
         raise from_os_error("founding a cluster in", directory, error) from error

@@ -6,6 +6,7 @@ import hashlib
 
 import pytest
 
+from flurm.accounting.books import Books
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec, Script
 from flurm.core.records.tables import put
@@ -43,6 +44,14 @@ def test_a_state_that_is_there_stays_unless_it_is_moved_aside(tmp_path):
     founding.found(tmp_path, CLUSTER.with_(next_job_id=9), {DIGEST: SCRIPT}, force=True)
     assert held(tmp_path)[0].next_job_id == 9
     assert len(list(tmp_path.glob("replaced-*/snapshots"))) == 1
+
+
+def test_the_history_of_a_state_that_is_moved_aside_is_made_to_agree_with_the_new_one(tmp_path):
+    founding.found(tmp_path, CLUSTER, {DIGEST: SCRIPT})
+    founding.found(tmp_path, CLUSTER, {DIGEST: SCRIPT}, force=True)
+    counted = []
+    Books(tmp_path).settle_restore(counted.append)
+    assert len(counted) == 1
 
 
 def test_nothing_is_founded_under_a_running_controller(tmp_path):
