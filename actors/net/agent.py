@@ -294,11 +294,18 @@ def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
 
 
 def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
-    if node.facts is None or node.state is not NodeState.IDLE or node.sleep or equipment.is_untold(cluster, node):
+    is_untold = equipment.is_untold(cluster, node) or _is_inherited(cluster, node, env)
+    if node.facts is None or node.state is not NodeState.IDLE or node.sleep or is_untold:
         return (yield from _register(task, attempt, cluster, node, env))
     said = (yield from _order(node, MessageType.REQUEST_PING, None, env)).body
     load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None
     return Sent(task, attempt, reached=True, done=True, load=load)
+
+
+def _is_inherited(cluster: Cluster, node: Node, env: Surroundings) -> bool:
+    """Whether its daemon is from before an import, and has not told this controller what it runs."""
+    is_older = node.facts is not None and node.facts.daemon_start_s <= cluster.imported_s
+    return bool(cluster.imported_s) and is_older and node.name not in env.published.registered_s
 
 
 def _register(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:

@@ -57,3 +57,17 @@ def test_a_node_whose_cards_are_not_known_is_asked_to_register_at_the_first_ping
 
     assert asked(node) == MessageType.REQUEST_NODE_REGISTRATION_STATUS
     assert asked(node.with_(found=declared("gpu:2"))) == MessageType.REQUEST_PING
+
+
+def test_a_node_that_only_a_slurmctld_has_heard_is_asked_to_register_at_the_first_ping():
+    """It may run a job that the import has not seen, or lack one."""
+    cluster, _ = a_job_of_two_nodes()
+    node = cluster.nodes["n1"].with_(state=NodeState.IDLE, facts=NodeFacts(protocol_version=NEWEST, daemon_start_s=50))
+    cluster = cluster.with_(nodes=cluster.nodes.set("n1", node), imported_s=100)
+
+    def asked(**registered_s):
+        published = SimpleNamespace(registered_s=registered_s)
+        env = SimpleNamespace(clock=time, config=Config(), node_uids={}, published=published)
+        return Course(Task(Kind.PING, "n1"), 0, cluster, env, [].append).go_on().msg_type
+
+    assert (asked(), asked(n1=101)) == (MessageType.REQUEST_NODE_REGISTRATION_STATUS, MessageType.REQUEST_PING)
