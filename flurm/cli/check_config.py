@@ -27,6 +27,8 @@ from flurm.config.slurmconf.companions import GRES_CONF
 from flurm.config.slurmconf.report import companions_of, findings
 from flurm.node.cards.conf import faults_in
 
+_NO_START = "until that is mended no controller starts here"
+
 
 @click.command("check-config", help=__doc__)
 @click.argument("file", type=click.Path(dir_okay=False), default="/etc/slurm/slurm.conf")
@@ -66,7 +68,7 @@ def _said_at_start(file: str) -> list[str]:
     config = _as_at_start(Path(file).absolute())
     of_lines: list[str] = []  # told already, under the name that was typed
     interpret(read_slurm_conf(config.slurm_conf or file), this_machine(), of_lines)
-    missing = [f"{each}; until that is mended no controller starts here" for each in missing_for_scripts(config)]
+    missing = [f"{each}; {_NO_START}" for each in missing_for_scripts(config)]
     return [each for each in config.warnings if each not in of_lines] + missing
 
 
@@ -106,4 +108,6 @@ def _print(file: str, errors: list[ConfigError], warnings: list[str], found: lis
             for each in rows:
                 click.echo(f"  {each}")
     verdict = "FLURM does not start on it; mend what is wrong" if errors else "FLURM starts on it"
+    if not errors and any(each.endswith(_NO_START) for each in warnings):
+        verdict += " once its scripts can be loaded"
     click.echo(f"{file}: {verdict}.")

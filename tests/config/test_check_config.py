@@ -115,3 +115,9 @@ def test_a_script_that_lacks_its_extra_is_told_and_not_run(tmp_path, monkeypatch
     (tmp_path / "job_submit.py").write_text("raise SystemExit")
     (warning,) = told(tmp_path, "slurm.conf", "JobSubmitPlugins=lua,python")["warnings"]
     assert "JobSubmitPlugins=lua needs FLURM's extra lua" in warning
+
+
+def test_the_last_line_does_not_promise_a_start_that_a_script_prevents(tmp_path):
+    (tmp_path / "slurm.conf").write_text("JobSubmitPlugins=python\n")
+    done = CliRunner().invoke(command, [str(tmp_path / "slurm.conf")])
+    assert done.output.endswith("FLURM starts on it once its scripts can be loaded.\n")
