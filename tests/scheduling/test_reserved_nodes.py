@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.core.commands import Reserve
+from flurm.core.commands import Reserve, UpdateNode
 from flurm.core.effects import Done
 from flurm.core.records.enums import Refusal
 from flurm.core.records.reservations import Wish
@@ -78,3 +78,12 @@ def test_one_is_made_to_follow_its_partition_only_by_asking_for_all_its_nodes():
     assert change(site, flags=("PART_NODES",)).code is Refusal.INVALID_NODE_NAME
     assert change(site, flags=("PART_NODES",), nodes="ALL") == Done()
     assert change(site, flags=("PART_NODES",)) == Done()
+
+
+@pytest.mark.parametrize("state", ["drain", "fail", "down"])
+def test_a_node_that_takes_no_more_jobs_is_replaced(state):
+    site = Site(nodes=2)
+    site.reserve(node_count=1)
+    site.do(UpdateNode(now_s=site.now_s, user_id=0, names="n1", state=state, reason="fan"))
+    site.wait()
+    assert site.cluster.reservations["r"].nodes == ("n2",)

@@ -57,7 +57,7 @@ def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Re
     has = nodes_of(cluster, known)
     kept = shunned = 0
     for node in cluster.nodes_in(has):
-        is_out = node.state is NodeState.DOWN or node.flags & NodeFlag.DRAIN
+        is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL)
         if is_out or (known.has("REPLACE") and known.has_begun and node.jobs):
             shunned |= 1 << node.index
         else:
