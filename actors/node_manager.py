@@ -34,6 +34,7 @@ from actors.net.signal_lines import SignalLines
 from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
+from flurm.config.select_types import doubt_about_slurmd
 from flurm.core import commands as c
 from flurm.core.effects import (
     AskAgain,
@@ -243,6 +244,7 @@ class NodeManager(GenServer[ControllerEnvironment]):
                 if (held := state.held.pop(node.name, None)) is not None:
                     self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
                 self._tell_of(node, state.doubts.registered(command, node))
+                self._tell_of(node, _doubt_about_plugin(command, self.system.env))
                 command = _sparing(command, state.taken, self._cluster())
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
@@ -479,6 +481,12 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def format_status(self, state: State) -> Any:
         failures = {name: silence.questions for name, silence in state.silences.by_node.items()}
         return {"under_way": len(state.busy), "failures": failures, "requests": state.requests}
+
+
+def _doubt_about_plugin(command: c.RegisterNode, env: ControllerEnvironment) -> str | None:
+    if command.facts.is_flurm or not (command.startup or command.name not in env.published.registered_s):
+        return None
+    return doubt_about_slurmd(env.config, command.facts.protocol_version)
 
 
 def _sparing(command: c.RegisterNode, taken: set[agent.Task], cluster: Cluster) -> c.RegisterNode:

@@ -48,7 +48,7 @@ def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
     addresses = [host.rpartition("(")[2].rstrip(")") for host in _hosts(config)]
     own = _made_of_several(config) | texts_for_clients(config, addresses) | (binding_told(config) if for_client else {})
     usual = {} if for_client else _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
-    own |= dict.fromkeys(unsaid(config, for_client=for_client))
+    own |= dict.fromkeys(unsaid(config))
     for key in SLURM_CONF.keys:
         if key.sets in ("controllers", "cluster_name") or (
             for_client and key.told is Told.NEVER and key.name not in own

@@ -10,30 +10,30 @@ import re
 
 from flurm.config.records import Config
 from protocol.field_constants import SelectPlugin
+from protocol.versions import Version
 
-__all__ = ["plugin_of_slurmd", "unsaid"]
+__all__ = ["doubt_about_slurmd", "plugin_of_slurmd", "unsaid"]
 
 _PARTS_OF_NODES = re.compile("CR_(CPU|Core|Socket)", re.IGNORECASE)
 
 
 def plugin_of_slurmd(config: Config) -> SelectPlugin:
-    """The one that slurmd 22.05 has, on the site's slurm.conf or on that of `flurm client-config --slurmd`."""
-    if _is_left_to_slurm(config):
-        return SelectPlugin.LINEAR
+    """The one that slurmd 22.05 is taken to have."""
     return SelectPlugin[config.select_type.removeprefix("select/").upper()]
 
 
-def unsaid(config: Config, *, for_client: bool) -> tuple[str, ...]:
+def unsaid(config: Config) -> tuple[str, ...]:
     """The keys that a slurm.conf which FLURM writes has to leave out."""
-    keys = ("SelectType",) if _is_left_to_slurm(config) and not for_client else ()
-    is_linear = keys or config.select_type == "select/linear"
+    is_fatal = config.select_type == "select/linear" and _PARTS_OF_NODES.search(config.select_type_parameters)
+    return ("SelectTypeParameters",) if is_fatal else ()
+
+
+def doubt_about_slurmd(config: Config, version: int) -> str | None:
+    """Where the site's slurm.conf names none, nothing tells whether slurmd reads that file or the one FLURM writes."""
+    is_named = config.slurm_conf is None or "SelectType" in config.slurm or config.select_type != "select/cons_tres"
+    if is_named or version > Version.V22_05:
+        return None
     return (
-        (*keys, "SelectTypeParameters") if is_linear and _PARTS_OF_NODES.search(config.select_type_parameters) else keys
+        f"{config.slurm_conf} has no SelectType. If this slurmd 22.05 reads that file, it can run no job: add "
+        "SelectType=select/linear, which is its default, and restart the controller"
     )
-
-
-def _is_left_to_slurm(config: Config) -> bool:
-    """Whether the site has a slurm.conf that 22.05 takes for one of select/linear, as it names none."""
-    is_named = "SelectType" in config.slurm or config.select_type != "select/cons_tres"
-    has_parts = _PARTS_OF_NODES.search(config.slurm.get("SelectTypeParameters", ""))
-    return config.slurm_conf is not None and not is_named and not has_parts

@@ -16,14 +16,30 @@ from tests.thorough import thorough_only
 pytestmark = pytest.mark.slurm
 
 
-@thorough_only
-@pytest.mark.parametrize(
-    "line", ["SelectType=select/cons_res\nSelectTypeParameters=CR_Core", "SelectType=select/linear", ""]
-)
-def test_slurmd_runs_and_ends_jobs_and_steps_on_the_sites_file_and_on_the_one_that_flurm_writes(line: str) -> None:
+def conf_with(line: str) -> str:
     if reason := why_not("22.05") or (None if shutil.which("slurmd") else "slurmd is not installed"):
         pytest.skip(reason)
-    text = "".join(each for each in slurm_conf().splitlines(True) if not each.startswith("SelectType")) + f"{line}\n"
+    return "".join(each for each in slurm_conf().splitlines(True) if not each.startswith("SelectType")) + f"{line}\n"
+
+
+@thorough_only
+def test_where_the_site_names_none_the_file_that_flurm_writes_works_and_the_admin_is_told_of_the_other() -> None:
+    text, own = conf_with(""), f"--config {CLUSTER_DIR}/flurm.toml"
+    with Sandbox() as box:
+        box.write(f"{CLUSTER_DIR}/site.conf", text)
+        start_flurm(box, "", nodes=(), slurm_conf_path=f"{CLUSTER_DIR}/site.conf")
+        start_real_slurmd(box, "n1", box.run(f"{PROGRAMS}/flurm client-config --slurmd {own}").stdout)
+        await_node(box, "n1")
+        await_job(box, submit(box, "-w n1", "srun true"), "COMPLETED")
+        assert "add SelectType=select/linear" in box.run(f"{PROGRAMS}/flurm status {own}").stdout
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    "line", ["SelectType=select/cons_res\nSelectTypeParameters=CR_Core", "SelectType=select/linear"]
+)
+def test_slurmd_runs_and_ends_jobs_and_steps_on_the_sites_file_and_on_the_one_that_flurm_writes(line: str) -> None:
+    text = conf_with(line)
     with Sandbox() as box:
         start_flurm(box, text, nodes=())
         written = box.run(f"{PROGRAMS}/flurm client-config --slurmd --config {CLUSTER_DIR}/flurm.toml").stdout
