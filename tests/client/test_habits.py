@@ -105,6 +105,17 @@ def test_a_step_with_a_range_of_nodes_and_no_count_of_tasks_has_as_many_as_it_ma
     assert (asked.min_nodes, asked.num_tasks) == (has, has)
 
 
+@pytest.mark.parametrize(
+    ("typed", "is_whole"),
+    [
+        ({"gpus": "1"}, False), ({"gres": "gpu:a100:1"}, False), ({"gpus_per_task": "1", "ntasks": "1"}, False),
+        ({"gpus": "1", "whole": None}, True), ({"gpus": "1", "gres": "none"}, True), ({}, True),
+    ],
+)  # fmt: skip
+def test_a_step_with_cpus_for_each_of_its_cards_leaves_the_others_to_further_steps(typed, is_whole):
+    assert bool(step_of({"cpus_per_gpu": "2"}, **typed).flags & StepFlag.WHOLE) is is_whole
+
+
 def test_a_part_of_a_step_leaves_the_rest_of_its_range_to_the_other_parts():
     got, typed = wire.Allocation(job_id=7, node_list="n[1-3]", node_cnt=3), {"nodes": "1-3"}
     assert step.within(got, typed, typed, Voice("srun"), is_part=True)["nodes"] == "1-3"

@@ -139,9 +139,16 @@ def _distribute(asked: wire.StepCreateRequest, per_node: int | None) -> None:
 def _flags(options: Options) -> int:
     shares_job = "jobid" in options
     is_exact = "exact" in options or ("cpus_per_task" in options and "overcommit" not in options)
+    is_exact |= bool(options.get("cpus_per_gpu")) and _asks_for_cards(options) and "whole" not in options
     flags = sum(int(flag) for name, flag in _FLAGS.items() if name in options)
     flags |= StepFlag.EXCLUSIVE if shares_job and "overlap" not in options else 0
     return int(flags | (0 if is_exact or (shares_job and "exclusive" in options) else StepFlag.WHOLE))
+
+
+def _asks_for_cards(options: Options) -> bool:
+    gres = (options.get("gres") or "").lower()
+    is_counted = any(map(options.get, ("gpus", "gpus_per_node", "gpus_per_socket", "gpus_per_task")))
+    return gres != "none" and (is_counted or "gpu" in re.split("[,:/]", gres))
 
 
 def join(asked: Sequence[wire.StepCreateRequest], made: Sequence[wire.StepCreateResponse]) -> wire.StepCreateRequest:
