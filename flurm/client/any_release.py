@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import copy
 import re
+from collections.abc import Sequence
 from typing import cast
 
 import msgspec
@@ -87,6 +88,11 @@ class AnyRelease(Controller):
         super().turn_to(record)
         self.version = self.version if self.addresses == before else None
 
+    def prefer(self, version: int) -> None:
+        """Pings find out. An older controller is asked as before, and what it cannot tell stays empty."""
+        if version > (self.version or VERSION):
+            self.version = self._understood((version, *(each for each in SPOKEN if each > version))) or self.version
+
     def _ask(
         self, msg_type: MessageType, record: Record | None, address: tuple[str, int] | None, version: int
     ) -> Record:
@@ -128,10 +134,10 @@ class AnyRelease(Controller):
     def _tell_of_the_key(self, address: tuple[str, int]) -> None:
         """Nothing is printed: slurmctld 24.11 says the same of a version that is too old."""
 
-    def _understood(self) -> int | None:
+    def _understood(self, versions: Sequence[int] = SPOKEN) -> int | None:
         """The first version in which a ping is answered; None where there is none."""
         for address in (each for each in self.addresses if each not in self._away):
-            for version in SPOKEN:
+            for version in versions:
                 try:
                     answer = rpc.call(
                         address, MessageType.REQUEST_PING, None, version=version, signer=self.signer,

@@ -83,6 +83,9 @@ class Controller:
             self.names = [host for host, _ in self.addresses]
         self.cluster = name
 
+    def prefer(self, version: int) -> None:
+        """Ask in this version at least from now on, where it is known to be understood: here it never is."""
+
     def ask(
         self,
         msg_type: MessageType,

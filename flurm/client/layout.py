@@ -13,7 +13,17 @@ import sys
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Literal, NamedTuple
 
-__all__ = ["Column", "Cut", "Field", "complain_to_stderr", "every_field", "long_format", "render", "short_format"]
+__all__ = [
+    "Column",
+    "Cut",
+    "Field",
+    "complain_to_stderr",
+    "every_field",
+    "long_format",
+    "render",
+    "short_format",
+    "version_for",
+]
 
 
 Cut = Literal["all", "heading", "text", "nothing"]
@@ -23,13 +33,14 @@ class Field(NamedTuple):
     """One thing that can be shown: its heading and how its text comes from an item and its surroundings.
 
     `cut` says what is cut off where it is too long for a column that stands to the right. The `mark` at the end of a
-    text stays.
+    text stays. `since` is the first version of the wire that tells it, for one that 22.05's does not.
     """
 
     header: str
     text: Callable[[Any, Any], str | None]
     cut: Cut = "all"
     mark: str = ""
+    since: int = 0
 
 
 class Column(NamedTuple):
@@ -91,8 +102,8 @@ def short_format(
 
 
 def every_field(fields: Mapping[str, Field], separator: str) -> list[Column]:
-    """All fields that have a letter, small letters first."""
-    letters = sorted(fields, key=lambda letter: (letter.isupper(), letter))
+    """All fields that have a letter in 22.05, small letters first."""
+    letters = sorted((each for each in fields if not fields[each].since), key=lambda letter: (letter.isupper(), letter))
     ends = [separator] * (len(letters) - 1) + [""]
     return [Column(fields[each], suffix=end) for each, end in zip(letters, ends, strict=True)]
 
@@ -110,6 +121,11 @@ def long_format(
             continue
         columns.append(Column(field, _width(width) if colon else _DEFAULT_WIDTH, bool(dot), suffix))
     return columns
+
+
+def version_for(columns: Iterable[Column]) -> int:
+    """The first version of the wire that tells all that they show; 0 for any."""
+    return max((each.field.since for each in columns if each.field), default=0)
 
 
 def _width(digits: str) -> int:

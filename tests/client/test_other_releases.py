@@ -66,3 +66,30 @@ def test_what_22_05_cannot_say_of_a_node_is_said_in_a_later_version(slurm):
 def test_what_a_controller_is_too_old_for_is_not_taken_for_its_absence_or_another_key(slurm):
     done = slurm.tries("flurm scontrol update partition=debug exclusive=no", host=True)
     assert ("not supported" in done.stderr, done.exit) == ((True, 1) if slurm.release == "24.11" else (False, 0))
+
+
+def columns_of_later_releases(office) -> list[str]:
+    """What FLURM's sinfo and squeue show of a reserved node, and of a job with a licence."""
+    office.does("scontrol create reservation=now start=now duration=30 nodes=n1 users=alice flags=ignore_jobs")
+    job = office.does("sbatch --parsable --reservation=now -L lic --wrap 'sleep 999'", "alice").strip()
+    office.until(f"squeue -hj {job} -t R | grep -q . && sinfo -hn n1 -o %i | grep -q now")
+    asked = (
+        "sinfo -hp debug -n n[1-2] -S N -o %N:%i",
+        f"squeue -hj {job} -O state,licensesalloc,segmentsize,containerid",
+    )
+    shown = [word for command in asked for word in ours(office, command).split()]
+    office.does(f"scancel {job}")
+    office.until("scontrol delete reservation=now")
+    return shown
+
+
+def test_columns_that_22_05_lacks_are_asked_for_in_a_later_version_where_there_is_one(slurm):
+    licence = "(null)" if slurm.release == "24.11" else "lic:1"
+    assert columns_of_later_releases(slurm) == ["n1:now", "n2:", "RUNNING", licence, "N/A", "(null)"]
+
+
+def test_flurm_tells_those_columns_too():
+    if reason := why_not("24.11"):
+        pytest.skip(reason)
+    with Office(Cast("embedded", "sqlite", "flurm"), "24.11", ("Licenses=lic:5",)) as office:
+        assert columns_of_later_releases(office) == ["n1:now", "n2:", "RUNNING", "lic:1", "N/A", "(null)"]

@@ -16,6 +16,7 @@ from flurm.client.text_files import text_of
 from flurm.client.texts import span, user_name
 from protocol.constants import JobFlag, OpenMode
 from protocol.messages import JobDescription, JobInfo
+from protocol.versions import Version
 
 __all__ = ["FIELDS", "SWITCH_WAIT"]
 
@@ -160,6 +161,7 @@ FIELDS = (
         squeue=Column("BURST_BUFFER"), show=only("BurstBuffer")),
     JobField("burst_buffer", option=takes("bbf"), read=_read_burst_buffer),
     JobField("burst_buffer_state", squeue=Column("BURST_BUFFER_STATE"), show=only("BurstBufferState")),
+    JobField("container_id", squeue=Column("CONTAINERID", since=Version.V23_11)),
     JobField("cronspec", squeue=Column("CRON_JOB", write=lambda spec: "Yes" if spec else "No"),
         show=line("CronJob", lambda spec: f'Yes CrontabSpec="{spec}"' if spec else None)),
     JobField("bitflags", option=maybe("kill_on_invalid_dep"), read=_end_for_dependency,

@@ -42,8 +42,8 @@ class Column(NamedTuple):
     """squeue's: the heading, the letter for `-o`, the words for `-O` (blanks between), what `-S` sorts by.
 
     The word is the heading without its underscores unless the row says otherwise. `order=True` sorts by the value
-    itself; a column without an order cannot be sorted by, and a job whose order is None stands last. `cut` is that of
-    `Field`.
+    itself; a column without an order cannot be sorted by, and a job whose order is None stands last. `cut` and `since`
+    are those of `Field`.
     """
 
     header: str
@@ -53,6 +53,7 @@ class Column(NamedTuple):
     text: Callable[[JobInfo, View], str] | None = None
     order: Callable[[JobInfo, View], Any] | bool = False
     cut: Cut = "all"
+    since: int = 0
 
     def all_words(self) -> list[str]:
         """The words for `-O`, in lower case."""

@@ -16,6 +16,7 @@ from flurm.client.texts import amount, memory, span, star
 from protocol.constants import CORE_SPEC_THREAD, INFINITE16, MEM_PER_CPU, NO_VAL, NO_VAL16, JobShared
 from protocol.messages import JobInfo
 from protocol.messages.common import MultiCoreData
+from protocol.versions import Version
 
 __all__ = ["FIELDS"]
 
@@ -206,6 +207,9 @@ FIELDS = (
         squeue=Column("CONTIGUOUS", "O", order=True), show=also("Contiguous")),
     JobField("licenses", option=takes("licenses", "L"), update=Update("L[icenses]"),
         squeue=Column("LICENSES", "W"), show=also("Licenses")),
+    JobField("licenses_allocated", squeue=Column("LICENSES_ALLOC", since=Version.V25_05)),
+    JobField("segment_size",
+        squeue=Column("SEGMENT_SIZE", write=lambda size: str(size or "N/A"), since=Version.V25_05)),
     JobField("network", option=takes("network", variable="SBATCH_NETWORK"),
         squeue=Column("NETWORK"), show=also("Network")),
     JobField(asked="overcommit", option=flag("overcommit", "O", variable="SBATCH_OVERCOMMIT"), read=always(1)),

@@ -50,6 +50,7 @@ _OF_NODES: dict[str, Callable[[NodeInfo], object]] = {
     "STATE": lambda node: node_state(node.node_state),
     "STATECOMPLETE": lambda node: node_state(node.node_state),
     "REASON": lambda node: node.reason,
+    "RESERVATION": lambda node: node.resv_name,
     "TIMESTAMP": lambda node: node.reason_time,
     "USER": lambda node: node.reason_uid if node.reason_time else None,
     "AVAIL_FEATURES": lambda node: node.features,

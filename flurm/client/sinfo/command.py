@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from flurm.client import clusters, federation, name_lists
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.layout import Column, every_field, long_format, render, short_format
+from flurm.client.layout import Column, complain_to_stderr, every_field, long_format, render, short_format, version_for
 from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import flag, parse, takes
@@ -140,6 +140,8 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         flags |= ShowFlag.DETAIL
     is_wide = clusters.wants_federation("sinfo", request.options, controller)
     members = clusters.with_siblings(controller) if is_wide else []
+    for each in members or [controller]:
+        each.prefer(version_for(_columns(request, "", lambda _: None)))
     try:
         answers = federation.from_all(members or [controller], lambda each: _load(each, flags))
     except Refused as error:
@@ -204,13 +206,13 @@ def _kind(request: Request) -> str:
     return "long" if long else "short"
 
 
-def _columns(request: Request, usual: str) -> list[Column]:
+def _columns(request: Request, usual: str, complain: Callable[[str], None] = complain_to_stderr) -> list[Column]:
     if (words := request.options.get("Format")) is not None:
         if words.lower() == "all":
             return every_field(LETTERS, "|")
-        return long_format(words, WORDS, "sinfo: error: Invalid job format specification")
+        return long_format(words, WORDS, "sinfo: error: Invalid job format specification", complain)
     text = request.options.get("format")
-    return short_format(usual if text is None else text, LETTERS, _COMPLAINT)
+    return short_format(usual if text is None else text, LETTERS, _COMPLAINT, complain)
 
 
 def _widened(column: Column, groups: Sequence[Group]) -> Column:

@@ -11,6 +11,7 @@ from flurm.client.sinfo.groups import Group
 from flurm.client.texts import moment, or_null, span
 from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag, PreemptMode
 from protocol.messages import NodeInfo, PartitionInfo
+from protocol.versions import Version
 
 __all__ = ["LETTERS", "WORDS"]
 
@@ -121,6 +122,7 @@ LETTERS = {
     "G": _node("GRES", lambda node: or_null(node.gres)),
     "h": _part("OVERSUBSCRIBE", _oversubscribe),
     "H": _node("TIMESTAMP", _reason_time, "Unknown"),
+    "i": _node("RESERVATION", lambda node: node.resv_name or "", "")._replace(since=Version.V23_11),
     "I": _part("PRIO_JOB_FACTOR", lambda part: str(part.priority_job_factor)),
     "l": _part("TIMELIMIT", lambda part: _span_of(part.max_time)),
     "L": _part("DEFAULTTIME", lambda part: _span_of(part.default_time)),
@@ -185,6 +187,7 @@ _LETTER_OF_WORD = {
     "priorityjobfactor": "I",
     "prioritytier": "p",
     "reason": "E",
+    "reservation": "i",
     "root": "r",
     "share": "h",
     "size": "s",

@@ -18,7 +18,7 @@ from flurm.client import clusters, federation, name_lists
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.jobs import is_pending
-from flurm.client.layout import Column, Field, long_format, render, short_format
+from flurm.client.layout import Column, Field, long_format, render, short_format, version_for
 from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import Given, flag, maybe, parse, takes
@@ -259,6 +259,9 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         with_ended = replace(request.filter, states=request.filter.states or [ALL_STATES])
         print_document(jobs_document(with_ended.chosen(_load_jobs(everything, members))), as_yaml=request.has("yaml"))
         return
+    words = STEP_WORDS if request.has("steps") else JOB_WORDS
+    for each in members:
+        each.prefer(version_for(long_format(request.text("Format") or "", words, "", lambda _: None)))
     if request.has("steps"):
         lines = render(*step_lines(request, _load_steps(request, members), view), header=request.header)
     else:

@@ -18,6 +18,7 @@ from flurm.client.texts import moment, span, user_name
 from protocol.constants import BATCH_STEP, EXTERN_STEP, INFINITE, INTERACTIVE_STEP, NO_VAL, PENDING_STEP
 from protocol.job_ids import part_text
 from protocol.messages import JobInfo, StepInfo
+from protocol.versions import Version
 
 __all__ = ["JOB_LETTERS", "JOB_ORDERS", "JOB_WORDS", "STEP_LETTERS", "STEP_NAMES", "STEP_WORDS", "View", "step_id_text"]
 
@@ -29,7 +30,7 @@ def _field(row: JobField, column: Column) -> Field:
         found = value(job)
         return None if found is None and write is plain else write(found)
 
-    return Field(column.header, column.text or text, column.cut)
+    return Field(column.header, column.text or text, column.cut, since=column.since)
 
 
 def _order(row: JobField, column: Column) -> Callable[[JobInfo, View], Any]:
@@ -95,6 +96,7 @@ STEP_WORDS = {
     ),
     "cluster": _there("CLUSTER", "cluster"),
     "container": _there("CONTAINER", "container"),
+    "containerid": _there("CONTAINERID", "container_id")._replace(since=Version.V23_11),
     "cpufreq": _step("CPU_FREQ", _speeds),
     "cpus-per-tres": _there("CPUS_PER_TRES", "cpus_per_tres"),
     "gres": STEP_LETTERS["b"],
