@@ -9,7 +9,7 @@ from flurm.bridge.calls import PARTITION_MANAGER, Call, Mapped, for_jobs
 from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.features import has_active_features
-from flurm.bridge.nodes.sets import features_named, without_sets
+from flurm.bridge.nodes.sets import sets_after, without_sets
 from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.config import ConfigError
 from flurm.config.debug_levels import nearest_level
@@ -297,7 +297,7 @@ def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[s
     if (record.alternate or "").upper() == "NONE":
         changes["alternate"] = None
     if record.nodes is not None:
-        changes |= _partition_nodes(record.nodes, context)
+        changes |= _partition_nodes(record.name or "", record.nodes, context)
     for name, (field, unset) in _PARTITION_NUMBERS.items():
         number = getattr(record, name)
         if number != unset:
@@ -331,12 +331,11 @@ def _gives_up_whole_nodes(record: wire.PartitionUpdate, context: Context) -> boo
     return bool(is_said and known and known.over_subscribe.upper() == "EXCLUSIVE")
 
 
-def _partition_nodes(text: str, context: Context) -> dict[str, object]:
-    """A whole list also says by which features nodes join from now on; `+` and `-` leave that as it is."""
+def _partition_nodes(name: str, text: str, context: Context) -> dict[str, object]:
+    """The sets of a list also say by which features nodes join from now on."""
     nodes = without_sets(text, context)
-    if text.startswith(SIGNS):
-        return {"nodes": nodes} if nodes else {}
-    return {"nodes": nodes, "dynamic_features": features_named(text, context)}
+    sets = sets_after(text, context.cluster.partitions.get(name, Partition(name)), context)
+    return sets if text.startswith(SIGNS) and not nodes else {"nodes": nodes, **sets}
 
 
 def _preemption(value: int) -> list[str]:

@@ -68,7 +68,7 @@ def command(config: Config, *, now_s: int, keep_changes: bool) -> Configure:
             node.with_(flags=NodeFlag.CLOUD) if each.state.upper() == "CLOUD" else node
             for node, each in zip(nodes, config.nodes, strict=True)
         )
-    partitions = tuple(_partition(each) for each in config.partitions)
+    partitions = tuple(_partition(each, config) for each in config.partitions)
     return Configure(
         now_s=now_s,
         settings=settings,
@@ -205,7 +205,7 @@ def _node_state(text: str) -> tuple[NodeState, NodeFlag]:
     return NodeState.UNKNOWN, NodeFlag.NONE
 
 
-def _partition(partition: PartitionConfig) -> Partition:
+def _partition(partition: PartitionConfig, config: Config) -> Partition:
     word = partition.over_subscribe.partition(":")[0].upper()
     same: dict[str, Any] = {
         name: getattr(partition, name)
@@ -217,6 +217,7 @@ def _partition(partition: PartitionConfig) -> Partition:
     }  # fmt: skip
     return Partition(
         nodes="ALL" if partition.all_nodes else fold(partition.nodes),
+        node_sets=tuple(name for name, each in config.node_sets.items() if partition.name in each.partitions),
         state=PartitionState[partition.state.upper()],
         is_default=partition.default,
         max_time_min=_unlimited(partition.max_time),

@@ -75,6 +75,7 @@ def partition_info(request: wire.PartitionInfoRequest, context: Context) -> Answ
         rights.shown(context, request.show_flags),
         context.now_s,
         closed=rights.closed_partitions(context),
+        version=context.version,
     )
     return MessageType.RESPONSE_PARTITION_INFO, shown
 

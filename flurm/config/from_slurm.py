@@ -68,7 +68,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, site_nodes, usual, faults))
     found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
     found["node_sets"] = {
-        each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"))
+        each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"), _made_of(conf, each.name.value))
         for each in conf.records["NodeSet"]
     }
     with faults:
@@ -324,6 +324,12 @@ def _node_sets(conf: Parsed, known: tuple[NodeConfig, ...], faults: Faults) -> d
                 members += _checked(named, _expanded(named), known)
         found[record.name.value] = members
     return found
+
+
+def _made_of(conf: Parsed, node_set: str) -> tuple[str, ...]:
+    """Return the partitions that name a set."""
+    records = conf.records["PartitionName"]
+    return tuple(each.name.value for each in records if node_set in strings(each.text("Nodes") or ""))
 
 
 def _without_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:

@@ -77,7 +77,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a reservation is given nodes of another one last (`flurm.core.reservations.choosing`);
 - a job's TRES of a task name the CPUs that a limit or a hook has given it (`flurm.core.jobs.defaults`);
 - tasks that are cancelled while they wait count for those who depend on them (`flurm.core.jobs.arrays`);
-- nodes are added to a partition with `+`, and taken out with `-` (`flurm.core.nodes.partitions`);
+- nodes are added to a partition with `+`, and taken out with `-`, be it that a feature brought them
+  (`flurm.core.nodes.partitions`);
 - a partition can be changed though a node of its list is gone, but gets no default time beyond its longest (the same);
 - to resume a node takes back the reboot that it waits for (`flurm.core.nodes.updates`);
 - who has asked for a mail at the end alone gets one for a failure too (`flurm.core.around.mail`);

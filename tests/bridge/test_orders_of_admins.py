@@ -8,6 +8,7 @@ from flurm.bridge.nodes import launch
 from flurm.bridge.shown import licenses
 from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.partitions import partition_info
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.deadlines import due
@@ -132,6 +133,46 @@ def test_a_partition_that_is_made_of_a_set_takes_nodes_that_join_until_it_gets_a
     assert members(site, "p") == ["g1", "g2", "n2", "d1"]
     site.ask(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", nodes="last"), 0)
     assert members(site, "p") == ["n2"]
+
+
+def with_nodes(site, *lists):
+    for each in lists:
+        assert site.ask(M.REQUEST_UPDATE_PARTITION, wire.PartitionUpdate(name="p", nodes=each), 0) == Done()
+
+
+def created(site, names, feature="ib"):
+    site.ask(M.REQUEST_CREATE_NODE, wire.NodeUpdate(extra=f"NodeName={names} Feature={feature} State=CLOUD"), 0)
+
+
+@pytest.mark.parametrize(
+    ("before", "change", "then"),
+    [
+        ("wired", "-d1", "g1 g2 d2"),
+        ("wired,n1", "-wired", "n1"),
+        ("wired", "-g1", "g2 d1 d2 d3"),
+        ("n1", "+wired", "g1 g2 n1 d1 d2 d3"),
+        ("n1", "+wired,-d2", "g1 g2 n1 d1"),
+    ],
+)
+def test_signs_count_for_nodes_that_join_by_a_feature(before, change, then):
+    site = Site(*SETS, f"PartitionName=p Nodes={before}")
+    created(site, "d[1-2]")
+    with_nodes(site, change)
+    created(site, "d3")
+    assert sorted(members(site, "p")) == sorted(then.split())
+
+
+@pytest.mark.parametrize(
+    ("lists", "shown"),
+    [
+        ((), "wired,last"), (("last,n1",), "last"), (("n1",), None), (("n1", "+last"), "last"), (("-g1",), None),
+        (("ALL",), "ALL"),
+    ],
+)  # fmt: skip
+def test_a_partition_shows_the_sets_that_it_is_made_of(lists, shown):
+    site = Site(*SETS, "PartitionName=p Nodes=last,n1,wired")
+    with_nodes(site, *lists)
+    assert partition_info(site.cluster, site.cluster.partitions["p"], NEWEST).nodesets == shown
 
 
 def test_a_partition_can_be_changed_after_one_of_its_nodes_was_deleted():

@@ -81,7 +81,7 @@ def of_flurm(name: str, release: str, folder: Path) -> Echo:
     built = show_config.build_info(config, version, 1, started_s=1, next_job_id=config.first_job_id)
     order = [each.name for each in config.partitions]
     nodes = show_nodes.nodes_response(cluster, version, SHOW_ALL, 1, lambda name: None)
-    partitions = show_partitions.partitions_response(cluster, order, SHOW_ALL, 1)
+    partitions = show_partitions.partitions_response(cluster, order, SHOW_ALL, 1, version=version)
     return echo(*(unpack(type(each), pack(each, version), version) for each in (built, nodes, partitions)))
 
 
@@ -154,7 +154,7 @@ def differences(name: str, release: str, ours: Echo) -> dict[str, tuple[object, 
 
 _NEVER = {("nodes", "reason_uid"), ("nodes", "cpu_bind"), ("nodes", "core_spec_cnt"),
           ("nodes", "cpu_spec_list"), ("nodes", "mem_spec_limit"), ("partitions", "cpu_bind"),
-          ("partitions", "nodesets"), ("partitions", "job_defaults_list")}  # fmt: skip
+          ("partitions", "job_defaults_list")}  # fmt: skip
 KNOWN = {
     "22.05": _NEVER | {("config", "priority_type"), ("config", "select_type"), ("config", "select_type_param"),
                        ("nodes", "select_nodeinfo")},

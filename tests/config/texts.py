@@ -76,7 +76,6 @@ KNOWN = {
         r"^[-+] SelectType(Parameters)? ", r"^[-+] PriorityType ", rf"^\+ ({_PRIORITY})",
     ),
     "parameters of mpi/pmix are slurmd's and srun's": (r"^- (PMIx|MPI Plugins Configuration)",),
-    "names of node sets are not kept": (r"^-    NodeSets=",),
 }  # fmt: skip
 """Why lines differ in any file, with patterns of them; docs/slurm-conf.md says the same."""
 KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {

@@ -234,6 +234,10 @@ def changed_partition(
     features = tuple(filter(None, map(set_features.get, _words(info.nodesets))))
     if features and set(features) != set(known.dynamic_features):
         changes["dynamic_features"] = features
+    if sets := tuple(each for each in _words(info.nodesets) if each in set_features):
+        changes["node_sets"] = sets
+    elif "nodes" in changes:
+        changes["node_sets"] = ()
     if configured is None:
         return known.with_(**changes), ["all of it"]
     different = {name: value for name, value in changes.items() if value != getattr(known, name)}

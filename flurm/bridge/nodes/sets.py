@@ -6,8 +6,9 @@ from flurm.bridge.context import Context
 from flurm.config.records import NodeSetConfig
 from flurm.core.nodes.partitions import SIGNS
 from flurm.core.places.names import BadNodeList, compress, split
+from flurm.core.records.nodes import Partition
 
-__all__ = ["features_named", "without_sets"]
+__all__ = ["sets_after", "without_sets"]
 
 
 def without_sets(text: str | None, context: Context) -> str:
@@ -20,10 +21,28 @@ def without_sets(text: str | None, context: Context) -> str:
     return ",".join(sign + each for sign, members in lists for each in members)
 
 
-def features_named(text: str | None, context: Context) -> tuple[str, ...]:
-    """Those by which nodes that join later belong to the sets of a list."""
-    named = filter(None, map(context.config.node_sets.get, _parts(text)))
-    return tuple(each.feature for each in named if each.feature)
+def sets_after(text: str, partition: Partition, context: Context) -> dict[str, object]:
+    """What a list changes of a partition's sets, and of the features by which nodes that join later belong to it.
+
+    A whole list takes the place of all; in one with signs only the sets that it names count.
+    """
+    is_whole = not text.startswith(SIGNS)
+    names, features = (set(), []) if is_whole else (set(partition.node_sets), [*partition.dynamic_features])
+    changes: dict[str, object] = {"dynamic_features": ()} if is_whole else {}
+    if is_whole and partition.node_sets:
+        changes["node_sets"] = ()
+    for part in _parts(text):
+        if (named := context.config.node_sets.get(name := part.lstrip("".join(SIGNS)))) is None:
+            continue
+        features = [each for each in features if each != named.feature]
+        if part.startswith("-"):
+            names.discard(name)
+        else:
+            names.add(name)
+            features += filter(None, [named.feature])
+        in_order = tuple(each for each in context.config.node_sets if each in names)
+        changes = {"node_sets": in_order, "dynamic_features": tuple(features)}
+    return changes
 
 
 def _with_commas(text: str | None) -> str:

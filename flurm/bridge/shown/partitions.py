@@ -20,17 +20,24 @@ from protocol.constants import (
     ShowFlag,
 )
 from protocol.messages import JobDefaults, PartitionInfo, PartitionInfoResponse
+from protocol.versions import Version
 
 __all__ = ["in_configured_order", "partition_info", "partitions_response"]
 
 
 def partitions_response(
-    cluster: Cluster, order: Iterable[str], show_flags: int, now_s: int, *, closed: frozenset[str] = frozenset()
+    cluster: Cluster,
+    order: Iterable[str],
+    show_flags: int,
+    now_s: int,
+    *,
+    closed: frozenset[str] = frozenset(),
+    version: int = Version.V22_05,
 ) -> PartitionInfoResponse:
     """All partitions that are not hidden, nor `closed` to whoever asks, or all where the client asks for all; `order`
     names them as configured."""
     shown = [
-        partition_info(cluster, partition)
+        partition_info(cluster, partition, version)
         for partition in in_configured_order(cluster, order)
         if show_flags & ShowFlag.ALL or not (partition.hidden or partition.name in closed)
     ]
@@ -43,8 +50,9 @@ def in_configured_order(cluster: Cluster, order: Iterable[str]) -> list[Partitio
     return sorted(cluster.partitions.values(), key=lambda p: (place.get(p.name, len(place)), p.name))
 
 
-def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
-    """The record of one partition."""
+def partition_info(cluster: Cluster, partition: Partition, version: int = Version.V22_05) -> PartitionInfo:
+    """The record of one partition. After 22.05 ALL counts as a node set."""
+    is_all = partition.nodes.upper() == "ALL" and version > Version.V22_05
     nodes = cluster.nodes_in(partition.node_mask)
     cpus = sum(node.cpus for node in nodes)
     default_time = partition.default_time_min
@@ -80,6 +88,7 @@ def partition_info(cluster: Cluster, partition: Partition) -> PartitionInfo:
         deny_accounts=partition.deny_accounts,
         deny_qos=partition.deny_qos,
         nodes=node_list(cluster, partition.node_mask),
+        nodesets="ALL" if is_all else ",".join(partition.node_sets) or None,
         node_inx=node_bits(cluster, partition.node_mask),
         job_defaults_list=[
             JobDefaults(*each)

@@ -3,7 +3,7 @@
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.jobs.open_times import retimed
-from flurm.core.nodes.numbering import members
+from flurm.core.nodes.numbering import is_dynamic, members
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, compress, expand, split
 from flurm.core.policy.terms import qos_named
@@ -53,16 +53,31 @@ def update(cluster: Cluster, command: UpdatePartition) -> Outcome:
     if is_too_long and cluster.machine_version >= 2:  # no job could start that names no time
         changed = changed.with_(default_time_min=partition.default_time_min)
     if changed.nodes.startswith(SIGNS) and cluster.machine_version >= 2:
-        if (nodes := _added_and_removed(cluster, partition.nodes, changed.nodes)) is None:
+        if (edited := _added_and_removed(cluster, changed.with_(nodes=partition.nodes), changed.nodes)) is None:
             return rejected(cluster, Refusal.INVALID_NODE_NAME)
-        changed = changed.with_(nodes=nodes)
+        changed = edited
     return _stored(cluster, changed, command.now_s)
 
 
-def _added_and_removed(cluster: Cluster, nodes: str, change: str) -> str | None:
-    """A partition's list after `+n[1-2],-n4`; None unless each part has its sign, and names nodes."""
-    mask = edited_nodes(cluster, members(cluster, Partition("", nodes=nodes), {}), change)
-    return None if mask is None else compress(cluster.names_in(mask))
+def _added_and_removed(cluster: Cluster, partition: Partition, change: str) -> Partition | None:
+    """A partition after `+n[1-2],-n4`; None unless each part has its sign, and names nodes.
+
+    A feature that would bring back a node that is taken out counts no more; others who came by it stay by name.
+    """
+    listed = edited_nodes(cluster, members(cluster, partition.with_(dynamic_features=()), {}), change)
+    before = members(cluster, partition, {})
+    wanted = edited_nodes(cluster, before, change)
+    if listed is None or wanted is None:
+        return None
+    gone = cluster.nodes_in(before & ~wanted)
+    theirs = {feature for node in gone if is_dynamic(node) for feature in node.features}
+    features = tuple(each for each in partition.dynamic_features if each not in theirs)
+    by_features = members(cluster, Partition("", dynamic_features=features), {})
+    return partition.with_(
+        nodes=compress(cluster.names_in(listed | wanted & ~by_features)),
+        dynamic_features=features,
+        node_sets=() if gone else partition.node_sets,
+    )
 
 
 def edited_nodes(cluster: Cluster, mask: int, change: str, *, signs_last: bool = False) -> int | None:

@@ -241,6 +241,8 @@ class Partition(Record, frozen=True):
     features_required: tuple[str, ...] = ()
     dynamic_features: tuple[str, ...] = ()
     """Dynamic nodes with one of these features belong to it as well (NodeSet=... Feature=...)."""
+    node_sets: tuple[str, ...] = ()
+    """The names of the node sets by which its nodes were given. They are only shown."""
     cpus_per_gpu: int = 0
     memory_per_gpu_mib: int = 0
     """For jobs that do not say; 0: as the settings have it."""
