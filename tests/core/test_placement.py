@@ -121,6 +121,12 @@ def test_no_core_is_taken_for_tasks_that_the_second_threads_of_later_nodes_have_
     assert placed(cluster, nodes=3, tasks=tasks) == expected
 
 
+def test_a_first_node_without_hyperthreads_is_filled_though_the_next_has_a_thread_to_spare():
+    nodes = node_of("n1", cpus=8, memory_mib=8000), node_of("n2", cpus=8, memory_mib=8000, threads_per_core=2)
+    cluster = cluster_of(0, extra_nodes=nodes, partitions=(Partition("debug", nodes="n[1-2]"),))
+    assert placed(cluster, nodes=2, tasks=4) == "n1:3 n2:2"
+
+
 @pytest.mark.parametrize(
     ("request_", "expected"),
     [

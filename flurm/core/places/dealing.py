@@ -106,10 +106,8 @@ class Capacities(dict[int, int]):
             here = max(floor, min(most, cpus - later_floors))
             if later_most and spares:
                 later_spare -= spares[index]
-                threads, needed = self._threads(index), max(floor, cpus - later_floors - later_spare)
-                here = min(here, needed + -needed % threads) if threads > 1 else here  # Slurm fills such a node
-                whole = here - here % threads
-                here = whole if whole >= max(floor, cpus - later_most) else here
+                needed, least = max(floor, cpus - later_floors - later_spare), max(floor, cpus - later_most)
+                here = _in_whole_cores(here, self._threads(index), needed, least)
             here = min(most, here + -here % demand.unit)
             cpus -= here
             if (share := self._share(index, here, own)) is None:
@@ -135,6 +133,16 @@ class Capacities(dict[int, int]):
         counts = list(zip(*(dealt.get(ask, [0] * len(chosen)) for ask in asks), strict=True))
         cpus = (sum(count * ask.cpus_each for count, ask in zip(own, asks, strict=True)) for own in counts)
         return counts, [max(floor, each) for each in cpus]
+
+
+def _in_whole_cores(cpus: int, threads: int, needed: int, least: int) -> int:
+    """Of the CPUs that a node could give: no core beyond those `needed`, and no part of one unless the job would have
+    less than the `least` from it. A node without hyperthreads gives all, as in Slurm."""
+    if threads == 1:
+        return cpus
+    cpus = min(cpus, needed + -needed % threads)
+    whole = cpus - cpus % threads
+    return whole if whole >= least else cpus
 
 
 def _levelled(floors: list[int], mosts: list[int], demand: Demand) -> list[int]:
