@@ -166,7 +166,7 @@ REQUESTS: dict[int, Request] = {
 
     Dbd.DBD_GET_ASSOCS: Request(Who.ANYBODY, _associations, Dbd.DBD_GOT_ASSOCS),
     Dbd.DBD_ADD_ASSOCS: Request(Who.COORDINATORS, _registry(associations.add_all)),
-    Dbd.DBD_MODIFY_ASSOCS: Request(Who.COORDINATORS, _registry(associations.modify), _LINES),
+    Dbd.DBD_MODIFY_ASSOCS: Request(Who.ANYBODY, _registry(associations.modify), _LINES),
     Dbd.DBD_REMOVE_ASSOCS: Request(Who.COORDINATORS, _registry(associations.remove), _LINES),
     Dbd.DBD_GET_PROBS: Request(Who.OPERATORS, _registry(associations.problems), Dbd.DBD_GOT_PROBS),
 
@@ -247,7 +247,7 @@ def _said(number: int, record: Any, desk: Desk) -> Any:
 
 def _carried_out(request: Request, record: Any, desk: Desk) -> Any:
     draft = desk.draft
-    coordinates = request.who is Who.COORDINATORS and draft.user is not None and draft.user.coordinates
+    coordinates = request.who is Who.COORDINATORS and draft.looks_after_any()
     if draft.level < _LEVELS[request.who] and not coordinates:
         raise denied()
     if draft.hides(request.private):

@@ -14,6 +14,7 @@ from flurm.core.effects import Done, Rejected
 from flurm.net.persistent import TurnedDown
 from protocol import messages as w
 from protocol.codec import body_class
+from protocol.constants import INFINITE
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import PurgeFlag
 from protocol.errno import Errno
@@ -73,6 +74,25 @@ def test_a_coordinator_keeps_below_his_account(ledger):
         (Dbd.DBD_REMOVE_USERS, named("ben")),
     ):
         assert code(ledger.client(ANN), *request) == Errno.ESLURM_ACCESS_DENIED, request
+
+
+def test_a_user_chooses_his_own_default_qos_among_those_he_has_and_nothing_else(ledger):
+    def of(*users, **values):
+        return Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(w.DbAssocCond(user_list=[*users]), w.DbAssocMembers(**values))
+
+    ledger.add("physics", "ann", "ben")
+    root, ann = ledger.client(), ledger.client(ANN)
+    root(Dbd.DBD_ADD_QOS, w.DbdQosList([w.DbQos(name="long"), w.DbQos(name="urgent")]))
+    root(*of("ann", "ben", qos_list=["+2"], max_jobs=1))
+    root()
+    assert code(ann, *of("ann", def_qos_id=3)) == Errno.ESLURM_INVALID_QOS
+    for more in ({"max_jobs": INFINITE}, {"max_tres_pj": "1=-1"}, {"qos_list": [""]}, {"comment": ""}):
+        assert code(ann, *of("ann", def_qos_id=2, **more)) == Errno.ESLURM_ACCESS_DENIED, more
+    for whose in (["ben"], ["ann", "ben"], ["nobody"], []):
+        assert code(ann, *of(*whose, def_qos_id=2)) == Errno.ESLURM_ACCESS_DENIED, whose
+    ann(*of("ann", def_qos_id=2))
+    ann()
+    assert [ledger.job(ledger.submit(user=each)).spec.qos for each in (ANN, BEN)] == ["long", "normal"]
 
 
 def test_a_coordinator_does_not_draw_a_strangers_jobs_into_his_account(ledger):

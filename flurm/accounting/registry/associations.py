@@ -1,5 +1,5 @@
 """Associations are added, changed, moved and removed. A coordinator may do that to all below his account, within what
-that is allowed itself."""
+that is allowed itself; a user may choose the defaults of his own."""
 
 from __future__ import annotations
 
@@ -129,12 +129,21 @@ def _may_change(row: Association, draft: Draft) -> bool:
     return draft.looks_after(row.account if row.user else row.parent, row.cluster)
 
 
+def _chooses_his_defaults(request: wire.DbdModifyAssocs, draft: Draft) -> bool:
+    names, record = words(request.cond.user_list), request.rec
+    says_more = limits.named(record) - {"def_qos_id"} or record.qos_list or record.comment is not None
+    return bool(names) and all(map(draft.is_he, names)) and not says_more
+
+
 def modify(request: wire.DbdModifyAssocs, draft: Draft) -> wire.DbdLines:
     """DBD_MODIFY_ASSOCS: those of accounts, unless users or ids are named."""
     cond, record, said = request.cond, request.rec, []
+    is_his_choice = _chooses_his_defaults(request, draft)
+    if not (is_his_choice or draft.looks_after_any()):
+        raise denied()
     rows = [row for row in chosen(draft.registry, cond) if cond.user_list is not None or cond.id_list or not row.user]
     for row in rows:
-        if not _may_change(row, draft):
+        if not (is_his_choice or _may_change(row, draft)):
             raise denied()
         parent = (record.parent_acct or row.parent).lower() if row.parent else ""
         if parent != row.parent:

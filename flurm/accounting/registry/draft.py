@@ -63,6 +63,10 @@ class Draft:
         clusters = [cluster] if cluster else self.clusters_with(account)
         return bool(clusters) and all(self.registry.coordinates(self.user, each, account) for each in clusters)
 
+    def looks_after_any(self) -> bool:
+        """Whether he is an operator, or a coordinator at all."""
+        return self.level >= AdminLevel.OPERATOR or bool(self.user and self.user.coordinates)
+
     def clusters_with(self, account: str) -> list[str]:
         """Those on which it has a place."""
         return [each for each in self.registry.sites if self.registry.association(each, account)]

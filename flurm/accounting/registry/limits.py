@@ -16,7 +16,7 @@ from protocol.constants import INFINITE, NO_VAL
 from protocol.messages import DbAssocMembers, DbQos
 from protocol.versions import Version
 
-__all__ = ["absolute", "changed", "exceed", "inherited", "shown"]
+__all__ = ["absolute", "changed", "exceed", "inherited", "named", "shown"]
 
 _UNSET: dict[type, dict[str, Any]] = {
     DbAssocMembers: {"shares_raw": 1, "def_qos_id": 0, "priority": INFINITE},
@@ -59,6 +59,11 @@ def changed(limits: Limits, record: DbAssocMembers | DbQos) -> Limits:
         elif given not in (None, NO_VAL):
             after[name] = given if given != unset and 0 <= given < INFINITE else None
     return {name: value for name, value in after.items() if value is not None}
+
+
+def named(record: DbAssocMembers | DbQos) -> set[str]:
+    """The limits that a record sets or takes away."""
+    return {name for name in _UNSET[type(record)] if getattr(record, name) not in (None, NO_VAL)}
 
 
 def inherited(lineage: Iterable[Limits]) -> Limits:
