@@ -4,9 +4,10 @@ import pytest
 
 from flurm.bridge.shown.jobs import job_info
 from flurm.core import commands as c
-from flurm.core.effects import SignalJob, TerminateJob
+from flurm.core.effects import CallSruns, SignalJob, TerminateJob
 from flurm.core.jobs.targets import Target
 from flurm.core.records.enums import JobState, Refusal
+from flurm.core.records.steps import Srun
 from protocol.versions import NEWEST
 from tests.core.test_steps import Job
 from tests.core.world import BOB, ROOT, World, code
@@ -53,14 +54,32 @@ def test_it_is_shown_with_the_tasks_that_it_still_has_room_for_and_since_when(as
     assert job_info(world.cluster, world.job(job_id), NEWEST, 0, str).resize_time == 0
 
 
-def test_steps_with_tasks_on_such_a_node_are_killed_and_no_others():
+def test_a_step_loses_its_tasks_on_such_a_node_and_goes_on_with_the_others():
     job = Job(nodes=3)
-    wide, narrow = job.step(nodes=3, tasks=3), job.step(required_nodes="n3")
+    wide, narrow = job.step(nodes=3, tasks=3, srun=Srun(port=4002)), job.step(required_nodes="n3")
     job.update(job.id, required_nodes="n[1,3]")
-    assert [each.step_id for each in job.effects if isinstance(each, SignalJob)] == [wide.id]
+    told = [each for each in job.effects if isinstance(each, SignalJob | CallSruns)]
+    assert told == [SignalJob(job.id, ("n2",), 9, step_id=wide.id)]
     job.over(wide, 0, 0)
     job.over(wide, 2, 2)
     assert job.steps.running == (narrow,)
+
+
+def test_a_step_is_killed_everywhere_if_the_node_cannot_tell_its_srun_of_the_tasks():
+    job = Job()
+    wide = job.step(nodes=2, tasks=2)
+    job.do(c.NodesMissing(now_s=job.now_s, names=("n2",), down=False))
+    job.update(job.id, min_nodes=1)
+    assert SignalJob(job.id, ("n1", "n2"), 9, step_id=wide.id) in job.effects
+
+
+def test_a_step_that_is_through_with_such_a_node_notices_nothing():
+    job = Job()
+    wide = job.step(nodes=2, tasks=2)
+    job.over(wide, 1, 1)
+    job.update(job.id, min_nodes=1)
+    assert not any(isinstance(each, SignalJob) for each in job.effects)
+    assert [each.exit_status for each in job.steps.running] == [0]
 
 
 @pytest.mark.parametrize(

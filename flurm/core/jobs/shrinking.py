@@ -5,10 +5,10 @@ A node that a job has left is treated as one that has lost it: it is told to end
 until it has said that it is clean.
 """
 
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Mapping
 
 from flurm.core.commands import StepEnded
-from flurm.core.effects import Effect, TerminateJob
+from flurm.core.effects import Effect, SignalJob, TerminateJob
 from flurm.core.jobs import accounts, step_ends, steps
 from flurm.core.outcome import Outcome
 from flurm.core.places.names import BadNodeList, expand
@@ -55,25 +55,32 @@ def outlives(cluster: Cluster, job: Job, node: str) -> bool:
 
 
 def give_back(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
-    """Leave nodes; steps that have tasks there are killed everywhere. A silent node will not tell their sruns, which
-    would take that for a success."""
-    silent = (name for name in sorted(names) if cluster.nodes[name].flags & NodeFlag.NO_RESPOND)
-    told = tuple(effect for name in silent for effect in step_ends.of_lost_node(cluster, job.id, name))
-    left = _killing(cluster.steps.get(job.id, NO_STEPS).running, cluster, job, names, now_s)
-    return left._replace(effects=(*told, *left.effects))
+    """Leave nodes; steps lose the tasks that they have there, and go on with their others. A silent node will not
+    tell their sruns, which would take that for a success: those steps are killed everywhere."""
+    silent = [name for name in sorted(names) if cluster.nodes[name].flags & NodeFlag.NO_RESPOND]
+    effects = [effect for name in silent for effect in step_ends.of_lost_node(cluster, job.id, name)]
+    for step in cluster.steps.get(job.id, NO_STEPS).running:
+        busy = [share.node for place, share in enumerate(step.shares) if not step.ended >> place & 1]
+        hit = tuple(name for name in busy if name in names)
+        if _is_on(step, silent) or len(hit) == len(busy) or (hit and step.unlaunched):
+            effects += steps.signalled(job.id, step, steps.SIGKILL)
+        elif hit:
+            effects.append(SignalJob(job.id, hit, steps.SIGKILL, step_id=step.id))
+    left = _without(cluster, job, names, now_s)
+    return left._replace(effects=(*effects, *left.effects))
 
 
 def leave(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
-    """The same for nodes that have failed, which a step may outlive as its job does."""
+    """Leave nodes that have failed; steps there are killed everywhere, unless they are to outlive that too."""
     running = cluster.steps.get(job.id, NO_STEPS).running
-    return _killing((step for step in running if not step.spec.outlives_nodes), cluster, job, names, now_s)
-
-
-def _killing(running: Iterable[Step], cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
-    hit = (step for step in running if any(share.node in names for share in step.shares))
+    hit = (step for step in running if _is_on(step, names) and not step.spec.outlives_nodes)
     kills = tuple(effect for step in hit for effect in steps.signalled(job.id, step, steps.SIGKILL))
     left = _without(cluster, job, names, now_s)
     return left._replace(effects=(*kills, *left.effects))
+
+
+def _is_on(step: Step, names: Collection[str]) -> bool:
+    return any(share.node in names for share in step.shares)
 
 
 def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> Outcome:
