@@ -196,6 +196,14 @@ def test_a_run_keeps_its_result_where_the_job_is_requeued_after_its_end(ledger):
     assert [each.state for each in ledger.sacct()] == [JobState.FAILED, JobState.PENDING]
 
 
+def test_a_running_job_takes_what_it_has_used_to_no_other_account_though_nothing_is_enforced(ledger):
+    ledger.add("physics", "ann")
+    ledger.add("biology", "ann")
+    job = ledger.start(user=ANN)
+    ledger.update(job, ANN, account="biology")
+    assert [each.account for each in ledger.sacct()] == ["physics"]
+
+
 def test_a_job_that_gives_a_node_back_pays_for_each_size_once(ledger):
     ledger.add("physics", "ann")
     job = ledger.start(user=ANN, min_nodes=2)

@@ -164,7 +164,7 @@ def _is_too_late(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> bo
     changes, by_operator = command.spec_changes, is_operator(cluster, command.user_id)
     return bool(
         not changes.keys().isdisjoint(_DECIDED_AT_START)
-        or ("account" in changes and cluster.accounting.enforced)
+        or ("account" in changes and cluster.accounting.is_named)
         or ("qos" in changes and cluster.accounting.is_named and not by_operator)
         or ("reservation" in changes and (not by_operator or len(names_in(job.spec)) > 1))
         or not licenses.wanted(job.spec.licenses).fits(licenses.wanted(was.spec.licenses))
