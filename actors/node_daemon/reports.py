@@ -5,7 +5,7 @@ from __future__ import annotations
 from actors.node_daemon import messages as m
 from actors.node_daemon.usage import gathered
 from flurm.node.spec import StepEnded, StepKey
-from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, MessageType, NodeStateFlag
+from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType, NodeStateFlag
 from protocol.messages.common import StepId
 from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
@@ -61,7 +61,7 @@ def launch_failed(job_id: int, restart_count: int, *, holds: bool, done: object 
     put back in the queue. A real slurmctld calls a job held so "launch failed requeued held"."""
     flags = int(JobStateFlag.LAUNCH_FAILED | (JobStateFlag.REQUEUE_HOLD if holds else 0))
     requeue = RequeueJob(job_id=job_id, step_id=_whole_job(job_id), flags=flags)
-    kill = KillStep(step_id=_whole_job(job_id), sjob_id=str(job_id), signal=_SIGKILL)
+    kill = KillStep(step_id=_whole_job(job_id), sjob_id=str(job_id), signal=_SIGKILL, flags=int(KillFlag.ARRAY_TASK))
     otherwise = m.Report(job_id, f"kill {restart_count}", MessageType.REQUEST_KILL_JOB, kill, done)
     return m.Report(
         job_id, f"requeue {restart_count}", MessageType.REQUEST_JOB_REQUEUE, requeue, done, otherwise=otherwise

@@ -10,7 +10,7 @@ import pytest
 
 from flurm.net import rpc
 from protocol.auth import Signer
-from protocol.constants import JobStateFlag, MessageType
+from protocol.constants import JobStateFlag, KillFlag, MessageType
 from protocol.errno import Errno
 from protocol.messages.launch import PrologLaunch, SuspendStep
 from protocol.messages.nodes import RebootRequest
@@ -69,7 +69,7 @@ def test_a_job_that_may_not_be_put_back_is_killed(site):
     site.start()
     site.launch(7, "echo ran")
     killed = site.controller.wait_for(MessageType.REQUEST_KILL_JOB).record
-    assert (killed.step_id.job_id, killed.signal) == (7, signal.SIGKILL)
+    assert (killed.step_id.job_id, killed.signal, killed.flags) == (7, signal.SIGKILL, KillFlag.ARRAY_TASK)
 
 
 def test_a_job_that_is_ended_while_its_prolog_runs_never_begins(site):

@@ -41,6 +41,7 @@ from protocol.constants import (
     SuspendOp,
 )
 from protocol.hostlist import HostlistError, expand
+from protocol.versions import Version
 
 __all__ = ["cancel_step", "jobs_to_change", "kill", "kill_many", "notify", "requeue", "suspend", "top", "update"]
 
@@ -159,15 +160,17 @@ def jobs_to_change(record: wire.JobDescription, context: Context) -> list[Job]:
 
 
 def kill(record: wire.KillStep, context: Context) -> Mapped:
-    """REQUEST_KILL_JOB: scancel of a job, of array tasks, or a signal to them; a daemon whose launch failed may say
-    KILL_ARRAY_TASK of a job that is no array's, which slurmctld takes as well."""
+    """REQUEST_KILL_JOB: scancel of a job, of array tasks, or a signal to them; a daemon whose launch failed says
+    KILL_ARRAY_TASK, of any job. In older releases that flag meant all tasks."""
     target = _target(record.sjob_id, record.step_id.job_id, context)
+    if record.flags & KillFlag.ARRAY_TASK and context.version >= Version.V24_11:
+        target = _alone(target, context)
     return _kill(target, record, context)
 
 
 def cancel_step(record: wire.KillStep, context: Context) -> Mapped:
     """REQUEST_CANCEL_JOB_STEP: scancel of a step, or a signal to it."""
-    target = _target(record.sjob_id, record.step_id.job_id, context)
+    target = _named(record.sjob_id, record.step_id.job_id, context)
     step = record.step_id.step_id
     if step == NO_VAL:
         return _kill(target, record, context)
@@ -337,7 +340,7 @@ _NO_LOGIN_ENVIRONMENT = 0x200
 
 def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
     """REQUEST_JOB_REQUEUE: scontrol requeue and requeuehold, and node daemons that could not start a job."""
-    target = _target(record.job_id_str, record.job_id or record.step_id.job_id, context)
+    target = _named(record.job_id_str, record.job_id or record.step_id.job_id, context)
     if target is None:
         return Rejected(Refusal.INVALID_JOB_ID)
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
@@ -355,7 +358,7 @@ def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
 
 def suspend(record: wire.SuspendJob, context: Context) -> Mapped:
     """REQUEST_SUSPEND: scontrol suspend and resume."""
-    target = _target(record.job_id_str, record.job_id or record.step_id.job_id, context)
+    target = _named(record.job_id_str, record.job_id or record.step_id.job_id, context)
     if target is None or context.cluster.machine_version < 2:
         return Rejected(Refusal.INVALID_JOB_ID if target is None else Refusal.NOT_SUPPORTED)
     return for_jobs(SuspendJob(context.uid, target, record.op == SuspendOp.RESUME, now_s=context.now_s))
@@ -391,6 +394,17 @@ def _target(text: str | None, job_id: int, context: Context) -> Target | None:
     if text:
         return parse_target(text, context.cluster.settings.max_array_size) if len(text) <= LINE else None
     return None if job_id in (0, NO_VAL) else Target(job_id)
+
+
+def _named(text: str | None, job_id: int, context: Context) -> Target | None:
+    """The same where a number is one record's, as srun and node daemons mean it: an array's last task has its id."""
+    target = _target(text, job_id, context)
+    return target if text else _alone(target, context)
+
+
+def _alone(target: Target | None, context: Context) -> Target | None:
+    job = context.cluster.jobs.get(target.job_id) if target else None
+    return _no_more_than(job) if job and target == Target(job.id) else target
 
 
 def _targets(texts: list[str], context: Context) -> list[Target]:

@@ -1,0 +1,60 @@
+"""The last task of an array has the array's id as its own: a request that names it by number means no other task."""
+
+import pytest
+
+from flurm.core import commands as c
+from flurm.core.jobs.arrays import records_named
+from flurm.core.records.steps import StepSpec
+from protocol import messages as wire
+from protocol.constants import BATCH_STEP, NO_VAL, JobStateFlag, KillFlag, MessageType
+from protocol.versions import Version
+from tests.bridge.sent import ask
+from tests.bridge.test_steps import context
+from tests.core.world import ALICE, ROOT, World
+
+ARRAY = 1
+
+
+@pytest.fixture
+def cluster():
+    world = World(nodes=3)
+    assert world.submit(array="1-3") == ARRAY
+    while world.schedule():
+        pass
+    assert len(world.cluster.active) == 3
+    for job_id in sorted(world.cluster.active):
+        world.do(c.CreateStep(now_s=world.now_s, user_id=ALICE, job_id=job_id, spec=StepSpec()))
+    return world.cluster
+
+
+def step(number=NO_VAL):
+    return wire.StepId(0, ARRAY, number, NO_VAL)
+
+
+def test_its_srun_cancels_its_own_step(cluster):
+    cancel = wire.KillStep(step(0), signal=9)
+    assert ask(MessageType.REQUEST_CANCEL_JOB_STEP, cancel, context(cluster)).command.job_id == ARRAY
+
+
+@pytest.mark.parametrize(
+    ("kind", "record", "tasks"),
+    [
+        ("CANCEL_JOB_STEP", wire.KillStep(step(), signal=9), [3]),
+        ("CANCEL_JOB_STEP", wire.KillStep(step(BATCH_STEP), signal=9), [3]),
+        ("JOB_REQUEUE", wire.RequeueJob(job_id=ARRAY, flags=int(JobStateFlag.LAUNCH_FAILED)), [3]),
+        ("SUSPEND", wire.SuspendJob(job_id=ARRAY), [3]),
+        ("KILL_JOB", wire.KillStep(sjob_id="1", signal=9, flags=int(KillFlag.ARRAY_TASK)), [3]),
+        ("KILL_JOB", wire.KillStep(sjob_id="1", signal=9), [1, 2, 3]),
+        ("JOB_REQUEUE", wire.RequeueJob(job_id_str="1"), [1, 2, 3]),
+        ("SUSPEND", wire.SuspendJob(job_id_str="1"), [1, 2, 3]),
+    ],
+)
+def test_a_number_means_the_task_and_a_text_the_array(cluster, kind, record, tasks):
+    command = ask(MessageType[f"REQUEST_{kind}"], record, context(cluster, Version.V24_11, uid=ROOT)).command
+    assert sorted(job.array.task_id for job in records_named(cluster, command.target)) == tasks
+
+
+def test_the_flag_for_a_single_task_once_meant_all(cluster):
+    record = wire.KillStep(sjob_id="1", signal=9, flags=int(KillFlag.JOB_ARRAY))
+    command = ask(MessageType.REQUEST_KILL_JOB, record, context(cluster, Version.V22_05)).command
+    assert len(records_named(cluster, command.target)) == 3
