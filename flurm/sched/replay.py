@@ -142,7 +142,7 @@ class Replay:
             self.cluster = copies.answered(self.cluster, job_id, claim.letter, True, self.now_s)
         for name in sorted(before.rebooting):
             if (node := before.nodes[name]).flags & NodeFlag.REBOOT_ISSUED:
-                self.cluster = put_node(self.cluster, reboots.come_back(node, self.now_s))
+                self.cluster = put_node(self.cluster, reboots.come_back(self.cluster, node, self.now_s))
         while self._end_programs(_AWAITED) | self._move_nodes():
             pass
         return self.cluster is not before

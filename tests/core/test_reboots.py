@@ -154,3 +154,53 @@ def test_all_nodes_are_meant_by_all():
     w = World(nodes=3)
     reboot(w, "all")
     assert look(w) == ["n1", "n2", "n3"]
+
+
+def order(w, state, reason):
+    return w.do(c.UpdateNode(now_s=w.now_s, user_id=ROOT, names="n1", state=state, reason=reason))
+
+
+def come_back(w):
+    w.now_s += 5
+    register(w, booted_s=w.now_s)
+
+
+def test_a_node_that_is_set_down_to_be_rid_of_its_last_job_reboots():
+    w = World(nodes=1)
+    w.start()
+    reboot(w, asap=True)
+    order(w, "down", "cannot wait")
+    assert look(w) == ["n1"]
+    come_back(w)
+    assert shown(w) == (NodeState.IDLE, NodeFlag.NONE, None)
+
+
+def test_one_that_is_set_down_while_it_reboots_stays_down():
+    w = World()
+    reboot(w)
+    look(w)
+    order(w, "down", "smoke")
+    come_back(w)
+    assert shown(w) == (NodeState.DOWN, NodeFlag.NONE, "smoke")
+
+
+def test_why_a_node_is_down_outlives_its_reboots_and_has_the_notes_of_the_last():
+    w = World()
+    order(w, "down", "bad disk")
+    for _ in range(2):
+        reboot(w, next_state="down")
+        look(w)
+        come_back(w)
+        assert w.node("n1").reason == "bad disk : reboot issued : reboot complete"
+
+
+def test_why_a_node_is_failing_outlives_a_reboot_and_one_that_is_cancelled():
+    w = World()
+    order(w, "fail", "fan")
+    reboot(w, asap=True)
+    cancel(w)
+    assert shown(w) == (NodeState.IDLE, NodeFlag.FAIL, "fan")
+    reboot(w)
+    look(w)
+    come_back(w)
+    assert shown(w) == (NodeState.IDLE, NodeFlag.FAIL, "fan : reboot issued")

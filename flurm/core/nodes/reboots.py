@@ -53,13 +53,19 @@ def _requested(node: Node, command: RebootNodes) -> Node:
     return node.with_(reason=reason, reason_s=command.now_s, reason_uid=command.user_id)
 
 
-def cancel(node: Node) -> Node | None:
+def cancel(cluster: Cluster, node: Node) -> Node | None:
     """The node without the reboot that it was to have; None where there is none, or it has been told."""
     if not node.flags & NodeFlag.REBOOT_REQUESTED or node.reboot is None:
         return None
     dropped = _FLAGS | (NodeFlag.DRAIN if node.reboot.asap else NodeFlag.NONE)
     node = node.with_(flags=node.flags & ~dropped, reboot=None)
-    if node.flags & NodeFlag.DRAIN or node.state is NodeState.DOWN:
+    return _without_spent_reason(cluster, node)
+
+
+def _without_spent_reason(cluster: Cluster, node: Node) -> Node:
+    """A node keeps its reason for as long as it is out of service."""
+    barring = NodeFlag.DRAIN | (NodeFlag.FAIL if cluster.machine_version >= 2 else NodeFlag.NONE)
+    if node.flags & barring or node.state is NodeState.DOWN:
         return node
     return node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
 
@@ -67,6 +73,13 @@ def cancel(node: Node) -> Node | None:
 def dropped(node: Node) -> Node:
     """The node without any reboot, for one whose state an administrator settles."""
     return node if node.reboot is None else node.with_(flags=node.flags & ~_FLAGS, reboot=None)
+
+
+def when_set_down(cluster: Cluster, node: Node) -> Node:
+    """A node that an administrator sets down. A reboot that has waited for its jobs goes ahead; one that is under way
+    no longer brings it back into service."""
+    is_waiting = node.flags & NodeFlag.REBOOT_REQUESTED and cluster.machine_version >= 2
+    return node if is_waiting else dropped(node)
 
 
 def due(cluster: Cluster, now_s: int, in_charge_s: int = 0) -> bool:
@@ -95,7 +108,7 @@ def look(cluster: Cluster, command: LookAtReboots) -> Outcome:
         node = cluster.nodes[name]
         if _is_free(node):
             here = cluster.settings.reboot_program is not None
-            cluster = put_node(cluster, _issued(node, now_s, told=here))
+            cluster = put_node(cluster, _issued(cluster, node, now_s, told=here))
             if here:
                 by_controller.append(name)
             else:
@@ -111,13 +124,17 @@ def look(cluster: Cluster, command: LookAtReboots) -> Outcome:
     return Outcome(cluster.with_(nodes_changed_s=now_s), effects=(*found, ScheduleSoon()))
 
 
-def _issued(node: Node, now_s: int, *, told: bool) -> Node:
+def _issued(cluster: Cluster, node: Node, now_s: int, *, told: bool) -> Node:
+    if cluster.machine_version >= 2:  # without the notes of an earlier reboot
+        node = node.with_(reason=(node.reason or "").partition(" : reboot issued")[0])
+    elif node.state is NodeState.DOWN:
+        node = node.with_(reason=None)
     assert node.reboot is not None
     return node.with_(
         state=NodeState.DOWN,
         flags=node.flags & ~NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED,
         reboot=node.reboot.with_(issued_s=now_s, told=told),
-        reason="reboot issued" if node.state is NodeState.DOWN else _with_note(node, "reboot issued"),
+        reason=_with_note(node, "reboot issued"),
         reason_s=now_s,
     )
 
@@ -156,7 +173,7 @@ def is_away(node: Node, boot_s: int) -> bool:
     return node.reboot is not None and node.reboot.issued_s > 0 and boot_s <= node.reboot.issued_s
 
 
-def come_back(node: Node, now_s: int) -> Node:
+def come_back(cluster: Cluster, node: Node, now_s: int) -> Node:
     """A node that has been rebooted since it was told to."""
     if node.reboot is None or not node.reboot.issued_s:
         return node
@@ -171,5 +188,4 @@ def come_back(node: Node, now_s: int) -> Node:
         )
     if reboot.asap or reboot.next_state == "resume":
         node = node.with_(flags=node.flags & ~NodeFlag.DRAIN)
-    node = node.with_(state=NodeState.IDLE)
-    return node if node.flags & NodeFlag.DRAIN else node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
+    return _without_spent_reason(cluster, node.with_(state=NodeState.IDLE))

@@ -60,7 +60,7 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     elif reboots.is_away(node, command.facts.boot_s):
         pass  # it has not gone down yet
     elif node.flags & NodeFlag.REBOOT_ISSUED:
-        node = reboots.come_back(node, command.now_s)
+        node = reboots.come_back(cluster, node, command.now_s)
     elif node.state is not NodeState.DOWN or set(command.jobs) <= set(node.jobs):
         node = _revived(cluster, node)
     if before is not None and before.facts is None and cluster.machine_version >= 2:

@@ -102,7 +102,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
         case "fail":
             node = node.with_(flags=node.flags | NodeFlag.FAIL)
         case "cancel_reboot":
-            cancelled = reboots.cancel(node)
+            cancelled = reboots.cancel(cluster, node)
             if cancelled is None:
                 return Refusal.INVALID_NODE_STATE
             node = cancelled
@@ -121,7 +121,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
         case "no_respond":
             node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         case "down":
-            return set_down(cluster, reboots.dropped(node), None, command.user_id, command.now_s)
+            return set_down(cluster, reboots.when_set_down(cluster, node), None, command.user_id, command.now_s)
         case str(order) if order in power.ORDERS and cluster.settings.power and node.state is not NodeState.FUTURE:
             cluster = put_node(cluster, power.ordered(node if order == "power_up" else reboots.dropped(node), order))
             return clear(cluster, node.name, node.jobs if order == "power_down_force" else (), command.now_s)
