@@ -9,6 +9,7 @@ from flurm.core import snapshot
 from flurm.core.apply import RULES, apply
 from flurm.core.effects import AskAgain, Done, LaunchBatch, PingNodes, Rejected, RuleFailed, TerminateJob
 from flurm.core.jobs.deadlines import due
+from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import JobState, NodeFlag, NodeState, PartitionState, Reason, Refusal
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.tables import put_node
@@ -54,6 +55,25 @@ def test_a_silent_node_is_marked_first_and_down_when_it_lasts():
     assert world.state(job_id) is JobState.PENDING
     world.register("n1")
     assert world.up("n1")
+
+
+@pytest.mark.parametrize(
+    ("first", "then", "flag"), [("fail", "drain", NodeFlag.DRAIN), ("drain", "fail", NodeFlag.FAIL)]
+)
+def test_a_node_is_drained_or_failing_as_it_was_told_last(first, then, flag):
+    world = World()
+    update(world, "n1", first, "noise")
+    update(world, "n1", then, "bad fan")
+    assert world.node("n1").flags == flag
+
+
+def test_a_failing_node_that_is_switched_off_and_on_still_says_why():
+    world = World(settings=Settings(return_to_service=2))
+    update(world, "n1", "fail", "bad fan")
+    world.do(c.NodesMissing(now_s=1090, names=("n1",), down=True))
+    assert world.node("n1").reason == "bad fan"
+    world.register("n1")
+    assert (world.node("n1").state, world.node("n1").reason) == (NodeState.IDLE, "bad fan")
 
 
 def test_a_drained_node_that_is_switched_off_still_says_why_it_was_drained():

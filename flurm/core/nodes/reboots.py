@@ -14,6 +14,7 @@ from flurm.core.around.programs import REBOOT, decide
 from flurm.core.commands import LookAtReboots, RebootNodes, RebootTold
 from flurm.core.effects import Effect, RebootNode, ScheduleSoon
 from flurm.core.hearing import is_unheard
+from flurm.core.nodes.barred import is_barred
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import known_nodes
 from flurm.core.records.cluster import Cluster
@@ -64,8 +65,7 @@ def cancel(cluster: Cluster, node: Node) -> Node | None:
 
 def _without_spent_reason(cluster: Cluster, node: Node) -> Node:
     """A node keeps its reason for as long as it is out of service."""
-    barring = NodeFlag.DRAIN | (NodeFlag.FAIL if cluster.machine_version >= 2 else NodeFlag.NONE)
-    if node.flags & barring or node.state is NodeState.DOWN:
+    if is_barred(cluster, node) or node.state is NodeState.DOWN:
         return node
     return node.with_(reason=None, reason_s=0, reason_uid=NOBODY)
 

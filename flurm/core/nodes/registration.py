@@ -14,6 +14,7 @@ from flurm.core.effects import (
 from flurm.core.jobs import allocators, lifecycle, shrinking, step_ends, steps
 from flurm.core.nodes import dynamic as dynamic_nodes
 from flurm.core.nodes import equipment, reboots
+from flurm.core.nodes.barred import is_barred
 from flurm.core.nodes.power import jobs as power_jobs
 from flurm.core.nodes.power import states as power
 from flurm.core.outcome import Outcome, rejected
@@ -130,7 +131,7 @@ def _revived(cluster: Cluster, node: Node) -> Node:
     if node.state is NodeState.DOWN:
         back = cluster.settings.return_to_service
         if back == 2 or (back == 1 and node.reason in _LOST_REASONS):
-            kept = bool(node.flags & NodeFlag.DRAIN)
+            kept = is_barred(cluster, node)
             return node.with_(
                 state=NodeState.IDLE, reason=node.reason if kept else None, reason_s=node.reason_s if kept else 0
             )
@@ -233,7 +234,7 @@ def missing(cluster: Cluster, command: NodesMissing) -> Outcome:
         node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
         cluster = put_node(cluster, node)
         if command.down:
-            is_explained = node.flags & NodeFlag.DRAIN and node.reason and cluster.machine_version >= 2
+            is_explained = is_barred(cluster, node) and node.reason and cluster.machine_version >= 2
             cluster, lost = set_down(cluster, node, None if is_explained else command.reason, 0, command.now_s)
             effects.extend(lost)
     return Outcome(cluster.with_(nodes_changed_s=command.now_s), effects=(*effects, ScheduleSoon()))

@@ -96,11 +96,13 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
     match command.state:
         case "drain":
             node = node.with_(flags=node.flags & ~NodeFlag.POWER_DRAIN | NodeFlag.DRAIN)
+            node = node.with_(flags=node.flags & ~NodeFlag.FAIL) if cluster.machine_version >= 2 else node
         case "undrain":
             node = node.with_(flags=node.flags & ~(NodeFlag.DRAIN | NodeFlag.POWER_DRAIN))
             node = node.with_(flags=node.flags & ~NodeFlag.FAIL) if cluster.machine_version >= 2 else node
         case "fail":
-            node = node.with_(flags=node.flags | NodeFlag.FAIL)
+            replaced = NodeFlag.DRAIN | NodeFlag.POWER_DRAIN if cluster.machine_version >= 2 else NodeFlag.NONE
+            node = node.with_(flags=node.flags & ~replaced | NodeFlag.FAIL)
         case "cancel_reboot":
             cancelled = reboots.cancel(cluster, node)
             if cancelled is None:
