@@ -19,12 +19,13 @@ from actors.node_daemon.client import Client
 from actors.node_daemon.environment import NodeEnvironment, NodeSystem
 from actors.node_daemon.exchange import Exchange, Later, Response, code
 from actors.node_daemon.forward import FanOut, addresses_of
+from actors.node_daemon.reading import record_in
 from actors.node_daemon.registrar import REGISTER
 from actors.node_daemon.requests import SERVED, answer, refused
 from actors.node_daemon.rights import Who
 from flurm.otp import GenServer, NoReply, Ok, OtpError
 from protocol.auth import Authority, CredentialError
-from protocol.codec import decode_body, message_name
+from protocol.codec import message_name
 from protocol.errno import Errno
 from protocol.errors import DecodeError
 from protocol.frame import Frame, decode_frame
@@ -85,7 +86,7 @@ class Handler(GenServer[NodeEnvironment]):
         """Refuse a request or serve it. One that is refused is handed on to nobody."""
         try:
             identity = client.identify(frame)
-            record = decode_body(frame.msg_type, frame.body, frame.version, trailing=True)
+            record = record_in(frame)
             log.debug("request", message=message_name(frame.msg_type), uid=identity.uid)
             exchange = Exchange(frame, identity, record, client.peer[0])
             response = refused(exchange, self.system)

@@ -67,6 +67,6 @@ class FlurmNodes(Cluster):
 
 def flurm_nodes(release: str) -> FlurmNodes:
     """Such a cluster of a release, where there is one; it is up."""
-    if release != "22.05" and not roots.ready():
-        pytest.skip(f"no Slurm {release} in {roots.directory()}")
+    if release != "22.05" and not (root := roots.BY_RELEASE[release]).ready():
+        pytest.skip(f"no Slurm {release} in {root.directory()}")
     return FlurmNodes(release)

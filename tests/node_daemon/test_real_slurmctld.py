@@ -6,6 +6,7 @@ import pytest
 
 from tests.node_daemon.flurm_nodes import PATIENCE_S, RELEASES, flurm_nodes, needs_slurmctld
 from tests.slurm.sandbox import CLUSTER_DIR
+from tests.thorough import thorough_only
 
 pytestmark = needs_slurmctld
 
@@ -101,6 +102,13 @@ def test_an_epilog_that_fails_drains_the_node(slurm):
     slurm.sandbox.run(["rm", "/mnt/epilog-fails"])
     assert slurm.client("scontrol update nodename=n2 state=resume").exit == 0
     slurm.await_idle(PATIENCE_S)
+
+
+@thorough_only
+def test_srun_runs_in_a_job_under_a_controller_that_is_newer_than_the_node_says_it_is():
+    with flurm_nodes("26.05") as slurm:
+        done = slurm.client("salloc -Q -N2 srun echo hello", user="alice")
+        assert (done.exit, done.stdout) == (0, "hello\nhello\n"), done.stderr
 
 
 def await_drained(slurm, node: str, reason: str) -> None:
