@@ -15,6 +15,7 @@ from collections.abc import Collection
 
 import msgspec
 
+from protocol.auth.authority import NoneSigner
 from protocol.auth.identity import Signer, check_reader
 from protocol.auth.munge import ANY, Credential, ForgedCredential, MalformedCredential, MungeKey, unseal
 from protocol.auth.slurm_token import MAX_LAUNCH_TOKEN, Claims, SbcastClaims, TokenIdentity, TokenSigner, check_token
@@ -30,6 +31,7 @@ from protocol.versions import Version, is_supported
 
 __all__ = [
     "SLUID",
+    "LaunchSigner",
     "NodeCores",
     "check_launch_credential",
     "check_sbcast_credential",
@@ -47,6 +49,9 @@ __all__ = [
     "unsigned_or_token",
 ]
 
+LaunchSigner = Signer | TokenSigner | NoneSigner
+"""One for each CredType."""
+
 
 def unsigned(body: CredentialBody, version: int) -> LaunchCredential:
     """The credential as it stands in batch launches, prolog launches and terminations."""
@@ -63,7 +68,7 @@ def unsigned_or_token(
 
 
 def launch_credential(
-    body: CredentialBody, version: int, signer: Signer | TokenSigner, now_s: float, *, restrict_uid: int = ANY
+    body: CredentialBody, version: int, signer: LaunchSigner, now_s: float, *, restrict_uid: int = ANY
 ) -> LaunchCredential:
     """A signed step credential; `restrict_uid` is the uid that node daemons run as (22.05 sets it, and every token;
     MUNGE credentials of later releases do not). Raises EncodeError for a token in a release that has none."""
@@ -76,7 +81,7 @@ def launch_credential(
 
 
 def sbcast_credential(
-    credential: SbcastCredential, version: int, signer: Signer | TokenSigner, now_s: float, *, restrict_uid: int = ANY
+    credential: SbcastCredential, version: int, signer: LaunchSigner, now_s: float, *, restrict_uid: int = ANY
 ) -> SbcastCredential:
     """The same credential with its signature filled in, or as a token."""
     if isinstance(signer, TokenSigner):

@@ -18,7 +18,7 @@ from actors.net.agent_tasks import Asking, Kind, Question, Sent, Steps, Task, is
 from actors.surroundings import Surroundings
 from flurm.bridge import config_files, configure, users
 from flurm.bridge.jobs import owner
-from flurm.bridge.nodes import answers, launch, orders, step_launch
+from flurm.bridge.nodes import answers, launch, orders, signers, step_launch
 from flurm.bridge.shown.nodes import Load
 from flurm.config.records import Config
 from flurm.config.select_types import plugin_of_slurmd
@@ -257,9 +257,9 @@ def _pause(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surround
 
 
 def _launch_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
-    job, signer = cluster.jobs[task.job_id], env.authority.launch_signer
+    job, signer = cluster.jobs[task.job_id], env.authority.launch_signer or signers.NOBODY
     step = cluster.steps[job.id].find(task.step_id or 0)
-    assert step is not None and signer is not None
+    assert step is not None
     record = step_launch.launch(
         job, step, cluster, version=_version(node), blobs=env.store.blobs, signer=signer, now_s=_now_s(env)
     )

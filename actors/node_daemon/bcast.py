@@ -79,11 +79,14 @@ def _proven(exchange: Exchange, system: NodeSystem) -> SbcastCredential | None:
     # A large file takes longer than MUNGE's five minutes: what the signature covers names its own end.
     signed_s = now_s if record.cred.token else record.cred.ctime
     try:
-        if authority.launch_key is None:
+        if authority.believes_launches:
+            credential = record.cred
+        elif authority.launch_key is None:
             raise MalformedCredential("nobody signs launch credentials here")
-        credential = open_sbcast_credential(
-            record.cred, exchange.frame.version, authority.launch_key, signed_s, signer_uids=settings.trusted_uids
-        )
+        else:
+            credential = open_sbcast_credential(
+                record.cred, exchange.frame.version, authority.launch_key, signed_s, signer_uids=settings.trusted_uids
+            )
         if credential.expiration < now_s or not contains(credential.nodes, settings.node_name):
             raise ForgedCredential(f"a credential for nodes {credential.nodes} until {credential.expiration}")
     except (CredentialError, HostlistError) as error:

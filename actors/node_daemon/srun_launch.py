@@ -108,6 +108,8 @@ def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:
     """What the request's credential says; None where no controller has signed it lately."""
     record: LaunchTasks = exchange.record
     authority = system.env.authority
+    if authority.believes_launches:
+        exchange.credential = record.cred.credential
     if exchange.credential is None:
         try:
             if authority.launch_key is None:

@@ -18,10 +18,19 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
-from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, OWN_BYTES, create_key, load_or_create_munge_key, read_key
+from flurm.config.munge_key import (
+    ANYBODYS,
+    NOT_FOR_OTHERS,
+    OWN_BYTES,
+    create_key,
+    load_or_create_munge_key,
+    munge_key_path,
+    read_key,
+)
 from flurm.config.records import Config
 from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, TokenKey, TokenSigner
 from protocol.auth.authority import UserIds
+from protocol.credential import LaunchSigner
 
 __all__ = ["authority_of", "jwt_key_of", "signer_of", "slurm_key_path"]
 
@@ -86,14 +95,18 @@ def _check_that_root_may_believe_everybody(config: Config) -> None:
     raise ConfigError(why, file=config.source or "defaults", key="auth_type", value=config.auth_type)
 
 
-def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) -> Signer | TokenSigner | None:
-    """What launches are signed with: tokens need auth/slurm; without MUNGE they are not signed otherwise."""
+def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) -> LaunchSigner | None:
+    """What launches are signed with: tokens need auth/slurm, all else MUNGE's key. None where that cannot be had."""
     if config.has_launch_tokens and not isinstance(signer, TokenSigner):
         expected = "expected munge or none, for tokens need auth_type = slurm"
         raise ConfigError(expected, file=config.source or "defaults", key="cred_type", value=config.cred_type)
-    if isinstance(signer, NoneSigner) or config.has_launch_tokens != isinstance(signer, TokenSigner):
+    if config.has_launch_tokens or config.has_unsigned_launches or isinstance(signer, Signer):
+        return signer
+    try:
+        key = read_key(munge_key_path(config), "munge_key")
+    except ConfigError:  # batch jobs need none
         return None
-    return signer
+    return Signer(MungeKey(key), signer.uid, signer.gid, config.munge_ttl)
 
 
 def jwt_key_of(config: Config) -> TokenKey | None:

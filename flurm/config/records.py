@@ -288,6 +288,21 @@ class Config(SiteSettings, frozen=True, kw_only=True):
         return self.auth_type == "slurm" and self.slurm_conf is None
 
     @property
+    def has_unsigned_launches(self) -> bool:
+        """Whether nothing at all is signed: auth/none with cred/none, which a slurm.conf has to say."""
+        return self.auth_type == "none" and (self.cred_type == "none" or not (self.cred_type or self.slurm_conf))
+
+    @property
+    def slurmd_wants_no_signature(self) -> bool:
+        """Whether its slurm.conf has cred/none, which `cred_type` in flurm.toml alone does not put there."""
+        return self.slurm.get("CredType") == "cred/none"
+
+    @property
+    def implied_cred_type(self) -> str | None:
+        """The CredType that Slurm's programs have to be told even where nobody has written it."""
+        return "auth/slurm" if self.has_launch_tokens else "cred/none" if self.has_unsigned_launches else None
+
+    @property
     def primary_name(self) -> str:
         """What the first controller that the configuration names is called among the members."""
         return self._member_name_of(self.all_controllers[0])

@@ -85,7 +85,7 @@ def _made_of_several(config: Config) -> dict[str, str | None]:
     return {
         "AuthInfo": ",".join(options) or config.slurm.get("AuthInfo"),
         "CommunicationParameters": _communication(config),
-        "CredType": "auth/slurm" if config.has_launch_tokens else config.slurm.get("CredType"),
+        "CredType": config.implied_cred_type or config.slurm.get("CredType"),
         "GresTypes": _gres_types(config),
         "PlugStackConfig": plugstack_file(config) or config.plug_stack_config,
         "SlurmctldPort": str(first) if first == last else f"{first}-{last}",

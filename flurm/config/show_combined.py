@@ -84,7 +84,7 @@ def _accounting(config: Config, shown: Mapping[str, Any]) -> dict[str, Any]:
 def _authentication(config: Config) -> dict[str, Any]:
     socket = munge_socket_path(config)
     own = f"socket={socket}" if config.auth_type == "munge" and socket != SYSTEM_SOCKET else None
-    usual = "auth/slurm" if config.has_launch_tokens else "cred/munge"
+    usual = config.implied_cred_type or "cred/munge"
     return {"authinfo": config.slurm.get("AuthInfo", own), "cred_type": config.slurm.get("CredType") or usual}
 
 

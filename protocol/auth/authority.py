@@ -42,7 +42,7 @@ class UnknownUser(CredentialError):
 
 
 class NoneSigner(msgspec.Struct, frozen=True):
-    """auth/none: says who it is, proves nothing."""
+    """auth/none and cred/none: says who it is, proves nothing."""
 
     uid: int
     gid: int
@@ -53,6 +53,10 @@ class NoneSigner(msgspec.Struct, frozen=True):
     ) -> AuthSection:
         """The same auth section for every frame."""
         return AuthSection(AUTH_PLUGIN_NONE, uid=self.uid, gid=self.gid, hostname=self.host)
+
+    def seal(self, payload: bytes, now_s: float, restrict_uid: int = ANY) -> str:
+        """What stands in a signature's place. slurmd 22.05 takes no other words."""
+        return "fake signature"
 
 
 class Authority:
@@ -68,7 +72,7 @@ class Authority:
         self,
         signer: Signer | TokenSigner | NoneSigner,
         *,
-        launch_signer: Signer | TokenSigner | None = None,
+        launch_signer: Signer | TokenSigner | NoneSigner | None = None,
         reader_uids: Collection[int] = (),
         jwt_key: TokenKey | None = None,
         user_ids: UserIds = lambda name: None,
@@ -86,7 +90,12 @@ class Authority:
     @property
     def launch_key(self) -> MungeKey | TokenKey | None:
         """What launch credentials are checked with; None where nobody signs them."""
-        return self.launch_signer.key if self.launch_signer is not None else None
+        return self.launch_signer.key if isinstance(self.launch_signer, Signer | TokenSigner) else None
+
+    @property
+    def believes_launches(self) -> bool:
+        """Whether launch credentials count unchecked: only where everybody is believed anyway."""
+        return isinstance(self.signer, NoneSigner) and isinstance(self.launch_signer, NoneSigner)
 
     def is_privileged(self, uid: int) -> bool:
         """Whether this user may speak, and have tokens made, for others."""

@@ -48,12 +48,27 @@ def test_auth_slurm_wants_the_key_that_is_named_and_launches_with_tokens(tmp_pat
     assert "CredType=auth/slurm\n" in render_slurm_conf(ours)
 
 
-def test_the_key_of_a_site_lies_beside_its_slurm_conf_and_credtype_decides_about_launches(tmp_path):
+def test_the_key_of_a_site_lies_beside_its_slurm_conf_and_credtype_decides_about_launches(tmp_path, monkeypatch):
+    monkeypatch.setattr("flurm.config.munge_key.SYSTEM_KEY", str(tmp_path / "none"))
     key_file(tmp_path / "slurm.key", b"s" * 64)
     plain = authority_of(config(tmp_path, slurm_conf="AuthType=auth/slurm\n"), user_ids=lambda name: None)
     assert isinstance(plain.signer, TokenSigner) and plain.launch_key is None
     tokens = config(tmp_path, slurm_conf="AuthType=auth/slurm\nCredType=cred/slurm\n")
     assert isinstance(authority_of(tokens, user_ids=lambda name: None).launch_key, TokenKey)
+
+
+@pytest.mark.parametrize(
+    ("auth", "cred", "is_believed"),
+    [("none", "none", True), ("none", "munge", False), ("slurm", "munge", False), ("slurm", "none", False),
+     ("munge", "none", False)],
+)  # fmt: skip
+def test_launches_are_signed_with_munge_unless_nothing_at_all_is(tmp_path, auth, cred, is_believed):
+    key_file(tmp_path / "key", b"k" * 64)
+    text = f'auth_type = "{auth}"\ncred_type = "{cred}"\nmunge_key = "key"\nslurm_key = "key"'
+    ours = config(tmp_path, f'{text}\nslurmctld_host = "127.0.0.1"')
+    authority = authority_of(ours, user_ids=lambda name: None)
+    assert isinstance(authority.launch_signer, NoneSigner if is_believed else Signer)
+    assert authority.believes_launches == is_believed == ("CredType=cred/none" in render_slurm_conf(ours))
 
 
 def test_tokens_of_users_are_taken_with_the_key_that_slurm_conf_names(tmp_path):

@@ -29,10 +29,10 @@ def kill_slurmd(sandbox: Sandbox, node: str) -> None:
     assert done.exit == 0, done
 
 
-def await_node(sandbox: Sandbox, node: str, state: str = "idle", deadline_s: float = 30) -> None:
+def await_node(sandbox: Sandbox, node: str, state: str = "idle", deadline_s: float = 30, foreign: bool = False) -> None:
     """Wait until sinfo shows the node in a state; raises AssertionError with the daemons' logs."""
     give_up = time.monotonic() + deadline_s
-    while (seen := sandbox.run(f"sinfo -h -n {node} -p debug -o %T").stdout.strip()) != state:
+    while (seen := sandbox.run(f"sinfo -h -n {node} -p debug -o %T", foreign=foreign).stdout.strip()) != state:
         if time.monotonic() > give_up:
             raise AssertionError(f"{node} is {seen!r}, not {state!r}\n{_logs(sandbox)}")
         time.sleep(0.05)

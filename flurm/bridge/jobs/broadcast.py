@@ -7,6 +7,7 @@ from flurm.bridge import step_ids, users
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import sluid_of
+from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import number
 from flurm.core.outcome import may_act_as
 from flurm.core.records.enums import JobState
@@ -30,7 +31,7 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
         return number(Errno.ESLURM_USER_ID_MISSING)
     if job.state not in (JobState.RUNNING, JobState.SUSPENDED):
         return number(Errno.ESLURM_JOB_PENDING if job.state is JobState.PENDING else Errno.ESLURM_ALREADY_DONE)
-    signer = context.authority.launch_signer if context.authority is not None else None
+    signer = signer_for(job.node_names, context)
     if signer is None:
         return number(Errno.ESLURM_NOT_SUPPORTED)
     steps, step_id, names = cluster.steps.get(job.id, NO_STEPS), record.step_id.step_id, job.node_names

@@ -12,6 +12,7 @@ from flurm.bridge.jobs.asked import PATH
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
 from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
+from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
 from flurm.config.select_types import plugin_of_slurmd
@@ -148,8 +149,7 @@ def _beyond_limits(record: wire.StepCreateRequest, job: Job, context: Context) -
 
 def _not_built(record: wire.StepCreateRequest, job: Job, context: Context) -> Refusal | None:
     """Why a step that asks for what FLURM cannot give yet is refused; None where it can."""
-    signer = context.authority.launch_signer if context.authority is not None else None
-    if context.cluster.machine_version < 2 or signer is None:
+    if context.cluster.machine_version < 2 or signer_for(job.node_names, context) is None:
         return Refusal.NOT_SUPPORTED
     if any(len(text or "") > _LISTED for text in (record.node_list, record.exc_nodes, record.features)):
         return Refusal.PATHNAME_TOO_LONG
@@ -269,7 +269,7 @@ def created(reply: StepCreated, context: Context, asked: Record | None = None) -
     cluster, version = context.cluster, context.version
     job, steps = cluster.jobs.get(reply.job_id), cluster.steps.get(reply.job_id, NO_STEPS)
     step = steps.find(reply.step_id)
-    signer = context.authority.launch_signer if context.authority is not None else None
+    signer = signer_for((share.node for share in step.shares), context) if step is not None else None
     if job is None or step is None or signer is None:  # it has ended before its srun heard of its beginning
         return number(Errno.ESLURM_INVALID_JOB_ID)
     layout = layout_of(cluster, step, version)

@@ -15,6 +15,7 @@ from flurm.bridge.replies import number
 from flurm.core.records.nodes import Node
 from flurm.threads import waiting
 from protocol import messages as wire
+from protocol.auth import NoneSigner
 from protocol.constants import MessageType, PrivateData
 from protocol.credential import net_credential
 from protocol.errno import Errno
@@ -27,7 +28,7 @@ __all__ = ["address_of", "answer"]
 def answer(request: wire.NodeAliasAddrs, context: Context) -> Answer:
     """REQUEST_NODE_ALIAS_ADDRS; under PrivateData=nodes, of those on which whoever asks has a job."""
     cluster, signer = context.cluster, context.authority.launch_signer if context.authority is not None else None
-    if signer is None:
+    if signer is None or isinstance(signer, NoneSigner):
         return number(Errno.ESLURM_NOT_SUPPORTED)
     try:
         names = expand(request.node_list or "") if count(request.node_list or "") <= len(cluster.nodes) else []

@@ -17,10 +17,9 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.steps import Step
 from flurm.node.launch_tasks import launch_tasks, step_variables
 from protocol import messages as wire
-from protocol.auth import Signer, TokenSigner
 from protocol.codec import pack, unpack
 from protocol.constants import NO_VAL, LaunchFlag, StepFlag
-from protocol.credential import launch_credential
+from protocol.credential import LaunchSigner, launch_credential
 from protocol.errno import Errno
 from protocol.versions import Version
 
@@ -53,7 +52,7 @@ def orders_of(record: wire.StepCreateRequest) -> list[bytes]:
 
 
 def launch(
-    job: Job, step: Step, cluster: Cluster, *, version: int, blobs: Blobs, signer: Signer | TokenSigner, now_s: int
+    job: Job, step: Step, cluster: Cluster, *, version: int, blobs: Blobs, signer: LaunchSigner, now_s: int
 ) -> wire.LaunchTasks:
     """The record of REQUEST_LAUNCH_TASKS."""
     rest, environment = map(blobs.get, step.spec.orders)

@@ -1,0 +1,46 @@
+"""Steps and sbcast under each pair of AuthType and CredType that sites have, beside the usual one."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from tests.slurm import roots
+from tests.slurm.flurm_cluster import start_flurm
+from tests.slurm.real_slurmd import await_node, start_real_slurmd
+from tests.slurm.sandbox import Sandbox
+from tests.slurm.slurm_conf import slurm_conf
+from tests.slurm.test_clients import why_not
+from tests.thorough import thorough_only
+
+pytestmark = pytest.mark.slurm
+
+
+def sandbox_for(release: str) -> Sandbox:
+    if reason := why_not(release) or (None if shutil.which("slurmd") else "slurmd is not installed"):
+        pytest.skip(reason)
+    box = Sandbox(None if release == "22.05" else roots.BY_RELEASE[release].ensure())
+    box.write("/etc/slurm/slurm.key", "k" * 64, mode=0o600)
+    return box
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("release", "lines"),
+    [
+        ("22.05", "CredType=cred/none"),
+        ("22.05", "AuthType=auth/none CredType=cred/none"),
+        ("24.11", "AuthType=auth/slurm"),
+    ],
+)
+def test_steps_run_and_files_are_sent_on_slurmd_and_on_flurmd(release: str, lines: str) -> None:
+    text, foreign = slurm_conf(more=tuple(lines.split())), release != "22.05"
+    with sandbox_for(release) as box:
+        start_flurm(box, text, nodes=("n2",))
+        start_real_slurmd(box, "n1", text, foreign)
+        box.write("/mnt/alice/script", "#!/bin/sh\necho sent\n", "alice", 0o755)
+        for node in ("n1", "n2"):
+            await_node(box, node, foreign=foreign)
+            done = box.run(f"srun -w {node} --bcast=/mnt/alice/on.{node} ./script", "alice", foreign=foreign)
+            assert done.stdout == "sent\n", (node, done)
