@@ -214,7 +214,10 @@ def _token(
 ) -> str:
     if version <= Version.V23_02:
         raise EncodeError(f"{context} credential", reason="auth/slurm exists from 23.11 on")
-    who = TokenIdentity(identity.pw_name, identity.pw_gecos, identity.pw_dir, identity.pw_shell, list(identity.gids))
+    named = {name or str(gid): gid for name, gid in zip(identity.gr_names, identity.gids, strict=False)}
+    who = TokenIdentity(
+        identity.pw_name, identity.pw_gecos, identity.pw_dir, identity.pw_shell, list(identity.gids), named
+    )
     return signer.token(
         context, payload, version, now_s, restrict_uid=restrict_uid, uid=identity.uid, gid=identity.gid, id=who, **more
     )
@@ -231,8 +234,9 @@ def _identity(claims: Claims, otherwise: UserIdentity) -> UserIdentity:
     told = claims.id
     if told is None:
         return otherwise
-    names = list(otherwise.gr_names)
-    return UserIdentity(claims.uid, claims.gid, told.name, told.gecos, told.dir, told.shell, list(told.gids), names)
+    names: list[str | None] = list(told.groups or otherwise.gr_names)
+    gids = list(told.groups.values() or told.gids)
+    return UserIdentity(claims.uid, claims.gid, told.name, told.gecos, told.dir, told.shell, gids, names)
 
 
 def _sbcast_claims(credential: SbcastCredential, version: int) -> SbcastClaims:

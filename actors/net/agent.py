@@ -171,8 +171,9 @@ def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
     """Have a job's prolog run. The daemon's launch waits for it; it runs once however often it is asked for."""
     version = _version(node)
     record = launch.prolog_launch(
-        cluster.jobs[task.job_id], cluster, version=version, signer=env.authority.launch_signer, now_s=_now_s(env)
-    )
+        cluster.jobs[task.job_id], cluster, version=version, config=env.config, signer=env.authority.launch_signer,
+        now_s=_now_s(env),
+    )  # fmt: skip
     answer = yield from _call(node, MessageType.REQUEST_LAUNCH_PROLOG, record, env)
     verdict = answers.verdict_of(answer.msg_type, answer.body)
     if verdict.error is not None:
@@ -261,8 +262,9 @@ def _launch_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     step = cluster.steps[job.id].find(task.step_id or 0)
     assert step is not None
     record = step_launch.launch(
-        job, step, cluster, version=_version(node), blobs=env.store.blobs, signer=signer, now_s=_now_s(env)
-    )
+        job, step, cluster, version=_version(node), blobs=env.store.blobs, config=env.config, signer=signer,
+        now_s=_now_s(env),
+    )  # fmt: skip
     answer = yield from _call(node, MessageType.REQUEST_LAUNCH_TASKS, record, env)
     number = getattr(answer.body, "return_code", None)
     if number in step_launch.AGAIN:

@@ -14,6 +14,7 @@ import structlog
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.errands import have_done
 from actors.node_daemon.exchange import Exchange, Response, code
+from flurm.bridge import users
 from flurm.node.bcast import file_in
 from flurm.node.filenames import LONGEST_NAME
 from flurm.node.spec import StepKey
@@ -53,12 +54,13 @@ def take_block(exchange: Exchange, system: NodeSystem) -> Response:
         return code(Errno.ESLURM_NOT_SUPPORTED)
     settings, identity = system.env.settings, credential.id
     step = StepKey(credential.job_id or credential.step.job_id, 0, credential.step_id or credential.step.step_id)
+    uid, gid = identity.uid or credential.uid, identity.gid or credential.gid
     order = {
         "do": "write",
         "for_job": step.job_id,
-        "uid": identity.uid or credential.uid,
-        "gid": identity.gid or credential.gid,
-        "gids": list(identity.gids or credential.gids),
+        "uid": uid,
+        "gid": gid,
+        "gids": list(identity.gids or credential.gids or users.identity_of(uid, gid).gids),
         "path": file_in(path, step.job_id, step.step, settings.node_name),
         "offset": record.block_offset,
         "size": size,

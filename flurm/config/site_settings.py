@@ -142,8 +142,10 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     allow_user_triggers: bool = False
     config_overrides: bool = False
     cred_expire: int = 120
+    disable_send_gids: bool = False
     enable_configless: bool = False
     enable_ipv6: bool = False
+    enable_nss_slurm: bool = False
     enable_stepmgr: bool = False
     enable_user_top: bool = False
     kill_invalid_depend: bool = False

@@ -61,6 +61,8 @@ class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     dir: str | None = None
     shell: str | None = None
     gids: list[_U32] = []
+    groups: dict[str, _U32] = {}
+    """The same by name, where nss_slurm is to know them."""
 
 
 class SbcastClaims(msgspec.Struct, frozen=True, omit_defaults=True):

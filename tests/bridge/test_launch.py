@@ -9,6 +9,7 @@ from flurm.bridge.context import Context
 from flurm.bridge.nodes import answers, launch, orders
 from flurm.bridge.readable import make_readable
 from flurm.bridge.shown.steps import step_layout
+from flurm.config.records import Config
 from flurm.core.effects import SignalJob
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import Allocation, ArrayTask, Job, JobSpec, NodeShare, Script
@@ -91,7 +92,7 @@ def test_a_prolog_is_asked_for_with_the_jobs_credential_for_the_extern_step_on_a
     theirs, blobs, version = sent(release, step, "REQUEST_BATCH_JOB_LAUNCH"), Blobs(), VERSIONS[release]
     batch = theirs.cred.credential
     record = launch.prolog_launch(
-        job_of(release, step, batch, blobs), cluster(), version=version, signer=None, now_s=batch.ctime
+        job_of(release, step, batch, blobs), cluster(), version=version, config=Config(), signer=None, now_s=batch.ctime
     )
     message = MessageType.REQUEST_LAUNCH_PROLOG
     ours = decode_body(message, encode_body(message, record, version), version)

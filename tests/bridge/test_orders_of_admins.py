@@ -9,6 +9,7 @@ from flurm.bridge.shown import licenses
 from flurm.bridge.shown.jobs import job_info
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
+from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.effects import Done
 from flurm.core.jobs.deadlines import due
@@ -251,7 +252,9 @@ def test_a_job_shows_the_cpus_that_its_gpus_came_with():
 def test_a_prolog_is_told_whether_the_job_shares_its_nodes(exclusive, word):
     site = Site()
     job = site.job(site.run(2, exclusive=exclusive))
-    asked = launch.prolog_launch(job, site.cluster, version=Version.V24_11, signer=None, now_s=site.now_s)
+    asked = launch.prolog_launch(
+        job, site.cluster, config=Config(), version=Version.V24_11, signer=None, now_s=site.now_s
+    )
     sent = decode_body(
         M.REQUEST_LAUNCH_PROLOG, encode_body(M.REQUEST_LAUNCH_PROLOG, asked, Version.V24_11), Version.V24_11
     )

@@ -108,5 +108,5 @@ def test_a_job_that_has_ended_waits_for_no_prolog():
 def test_prolog_and_epilog_of_a_part_are_told_whose_part_it_is():
     world, job_id = started()
     job, about = world.job(job_id).with_(parts=(9, job_id)), {"version": Version.V24_11, "now_s": 1}
-    assert launch.prolog_launch(job, world.cluster, signer=None, **about).het_job_id == 9
+    assert launch.prolog_launch(job, world.cluster, config=Config(), signer=None, **about).het_job_id == 9
     assert orders.termination(job_id, job, world.node("n1"), **about)[1].het_job_id == 9

@@ -89,7 +89,7 @@ def test_prologs_and_plugins_on_nodes_have_them(running):
     about = {"version": NEWEST, "signer": None, "now_s": 0}
     sent = (
         launch.batch_launch(job, cluster, config=CONFIG, blobs=blobs, **about),
-        launch.prolog_launch(job, cluster, **about),
+        launch.prolog_launch(job, cluster, config=CONFIG, **about),
         orders.termination(job.id, job, cluster.nodes["n1"], **about)[1],
     )
     assert [each.spank_job_env for each in sent] == [[f"A={GIVEN}"]] * 3

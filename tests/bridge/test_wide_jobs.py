@@ -4,6 +4,7 @@ import pytest
 
 from actors.net.agent import tasks_of
 from flurm.bridge.nodes import for_all_nodes, launch, orders
+from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from protocol.versions import NEWEST
@@ -19,7 +20,7 @@ def wide(nodes):
 def told(world, job_id, name):
     job, how = world.job(job_id), {"version": NEWEST, "now_s": world.now_s, "signer": None}
     ending = orders.termination(job_id, job, world.node(name), cluster=world.cluster, **how)
-    return ending, launch.prolog_launch(job, world.cluster, **how)
+    return ending, launch.prolog_launch(job, world.cluster, config=Config(), **how)
 
 
 def test_the_end_costs_each_node_the_same_however_many_there_are():

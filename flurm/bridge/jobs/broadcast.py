@@ -7,6 +7,7 @@ from flurm.bridge import step_ids, users
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import sluid_of
+from flurm.bridge.nodes.identities import identity_told
 from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import number
 from flurm.core.outcome import may_act_as
@@ -42,7 +43,9 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
         if not parts:
             return number(Errno.ESLURM_INVALID_JOB_ID)
         names = tuple(share.node for part in parts for share in part.shares)
-    who, nodes = users.identity_of(job.spec.user_id, job.spec.group_id), fold(names)
+    who, nodes = identity_told(users.identity_of(job.spec.user_id, job.spec.group_id), context.config), fold(names)
+    if not who.gids:  # slurmd looks the groups up for a user without a name alone
+        who = wire.UserIdentity(who.uid, who.gid)
     blank = wire.SbcastCredential(
         step=wire.StepId(sluid_of(job, version), job.id, step_id, NO_VAL), id=who, ctime=context.now_s,
         expiration=job.end_s, job_id=job.id, step_id=step_id, uid=who.uid, gid=who.gid, pw_name=who.pw_name,

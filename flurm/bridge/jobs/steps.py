@@ -12,6 +12,7 @@ from flurm.bridge.jobs.asked import PATH
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
 from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
+from flurm.bridge.nodes.identities import with_identity_told
 from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import number
 from flurm.bridge.shown.steps import layout_of
@@ -273,7 +274,7 @@ def created(reply: StepCreated, context: Context, asked: Record | None = None) -
     if job is None or step is None or signer is None:  # it has ended before its srun heard of its beginning
         return number(Errno.ESLURM_INVALID_JOB_ID)
     layout = layout_of(cluster, step, version)
-    body = step_credential(job, step, cluster, context.now_s, version=version)
+    body = with_identity_told(step_credential(job, step, cluster, context.now_s, version=version), context.config)
     return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(
         job_id=job.id,
         job_step_id=body.step_id.step_id,

@@ -13,6 +13,7 @@ from typing import Protocol
 from flurm.bridge import releases, users
 from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count, tasks_on_nodes
 from flurm.bridge.nodes.for_all_nodes import for_all
+from flurm.bridge.nodes.identities import with_identity_told
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
 from flurm.bridge.readable import as_given
@@ -101,7 +102,7 @@ def batch_launch(
         envc=len(environment),
         environment=list(environment),
         cred_version=version,
-        cred=unsigned_or_token(credential, version, signer, now_s),
+        cred=unsigned_or_token(with_identity_told(credential, config), version, signer, now_s),
         select_jobinfo=plugin_of_slurmd(config),
         account=spec.account,
         qos=spec.qos,
@@ -123,7 +124,9 @@ def offer_a_short_end(record: wire.BatchLaunch, job: Job, cluster: Cluster, conf
         record.profile = ENDS_AT_ONCE if is_alone else 0
 
 
-def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, now_s: int) -> wire.PrologLaunch:
+def prolog_launch(
+    job: Job, cluster: Cluster, *, version: int, config: Config, signer: object, now_s: int
+) -> wire.PrologLaunch:
     """The record of REQUEST_LAUNCH_PROLOG: run the job's prolog now, before anything of it is launched."""
     spec, script = job.spec, job.script
     nodes, granted, body = for_all(job, cluster, now_s, version, EXTERN_STEP)
@@ -139,7 +142,7 @@ def prolog_launch(job: Job, cluster: Cluster, *, version: int, signer: object, n
         work_dir=as_given(script.work_dir),
         user_name=users.identity_of(spec.user_id, spec.group_id).pw_name,
         spank_job_env=[as_given(each) for each in spec.spank_environment],
-        slurm_cred=unsigned_or_token(body, version, signer, now_s),
+        slurm_cred=unsigned_or_token(with_identity_told(body, config), version, signer, now_s),
     )
     if (x11 := spec.x11) is not None:
         record.x11, record.x11_alloc_host, record.x11_alloc_port = x11.nodes, spec.response_host, spec.notice_port

@@ -8,9 +8,11 @@ from __future__ import annotations
 import msgspec
 
 from flurm.bridge.nodes.credentials import step_credential
+from flurm.bridge.nodes.identities import with_identity_told
 from flurm.bridge.nodes.launch import Blobs
 from flurm.bridge.readable import as_given, give_back
 from flurm.bridge.shown.steps import layout_of
+from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
@@ -52,13 +54,21 @@ def orders_of(record: wire.StepCreateRequest) -> list[bytes]:
 
 
 def launch(
-    job: Job, step: Step, cluster: Cluster, *, version: int, blobs: Blobs, signer: LaunchSigner, now_s: int
+    job: Job,
+    step: Step,
+    cluster: Cluster,
+    *,
+    version: int,
+    blobs: Blobs,
+    config: Config,
+    signer: LaunchSigner,
+    now_s: int,
 ) -> wire.LaunchTasks:
     """The record of REQUEST_LAUNCH_TASKS."""
     rest, environment = map(blobs.get, step.spec.orders)
     request = unpack(wire.StepCreateRequest, rest, KEPT_AS)
     asked, layout = request.launch_params, layout_of(cluster, step, version)
-    body = step_credential(job, step, cluster, step.start_s, version=version)
+    body = with_identity_told(step_credential(job, step, cluster, step.start_s, version=version), config)
     given = (each.partition("=") for each in environment.decode(errors="surrogateescape").split("\0") if each)
     variables = {name: value for name, _, value in given} | step_variables(step.id, layout, 0, asked.preserve_env)
     flags = {
