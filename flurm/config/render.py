@@ -47,7 +47,7 @@ def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
     """Key and text of what is said beside controllers, nodes and partitions."""
     addresses = [host.rpartition("(")[2].rstrip(")") for host in _hosts(config)]
     own = _made_of_several(config) | texts_for_clients(config, addresses) | (binding_told(config) if for_client else {})
-    usual = {} if for_client else _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
+    usual = {} if for_client else _usual_for_slurmd(config)
     own |= dict.fromkeys(unsaid(config))
     for key in SLURM_CONF.keys:
         if key.sets in ("controllers", "cluster_name") or (
@@ -58,6 +58,15 @@ def _texts(config: Config, *, for_client: bool) -> Iterator[tuple[str, str]]:
         text = own[key.name] if key.name in own else text_in_force(config, key) if is_said else usual.get(key.name)
         if text is not None:
             yield key.name, text
+
+
+def _usual_for_slurmd(config: Config) -> dict[str, str]:
+    """What holds where the site says nothing. With PrologFlags=X11 Slurm's programs end at proctrack/linuxproc: there
+    they keep their own default."""
+    usual = _SLURMD_DEFAULTS | {"SlurmdSpoolDir": f"{config.spool_dir}/slurmd.%n"}
+    if "x11" in config.prolog_flags:
+        del usual["ProctrackType"]
+    return usual
 
 
 def _hosts(config: Config) -> list[str]:
