@@ -128,7 +128,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - that tasks were requeued is told once, at the end of their array (the same);
 - a job that depends on another's end waits for its EpilogSlurmctld too (`flurm.core.jobs.dependencies`);
 - with ACCRUE_ALWAYS a requeued job ages from its requeue (`flurm.core.policy.priority`);
-- an update may repeat what a running job has (`flurm.core.jobs.updates`);
+- an update may repeat what a running job has, and changes its nice value (`flurm.core.jobs.updates`);
 - the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);

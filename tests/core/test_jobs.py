@@ -191,13 +191,6 @@ def test_a_release_in_an_inactive_partition_is_done_and_answered_with_what_keeps
     assert world.job(job_id).reason is Reason.PARTITION_INACTIVE
 
 
-def test_the_nice_value_of_a_job_that_runs_stays():
-    world = World()
-    job_id = world.start()
-    assert world.update(job_id, nice=3, comment="c") == Done()
-    assert (world.job(job_id).spec.nice, world.job(job_id).script.comment) == (0, "c")
-
-
 def test_a_held_job_need_not_fit_yet():
     world = World()
     job_id = world.submit(hold=True, memory_per_node_mib=1 << 20)

@@ -110,6 +110,15 @@ def test_an_update_may_repeat_what_a_running_job_has(changes):
     assert site.job(job).script.comment == "x"
 
 
+def test_a_running_job_that_is_made_nicer_comes_back_so():
+    site = Site()
+    job = site.run()
+    before = site.job(job).priority
+    assert site.do(c.UpdateJob(ALICE, Target(job), {"nice": 10}, now_s=site.now_s)) == Done()
+    site.do(c.RequeueJob(ALICE, Target(job), now_s=site.now_s))
+    assert site.job(job).spec.nice == 10 and site.job(job).priority <= before - 10
+
+
 def test_the_job_of_a_user_who_was_removed_does_not_start_free_of_limits():
     site = Site(LIMITS)
     job = site.submit(user=BOB)

@@ -255,7 +255,7 @@ def _may_set_priority(job: Job, command: UpdateJob) -> bool:
 
 def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     changes = {name: _typed(name, value) for name, value in command.spec_changes.items()}
-    if job.state is not JobState.PENDING:
+    if job.state is not JobState.PENDING and cluster.machine_version < 2:
         changes.pop("nice", None)
     own = {name: changes.pop(name) for name in command.spec_changes if name in _OWN}
     if own:
