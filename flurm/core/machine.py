@@ -130,6 +130,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - with ACCRUE_ALWAYS a requeued job ages from its requeue (`flurm.core.policy.priority`);
 - an update may repeat what a running job has, and changes its nice value (`flurm.core.jobs.updates`);
 - the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
+- a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
+- FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
