@@ -33,6 +33,8 @@ UNSAID = re.compile(
 """Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for."""
 LATER = ",ExcNodes:"
 """A column that 22.05 complains of and ours shows, as later releases do (test_newer_options.py)."""
+LATER_AMONG_OTHERS = " %S %i "
+"""The same of sinfo's, which is empty here; the columns beside it are compared."""
 IN_THE_DEFAULT_RUN = {
     "alloc-salloc",
     "refusal-bad_partition",
@@ -55,6 +57,8 @@ def compared(step: Step) -> Step:
     """An answer without what our srun and salloc say otherwise, or not at all."""
     if LATER in step.command:
         return replace(step, stdout="", stderr="")
+    if LATER_AMONG_OTHERS in step.command:
+        return replace(step, stdout=re.sub("%i|RESERVATION", "", step.stdout), stderr="")
     return replace(step, stdout=UNSAID.sub("", step.stdout), stderr=UNSAID.sub("", step.stderr))
 
 

@@ -70,6 +70,7 @@ DIFFERENT = {
     },
     "sinfo": {
         "sinfo -p secret -a": FIRST,
+        'sinfo -o "%i"': "the reservation, as in later releases",
         "sinfo -l -o %P": FIRST,
         "sinfo -O partition -o %P": FIRST,
         "sinfo -t failing": FIRST,
