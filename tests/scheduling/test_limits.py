@@ -119,6 +119,14 @@ def test_a_running_job_that_is_made_nicer_comes_back_so():
     assert site.job(job).spec.nice == 10 and site.job(job).priority <= before - 10
 
 
+@pytest.mark.parametrize(("priority", "nice"), [(5, 0), (0, 7)])
+def test_a_priority_that_is_set_takes_the_place_of_the_nice_value_and_a_hold_does_not(priority, nice):
+    site = Site()
+    job = site.submit(nice=7)
+    site.do(c.UpdateJob(0, Target(job), {}, priority=priority, now_s=site.now_s))
+    assert (site.job(job).priority, site.job(job).spec.nice) == (priority, nice)
+
+
 def test_the_job_of_a_user_who_was_removed_does_not_start_free_of_limits():
     site = Site(LIMITS)
     job = site.submit(user=BOB)

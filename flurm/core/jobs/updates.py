@@ -318,4 +318,5 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
         lower = min(job.spec.nice + job.priority - command.priority, NICEST)  # a fixed one could not fall any more
         return cluster, job.with_(spec=job.spec.with_(nice=lower))
     job = job.with_(has_fixed_priority=is_fixed and cluster.machine_version >= 2)
+    job = job.with_(spec=job.spec.with_(nice=0)) if job.spec.nice and cluster.machine_version >= 2 else job
     return cluster, job.with_(priority=command.priority, hold=None, eligible_s=job.eligible_s or command.now_s)
