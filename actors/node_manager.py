@@ -29,12 +29,11 @@ from actors.names import CONSENSUS
 from actors.net import agent
 from actors.net.agents import Agents
 from actors.net.blob_exchange import mend
-from actors.net.doubts import Doubts
+from actors.net.doubts import Doubts, doubt_about_plugin, sparing
 from actors.net.signal_lines import SignalLines
 from actors.net.silences import Silences
 from actors.tracer import TRACER, Span, Spans
 from flurm.bridge.nodes.programs import health_checks, launches_prologs
-from flurm.config.select_types import doubt_about_slurmd
 from flurm.core import commands as c
 from flurm.core.effects import (
     AskAgain,
@@ -239,17 +238,18 @@ class NodeManager(GenServer[ControllerEnvironment]):
         self._register(command, reply_to, state)
 
     def _register(self, command: c.RegisterNode, reply_to: Sender | None, state: State) -> None:
+        env = self.system.env
         with self._failures.of("registrations of nodes"):
             if (node := self._cluster().nodes.get(command.name)) is not None:
                 if (held := state.held.pop(node.name, None)) is not None:
                     self.reply(held.reply_to, state.doubts.answer_to(held.command, command, self._cluster()))
                 self._tell_of(node, state.doubts.registered(command, node))
-                self._tell_of(node, _doubt_about_plugin(command, self.system.env))
-                command = _sparing(command, state.taken, self._cluster())
+                self._tell_of(node, doubt_about_plugin(command, env.config, env.published.registered_s))
+                command = sparing(command, state.taken, self._cluster())
             self._registered(command, state)
         self.cast(CONSENSUS, m.propose(msgspec.structs.replace(command, unheard=False, sender=""), reply_to))
         with self._failures.of("launches that get lost"):
-            for each in state.doubts.after(command, self._cluster(), self.system.env.config.beats_until_down):
+            for each in state.doubts.after(command, self._cluster(), env.config.beats_until_down):
                 self.cast(CONSENSUS, m.propose(each))
 
     def _check(self, hearsay: c.RegisterNode, node: Node, reply_to: Sender | None, state: State) -> None:
@@ -481,21 +481,6 @@ class NodeManager(GenServer[ControllerEnvironment]):
     def format_status(self, state: State) -> Any:
         failures = {name: silence.questions for name, silence in state.silences.by_node.items()}
         return {"under_way": len(state.busy), "failures": failures, "requests": state.requests}
-
-
-def _doubt_about_plugin(command: c.RegisterNode, env: ControllerEnvironment) -> str | None:
-    if command.facts.is_flurm or not (command.startup or command.name not in env.published.registered_s):
-        return None
-    return doubt_about_slurmd(env.config, command.facts.protocol_version)
-
-
-def _sparing(command: c.RegisterNode, taken: set[agent.Task], cluster: Cluster) -> c.RegisterNode:
-    """A registration may have crossed these launches. The rule goes by the starts of jobs, which are long before where
-    PrologSlurmctld, a burst buffer or an outage has come between: have it ask again for them."""
-    name = command.name
-    jobs = map(cluster.jobs.__getitem__, cluster.nodes[name].jobs)
-    starts_s = (job.start_s for job in jobs if agent.Task(agent.Kind.LAUNCH, name, job.id, job.restarts) in taken)
-    return command.with_(since_s=min((command.since_s, *starts_s)))
 
 
 def _is_watched(node: Node) -> bool:

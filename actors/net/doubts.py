@@ -27,6 +27,8 @@ from collections.abc import Collection
 import msgspec
 
 from actors.net.agent_tasks import Kind, Sent, Task, is_wanted
+from flurm.config.records import Config
+from flurm.config.select_types import doubt_about_slurmd
 from flurm.core.commands import LaunchDone, NodesMissing, RegisterNode, UpdateNode
 from flurm.core.effects import Done, Rejected
 from flurm.core.nodes.updates import update
@@ -36,7 +38,7 @@ from flurm.core.records.enums import JobState, NodeFlag, NodeState, Refusal
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import NO_STEPS
 
-__all__ = ["PATIENCE_BEATS", "Doubts"]
+__all__ = ["PATIENCE_BEATS", "Doubts", "doubt_about_plugin", "sparing"]
 
 PATIENCE_BEATS = 3
 SHUNNED_BEATS = 60
@@ -207,6 +209,22 @@ class Doubts(msgspec.Struct):
     def is_overdue(self, name: str) -> bool:
         """Whether it has had time enough to register."""
         return self.owing.get(name, 0) > PATIENCE_BEATS
+
+
+def doubt_about_plugin(command: RegisterNode, config: Config, registered: Collection[str]) -> str | None:
+    """What is to be said of a slurmd that begins, or is not yet among the `registered`, and may run no job."""
+    if command.facts.is_flurm or not (command.startup or command.name not in registered):
+        return None
+    return doubt_about_slurmd(config, command.facts.protocol_version)
+
+
+def sparing(command: RegisterNode, taken: Collection[Task], cluster: Cluster) -> RegisterNode:
+    """A registration may have crossed these launches. The rule goes by the starts of jobs, which are long before where
+    PrologSlurmctld, a burst buffer or an outage has come between: have it ask again for them."""
+    name = command.name
+    jobs = map(cluster.jobs.__getitem__, cluster.nodes[name].jobs)
+    starts_s = (job.start_s for job in jobs if Task(Kind.LAUNCH, name, job.id, job.restarts) in taken)
+    return command.with_(since_s=min((command.since_s, *starts_s)))
 
 
 def _is_elsewhere(command: RegisterNode, node: Node) -> bool:

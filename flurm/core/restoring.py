@@ -96,8 +96,7 @@ def _to_be_switched_off(cluster: Cluster, power: PowerSaving) -> Cluster:
     Not for those that are sent for anyway, nor where that would put one back in service (idle_on_node_suspend).
     """
     for node in map(cluster.nodes.__getitem__, cluster.node_order):
-        is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL)
-        if node.is_off and not (node.jobs or node.flags & NodeFlag.POWER_UP or (is_out and power.mends_nodes)):
+        if node.is_off and not (node.jobs or node.flags & NodeFlag.POWER_UP or (node.is_out and power.mends_nodes)):
             cluster = put_node(cluster, node.with_(flags=node.flags | NodeFlag.POWER_DOWN))
     return cluster
 

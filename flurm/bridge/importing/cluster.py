@@ -150,7 +150,7 @@ def _take_nodes(build: _Building, answers: Answers) -> None:
             continue
         node = states.node_of(info, known, build.cluster)
         build.cluster = put_node(build.cluster, node)
-        if node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL) or node.state.name == "DOWN":
+        if node.is_out:
             words = [node.state.name.lower()] + [str(f.name).lower() for f in NodeFlag if f and node.flags & f]
             build.taken.append(f"node {name}: {'+'.join(words)}, reason {node.reason!r}")
         if flags := states.uncarried_flags(info, build.cluster):

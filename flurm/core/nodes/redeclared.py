@@ -8,18 +8,17 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState
 from flurm.core.records.jobs import JobSpec, NodeShare
-from flurm.core.records.nodes import Node
+from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.core.records.resources import Resources
 from flurm.core.records.tables import put, put_node
 
-_OUT_OF_SERVICE = NodeFlag.DRAIN | NodeFlag.FAIL
 _REASON = "Set in the configuration"
 
 
 def with_given_state(cluster: Cluster, given: Node, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
     """The node in the state that its line gives it, where that is news: what an administrator has made of it since the
     line was written stays. Only FUTURE goes with its word; a node that has jobs is drained in its place."""
-    node, flags = cluster.nodes[given.name], given.flags & _OUT_OF_SERVICE
+    node, flags = cluster.nodes[given.name], given.flags & TAKEN_OUT
     before, word = node.given_state, flags.name if flags else given.state.name
     if before == word:
         return cluster, ()

@@ -140,8 +140,7 @@ def _revived(cluster: Cluster, node: Node) -> Node:
 
 def _arrived(node: Node) -> Node:
     """The reason that a node was declared with has said why it was not there."""
-    is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL) or node.reboot is not None
-    return node if is_out else node.with_(reason=None)
+    return node if node.is_out or node.reboot is not None else node.with_(reason=None)
 
 
 def _reconcile(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:

@@ -19,14 +19,14 @@ from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, expand, known_nodes
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import Node
+from flurm.core.records.nodes import TAKEN_OUT, Node
 from flurm.core.records.record import as_fields
 from flurm.core.records.tables import put_node
 from flurm.core.records.triggers import TriggerKind
 
 RESUME_IN_TIME = "resume_in_time"
 """The order for nodes whose ResumeAfter is over."""
-_RESUMABLE = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWER_DOWN | NodeFlag.POWERING_DOWN
+_RESUMABLE = TAKEN_OUT | NodeFlag.POWER_DOWN | NodeFlag.POWERING_DOWN
 
 
 def update(cluster: Cluster, command: UpdateNode) -> Outcome:
@@ -136,7 +136,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
 
 
 def _resumed(node: Node) -> Node:
-    flags = node.flags & ~(NodeFlag.DRAIN | NodeFlag.FAIL)
+    flags = node.flags & ~TAKEN_OUT
     if node.state is NodeState.DOWN:
         return node.with_(state=NodeState.IDLE, flags=flags)
     return node.with_(flags=flags)

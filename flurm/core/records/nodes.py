@@ -10,8 +10,10 @@ NOBODY = 0xFFFFFFFE
 """In the place of the user who has given a reason."""
 CREATED = "created"
 """How `Node.declared` begins where an administrator has created the node."""
+TAKEN_OUT = NodeFlag.DRAIN | NodeFlag.FAIL
+"""What keeps new jobs from a node, whether it answers or not."""
 _AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
-_UNFIT = int(NodeFlag.DRAIN | NodeFlag.FAIL)
+_UNFIT = int(TAKEN_OUT)
 
 
 class NodeFacts(Record, frozen=True):
@@ -170,6 +172,11 @@ class Node(Record, frozen=True):
     def is_up(self) -> bool:
         """Whether it answers and may run jobs."""
         return self.state is NodeState.IDLE and not (self.flags and self.flags & _AWAY)
+
+    @property
+    def is_out(self) -> bool:
+        """Whether it is down, drained or failing."""
+        return self.state is NodeState.DOWN or bool(self.flags & TAKEN_OUT)
 
     @property
     def is_off(self) -> bool:

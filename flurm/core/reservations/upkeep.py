@@ -6,7 +6,7 @@ from flurm.core.effects import Effect, ScheduleSoon
 from flurm.core.jobs import lifecycle
 from flurm.core.outcome import Outcome
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobFlag, JobState, NodeFlag, NodeState, Reason
+from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.reservations import DAY_S, Reservation
 from flurm.core.records.tables import put
@@ -57,8 +57,7 @@ def _with_nodes_of_today(cluster: Cluster, known: Reservation, now_s: int) -> Re
     has = nodes_of(cluster, known)
     kept = shunned = 0
     for node in cluster.nodes_in(has):
-        is_out = node.state is NodeState.DOWN or node.flags & (NodeFlag.DRAIN | NodeFlag.FAIL)
-        if is_out or (known.has("REPLACE") and known.has_begun and node.jobs):
+        if node.is_out or (known.has("REPLACE") and known.has_begun and node.jobs):
             shunned |= 1 << node.index
         else:
             kept |= 1 << node.index

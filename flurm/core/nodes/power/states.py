@@ -1,7 +1,7 @@
 """What becomes of one node. The flags that clients see and `Node.sleep`, which placement goes by, change together."""
 
 from flurm.core.records.enums import NodeFlag, NodeState, Sleep
-from flurm.core.records.nodes import NOBODY, Node
+from flurm.core.records.nodes import NOBODY, TAKEN_OUT, Node
 from flurm.core.records.power import PowerSaving
 
 ORDERS = ("power_up", "power_down", "power_down_asap", "power_down_force")
@@ -21,7 +21,7 @@ def powering_down(node: Node, power: PowerSaving, run: int, now_s: int) -> Node:
     flags = node.flags & ~(_STAGES | _SILENT) | NodeFlag.POWERING_DOWN
     node = node.with_(flags=flags, sleep=Sleep.AWAKE, power_s=now_s, power_run=run)
     if power.mends_nodes:
-        faults = NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.INVALID_REG
+        faults = TAKEN_OUT | NodeFlag.INVALID_REG
         return node.with_(state=NodeState.IDLE, flags=flags & ~faults, reason=None, reason_s=0, reason_uid=NOBODY)
     return node
 
