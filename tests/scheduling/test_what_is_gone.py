@@ -98,6 +98,14 @@ def test_a_job_is_requeued_into_those_of_its_partitions_that_are_left():
     assert (site.job(job).partition, site.job(job).spec.partitions) == ("debug", ("debug",))
 
 
+def test_a_partition_that_a_running_job_has_only_listed_can_be_deleted():
+    site = Site("PartitionName=old Nodes=n1")
+    job = site.run(partitions=("old", "debug"), required_nodes="n2")
+    assert code(delete_partition(site, "debug")) is Refusal.PARTITION_IN_USE
+    assert delete_partition(site, "old") == Done()
+    assert site.job(job).spec.partitions == ("debug",)
+
+
 def test_a_running_job_can_be_changed_when_another_of_its_partitions_is_gone():
     site = Site("PartitionName=old Nodes=n1")
     job = site.run(partitions=("old", "debug"), required_nodes="n2")

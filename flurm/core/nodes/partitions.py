@@ -2,6 +2,7 @@
 
 from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartition
 from flurm.core.effects import Rejected, ScheduleSoon
+from flurm.core.jobs.lifecycle import without_lost_partitions
 from flurm.core.jobs.open_times import retimed
 from flurm.core.nodes.numbering import is_dynamic, members
 from flurm.core.outcome import Outcome, is_administrator, rejected
@@ -9,9 +10,10 @@ from flurm.core.places.names import BadNodeList, compress, expand, split
 from flurm.core.policy.terms import qos_named
 from flurm.core.policy.tres import weights_in
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import as_fields
+from flurm.core.records.tables import put
 
 SIGNS = ("+", "-")
 """Before the parts of a list that adds nodes to a partition, and takes others out."""
@@ -96,18 +98,22 @@ def edited_nodes(cluster: Cluster, mask: int, change: str, *, signs_last: bool =
 
 
 def delete(cluster: Cluster, command: DeletePartition) -> Outcome:
-    """Remove a partition that no job uses, and no reservation is in."""
+    """Remove a partition that no job runs in or waits for, and no reservation is in."""
     if not is_administrator(cluster, command.user_id):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if command.name not in cluster.partitions:
         return rejected(cluster, Refusal.INVALID_PARTITION_NAME)
-    for index in (cluster.pending, cluster.active):
-        if any(command.name in cluster.jobs[i].spec.partitions for i in index):
-            return rejected(cluster, Refusal.PARTITION_IN_USE)
+    jobs = map(cluster.jobs.__getitem__, (*cluster.pending, *cluster.active))
+    listing = [job for job in jobs if command.name in job.spec.partitions]
+    is_needed = any(job.state is JobState.PENDING or job.partition == command.name for job in listing)
+    if is_needed or (listing and cluster.machine_version < 2):
+        return rejected(cluster, Refusal.PARTITION_IN_USE)
     if any(each.partition == command.name for each in cluster.reservations.values()):
         return rejected(cluster, Refusal.PARTITION_IN_USE)
-    left = cluster.partitions.delete(command.name)
-    return Outcome(cluster.with_(partitions=left, partitions_changed_s=command.now_s))
+    cluster = cluster.with_(partitions=cluster.partitions.delete(command.name), partitions_changed_s=command.now_s)
+    for job in listing:
+        cluster = put(cluster, without_lost_partitions(cluster, job))
+    return Outcome(cluster)
 
 
 def _check_terms(cluster: Cluster, known: Partition, new: Partition) -> Rejected | None:
