@@ -129,7 +129,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job that depends on another's end waits for its EpilogSlurmctld too (`flurm.core.jobs.dependencies`);
 - with ACCRUE_ALWAYS a requeued job ages from its requeue (`flurm.core.policy.priority`);
 - an update may repeat what a running job has, and changes its nice value (`flurm.core.jobs.updates`);
-- a priority that is set takes the place of the nice value (the same);
+- a priority that is set takes the place of the nice value, and so does a release of what is not held (the same);
+- a partition that running jobs have only listed can be deleted (`flurm.core.nodes.partitions`);
 - the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
 - a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
 - FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);

@@ -10,6 +10,7 @@ from flurm.core.jobs import acceptance
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.policy import limits, terms
 from flurm.core.records.enums import Refusal
+from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL
@@ -117,6 +118,16 @@ def test_a_running_job_that_is_made_nicer_comes_back_so():
     assert site.do(c.UpdateJob(ALICE, Target(job), {"nice": 10}, now_s=site.now_s)) == Done()
     site.do(c.RequeueJob(ALICE, Target(job), now_s=site.now_s))
     assert site.job(job).spec.nice == 10 and site.job(job).priority <= before - 10
+
+
+@pytest.mark.parametrize(("by", "is_held", "nice"), [(0, False, 0), (0, True, 7), (ALICE, False, 7)])
+def test_an_operators_release_of_a_job_that_is_not_held_clears_its_nice_value(by, is_held, nice):
+    site = Site()
+    job = site.submit(nice=7)
+    if is_held:
+        site.do(c.UpdateJob(0, Target(job), {}, priority=0, now_s=site.now_s))
+    site.do(c.UpdateJob(by, Target(job), {}, priority=UNLIMITED, now_s=site.now_s))
+    assert site.job(job).priority and site.job(job).spec.nice == nice
 
 
 @pytest.mark.parametrize(("priority", "nice"), [(5, 0), (0, 7)])

@@ -298,20 +298,7 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
             return cluster, job.with_(priority=0, hold=kind, reason=reason)
         return cluster, job.with_(priority=0, hold=kind, eligible_s=job.spec.begin_s)
     if command.priority == UNLIMITED:
-        is_weighed_anew = job.has_fixed_priority and cluster.scheduling.priorities.weights is not None
-        if is_weighed_anew and is_operator(cluster, command.user_id):
-            job = job.with_(has_fixed_priority=False)
-        if job.priority:
-            return cluster, job
-        if cluster.machine_version >= 2:
-            job = job.with_(exit_status=0) if job.state is JobState.PENDING else job.with_(reason=Reason.NONE)
-        released = job.spec.with_(requested_priority=None)
-        cluster, priority = first_priority(cluster, released, held=False)
-        return cluster, job.with_(
-            spec=released, priority=priority, hold=None, eligible_s=max(command.now_s, job.spec.begin_s),
-            requeue_held=False, has_fixed_priority=False,
-            flags=job.flags & ~lifecycle.HOLD_FLAGS,
-        )  # fmt: skip
+        return _released(cluster, job, command)
     assert command.priority is not None
     is_fixed = job.has_fixed_priority or is_operator(cluster, command.user_id)
     if cluster.scheduling.priorities.weights is not None and not is_fixed:
@@ -320,3 +307,22 @@ def _with_priority(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Clus
     job = job.with_(has_fixed_priority=is_fixed and cluster.machine_version >= 2)
     job = job.with_(spec=job.spec.with_(nice=0)) if job.spec.nice and cluster.machine_version >= 2 else job
     return cluster, job.with_(priority=command.priority, hold=None, eligible_s=job.eligible_s or command.now_s)
+
+
+def _released(cluster: Cluster, job: Job, command: UpdateJob) -> tuple[Cluster, Job]:
+    """Where it is not held, an operator's release undoes what was done to its priority."""
+    by_operator = is_operator(cluster, command.user_id)
+    if job.has_fixed_priority and cluster.scheduling.priorities.weights is not None and by_operator:
+        job = job.with_(has_fixed_priority=False)
+    if job.priority:
+        if job.spec.nice and by_operator and cluster.machine_version >= 2:
+            job = job.with_(spec=job.spec.with_(nice=0), priority=within_bounds(job.priority + job.spec.nice))
+        return cluster, job
+    if cluster.machine_version >= 2:
+        job = job.with_(exit_status=0) if job.state is JobState.PENDING else job.with_(reason=Reason.NONE)
+    released = job.spec.with_(requested_priority=None)
+    cluster, priority = first_priority(cluster, released, held=False)
+    return cluster, job.with_(
+        spec=released, priority=priority, hold=None, eligible_s=max(command.now_s, job.spec.begin_s),
+        requeue_held=False, has_fixed_priority=False, flags=job.flags & ~lifecycle.HOLD_FLAGS,
+    )  # fmt: skip
