@@ -5,7 +5,7 @@ config` gives it back. Nodes and partitions follow Slurm's rules: host lists in 
 records, node sets, the last default partition wins.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -65,7 +65,8 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
         found |= {"controller_name": own.name, "slurmctld_host": own.host}
     site_nodes = _nodes(conf, found.get("slurmd_port", 6818), warnings, faults)
     usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
-    site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, site_nodes, usual, faults))
+    by_name = {each.name: each for each in site_nodes}
+    site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, by_name, usual, faults))
     found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
     found["node_sets"] = {
         each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"), _made_of(conf, each.name.value))
@@ -78,7 +79,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     texts = raw(conf)
     if "SuspendExcNodes" in last and conf.records["NodeSet"]:
         with faults:
-            texts["SuspendExcNodes"] = _without_sets(last["SuspendExcNodes"], _node_sets(conf, site_nodes, Faults(())))
+            texts["SuspendExcNodes"] = _without_sets(last["SuspendExcNodes"], _node_sets(conf, by_name, Faults(())))
     faults.raise_all()
     found = {name: value for name, value in found.items() if name not in SiteSettings.__struct_fields__}
     found |= {"slurm_conf": conf.path, "slurm": texts}
@@ -139,19 +140,19 @@ def node_line(
     return tuple(_nodes_of(Record(own.name, inherited | own.settings), default_port, [], usual))
 
 
-def share_of(given: Mapping[str, object], number: int, count: int) -> dict[str, object]:
-    """Return what the number-th of count nodes gets of addresses and names that were given as host lists.
+def one_by_one(given: Mapping[str, object], count: int) -> list[dict[str, object]]:
+    """What is given for so many nodes, for each of them: addresses, names and ports may be host lists.
 
     Raises ValueError where a list has neither one entry nor count of them.
     """
-    shares: dict[str, object] = {}
+    lists: dict[str, list[str]] = {}
     for key in _PER_HOST:
         if isinstance(value := given.get(key), str):
             each = expand(_bracketed_ports(value) if key == "port" else value)
             if len(each) not in (1, count):
                 raise ValueError(f"expected 1 or {count} in {key} {value!r}, found {len(each)}")
-            shares[key] = each[number] if len(each) == count else each[0]
-    return shares
+            lists[key] = each if len(each) == count else each * count
+    return [{**given, **{key: each[number] for key, each in lists.items()}} for number in range(count)]
 
 
 def _bracketed_ports(text: str) -> str:
@@ -251,14 +252,13 @@ def _nodes_of(
     given = {**(usual or {}), **_values(record, _NODE, _PER_HOST)}
     names = _expanded(record.name)
     found = []
-    for number, name in enumerate(names):
-        try:
-            own = given | share_of(given, number, len(names))
+    try:
+        for name, own in zip(names, one_by_one(given, len(names)), strict=True):
             if "port" in own:
                 own["port"] = port(own["port"])
             found.append(nodes.node(name, own, default_port, warnings))
-        except ValueError as wrong:
-            raise record.name.wrong(str(wrong)) from None
+    except ValueError as wrong:
+        raise record.name.wrong(str(wrong)) from None
     return found
 
 
@@ -278,7 +278,7 @@ def _take_down(record: Record, found: dict[str, NodeConfig], warnings: list[str]
 
 
 def _partitions(
-    conf: Parsed, known: tuple[NodeConfig, ...], usual: Mapping[str, Any], faults: Faults
+    conf: Parsed, known: Mapping[str, NodeConfig], usual: Mapping[str, Any], faults: Faults
 ) -> tuple[PartitionConfig, ...]:
     sets = _node_sets(conf, known, faults)
     by_feature = {
@@ -313,13 +313,13 @@ def _old_priority(record: Record) -> dict[str, Any]:
     return {name: both for name in names if name not in nearer}
 
 
-def _node_sets(conf: Parsed, known: tuple[NodeConfig, ...], faults: Faults) -> dict[str, list[str]]:
+def _node_sets(conf: Parsed, known: Mapping[str, NodeConfig], faults: Faults) -> dict[str, list[str]]:
     found: dict[str, list[str]] = {}
     for record in conf.records["NodeSet"]:
         members: list[str] = []
         with faults:
             if feature := record.settings.get("Feature"):
-                members += [each.name for each in known if feature.value in each.features]
+                members += [each.name for each in known.values() if feature.value in each.features]
             if named := record.settings.get("Nodes"):
                 members += _checked(named, _expanded(named), known)
         found[record.name.value] = members
@@ -344,9 +344,7 @@ def _without_sets(setting: Setting, sets: Mapping[str, list[str]]) -> str:
     return ",".join(words)
 
 
-def _members(
-    record: Record, known: tuple[NodeConfig, ...], sets: Mapping[str, list[str]]
-) -> tuple[tuple[str, ...], bool]:
+def _members(record: Record, known: Collection[str], sets: Mapping[str, list[str]]) -> tuple[tuple[str, ...], bool]:
     """Return the nodes of a partition record, in order and each once, and whether it takes every node."""
     setting = record.settings.get("Nodes")
     if setting is None or not setting.value:
@@ -354,18 +352,13 @@ def _members(
     names: list[str] = []
     for part in strings(setting.value):
         if part.upper() == "ALL":
-            return tuple(each.name for each in known), True
+            return tuple(known), True
         names += sets[part] if part in sets else _checked(setting, _expanded(setting, part), known)
     return tuple(dict.fromkeys(names)), False
 
 
-def _checked(setting: Setting, names: list[str], known: tuple[NodeConfig, ...]) -> list[str]:
-    declared = {each.name for each in known}
+def _checked(setting: Setting, names: list[str], known: Collection[str]) -> list[str]:
     for name in names:
-        if name not in declared:
-            raise _unknown_node(setting, name, declared)
+        if name not in known:
+            raise setting.wrong(f"unknown node {name}", nearest(name, known))
     return names
-
-
-def _unknown_node(setting: Setting, name: str, declared: set[str]) -> ConfigError:
-    return setting.wrong(f"unknown node {name}", nearest(name, declared))

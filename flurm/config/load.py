@@ -230,14 +230,13 @@ class _Loader:
             at: KeyPath = ("nodes", index)
             given = self.file.values(table, settings.NODE, at, ("name",))
             names = self._expanded(table.get("name"), (*at, "name"))
-            for number, name in enumerate(names):
-                if name in found:
-                    raise self.file.error("is there twice", (*at, "name"), name)
-                own = given | from_slurm.share_of(given, number, len(names))
-                try:
+            try:
+                for name, own in zip(names, from_slurm.one_by_one(given, len(names)), strict=True):
+                    if name in found:
+                        raise self.file.error("is there twice", (*at, "name"), name)
                     found[name] = nodes.node(name, own, config.slurmd_port, self.warnings)
-                except ValueError as wrong:
-                    raise self.file.error(str(wrong), at) from None
+            except ValueError as wrong:
+                raise self.file.error(str(wrong), at) from None
         return tuple(found.values())
 
     def _expanded(self, value: object, at: KeyPath) -> list[str]:

@@ -14,7 +14,7 @@ from flurm.core.effects import Effect, PingNodes, ScheduleSoon
 from flurm.core.jobs import accounts, lifecycle, open_times
 from flurm.core.nodes import redeclared
 from flurm.core.nodes import registration as node_rules
-from flurm.core.nodes.numbering import is_dynamic, members, renumbered
+from flurm.core.nodes.numbering import is_dynamic, members, renumbered, unlisted_in
 from flurm.core.nodes.power import rounds as power
 from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.names import expand
@@ -181,5 +181,6 @@ def _with_partitions(cluster: Cluster, configured: tuple[Partition, ...], *, sta
     for new in (each for each in configured if each.name not in table):
         known = cluster.partitions.get(new.name, new) if cluster.settings.keeps_partition_states else new
         table[new.name] = new.with_(state=known.state, is_default=new.is_default and not has_default)
-    stored = {name: each.with_(node_mask=members(cluster, each)) for name, each in table.items()}
+    unlisted = unlisted_in(cluster)
+    stored = {name: each.with_(node_mask=members(cluster, each, unlisted)) for name, each in table.items()}
     return cluster.with_(partitions=Map(stored))

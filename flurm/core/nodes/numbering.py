@@ -5,7 +5,8 @@ one is taken away, those behind it move up and all that names them is rewritten 
 """
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
+from typing import NamedTuple
 
 from immutables import Map
 
@@ -51,9 +52,9 @@ def _moved(job: Job, moves: Mapping[int, int], *, remembers: bool) -> Job:
 
 def with_members(cluster: Cluster, now_s: int) -> Cluster:
     """Reckon anew which nodes each partition has; called whenever there are other nodes, or they are otherwise."""
-    partitions, joined = cluster.partitions, joined_by_themselves(cluster)
+    partitions, unlisted = cluster.partitions, unlisted_in(cluster)
     for partition in list(partitions.values()):
-        mask = members(cluster, partition, joined)
+        mask = members(cluster, partition, unlisted)
         if mask != partition.node_mask:
             partitions = partitions.set(partition.name, partition.with_(node_mask=mask))
     return cluster.with_(
@@ -64,32 +65,36 @@ def with_members(cluster: Cluster, now_s: int) -> Cluster:
     )
 
 
-def joined_by_themselves(cluster: Cluster) -> Mapping[str, Sequence[str]]:
-    """Partition -> the dynamic nodes that say they belong to it."""
-    found: dict[str, list[str]] = defaultdict(list)
+class Unlisted(NamedTuple):
+    """Dynamic nodes, which belong to partitions that do not list them: their names by what brings them there."""
+
+    by_partition: Mapping[str, list[str]]
+    """They say so themselves."""
+    by_feature: Mapping[str, list[str]]
+
+
+def unlisted_in(cluster: Cluster) -> Unlisted:
+    """From one look at all nodes, which serves any number of partitions."""
+    found = Unlisted(defaultdict(list), defaultdict(list))
     for node in cluster.nodes.values():
         for name in node.partitions:
-            found[name].append(node.name)
+            found.by_partition[name].append(node.name)
+        for feature in node.features if is_dynamic(node) else ():
+            found.by_feature[feature].append(node.name)
     return found
 
 
-def members(cluster: Cluster, partition: Partition, joined: Mapping[str, Sequence[str]] | None = None) -> int:
-    """The nodes of a partition as a mask: those of its list that there are, and dynamic ones by their features or
-    because they say so; `joined` tells which do, where that is known."""
+def members(cluster: Cluster, partition: Partition, unlisted: Unlisted) -> int:
+    """The nodes of a partition as a mask: those of its list that there are, and those of the `unlisted` that it has."""
     if partition.nodes.upper() == "ALL":
         return (1 << len(cluster.node_order)) - 1
     try:
         names = expand(partition.nodes) if partition.nodes and partition.nodes != "(null)" else []
     except BadNodeList:
         names = []
-    mask = cluster.mask_of([name for name in names if name in cluster.nodes])
-    joined = joined_by_themselves(cluster) if joined is None else joined
-    mask |= cluster.mask_of([*joined.get(partition.name, ())])
-    if partition.dynamic_features:
-        wanted = set(partition.dynamic_features)
-        dynamic = (node for node in cluster.nodes.values() if is_dynamic(node))
-        mask |= cluster.mask_of([node.name for node in dynamic if wanted & set(node.features)])
-    return mask
+    by_features = (name for feature in partition.dynamic_features for name in unlisted.by_feature.get(feature, ()))
+    listed = (name for name in names if name in cluster.nodes)
+    return cluster.mask_of([*listed, *unlisted.by_partition.get(partition.name, ()), *by_features])
 
 
 def is_dynamic(node: Node) -> bool:

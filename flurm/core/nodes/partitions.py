@@ -4,7 +4,7 @@ from flurm.core.commands import CreatePartition, DeletePartition, UpdatePartitio
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.jobs.lifecycle import without_lost_partitions
 from flurm.core.jobs.open_times import retimed
-from flurm.core.nodes.numbering import is_dynamic, members
+from flurm.core.nodes.numbering import is_dynamic, members, unlisted_in
 from flurm.core.outcome import Outcome, is_administrator, rejected
 from flurm.core.places.names import BadNodeList, compress, expand, split
 from flurm.core.policy.terms import qos_named
@@ -66,15 +66,16 @@ def _added_and_removed(cluster: Cluster, partition: Partition, change: str) -> P
 
     A feature that would bring back a node that is taken out counts no more; others who came by it stay by name.
     """
-    listed = edited_nodes(cluster, members(cluster, partition.with_(dynamic_features=()), {}), change)
-    before = members(cluster, partition, {})
+    unlisted = unlisted_in(cluster)._replace(by_partition={})
+    listed = edited_nodes(cluster, members(cluster, partition.with_(dynamic_features=()), unlisted), change)
+    before = members(cluster, partition, unlisted)
     wanted = edited_nodes(cluster, before, change)
     if listed is None or wanted is None:
         return None
     gone = cluster.nodes_in(before & ~wanted)
     theirs = {feature for node in gone if is_dynamic(node) for feature in node.features}
     features = tuple(each for each in partition.dynamic_features if each not in theirs)
-    by_features = members(cluster, Partition("", dynamic_features=features), {})
+    by_features = members(cluster, Partition("", dynamic_features=features), unlisted)
     return partition.with_(
         nodes=compress(cluster.names_in(listed | wanted & ~by_features)),
         dynamic_features=features,
@@ -138,7 +139,7 @@ def _stored(cluster: Cluster, partition: Partition, now_s: int) -> Outcome:
         for other in list(table.values()):
             if other.is_default and other.name != partition.name:
                 table = table.set(other.name, other.with_(is_default=False))
-    table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition)))
+    table = table.set(partition.name, partition.with_(node_mask=members(cluster, partition, unlisted_in(cluster))))
     cluster = cluster.with_(partitions=table, partitions_changed_s=now_s)
     if known.name and cluster.machine_version >= 2:
         cluster = retimed(cluster.with_(terms_version=cluster.terms_version + 1), now_s)
