@@ -7,9 +7,11 @@ from flurm.bridge.nodes import for_all_nodes, launch, orders
 from flurm.config.records import Config
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.core.records.cluster import Settings
+from flurm.core.records.steps import StepSpec
 from protocol.versions import NEWEST
 from tests.core.test_many_jobs import calls_of
-from tests.core.world import ROOT, World
+from tests.core.world import ALICE, ROOT, World
 
 
 def wide(nodes):
@@ -38,6 +40,29 @@ def test_the_end_costs_each_node_the_same_however_many_there_are():
         return calls_of(lambda: end_on(f"n{nodes}"))
 
     assert calls(64) < calls(16) + 20
+
+
+def test_the_prolog_costs_each_node_the_same_however_many_there_are():
+    def calls(nodes):
+        world = World(nodes=nodes, settings=Settings(awaits_prologs=True, default_memory_per_cpu_mib=100))
+        job_id = world.start(min_nodes=nodes, digest="script")
+        told(world, job_id, "n1")
+        world.do(c.PrologDone(job_id, "n1", now_s=world.now_s))
+        assert world.job(job_id).preparing
+        return calls_of(lambda: told(world, job_id, "n2"))
+
+    assert calls(64) < calls(16) + 20
+
+
+@pytest.mark.parametrize("tasks_on_each", [1, 2])
+def test_a_step_with_a_range_of_nodes_is_placed_without_adding_them_up_for_each_count(tasks_on_each):
+    def calls(nodes):
+        world, job_id = wide(nodes)
+        world.do(c.CreateStep(ALICE, job_id, StepSpec(min_nodes=nodes, max_nodes=nodes, num_tasks=nodes), now_s=1000))
+        asked = StepSpec(min_nodes=1, max_nodes=nodes, num_tasks=nodes * tasks_on_each, overlap=True)
+        return calls_of(lambda: world.do(c.CreateStep(ALICE, job_id, asked, now_s=1000)))
+
+    assert calls(64) < 2.2 * calls(32)
 
 
 def test_nodes_are_told_what_holds_now_though_others_were_told_before():

@@ -5,6 +5,8 @@ there is no room for now may wait; what the job has not at all is refused. Nodes
 the step says at which one it begins.
 """
 
+from collections import Counter
+from itertools import accumulate
 from typing import NamedTuple
 
 from flurm.core.jobs.acceptance import known_features
@@ -256,26 +258,29 @@ def _chosen(rooms: list[Room], required: set[str], spec: StepSpec, *, spreads: b
     most = min(max(fewest, spec.max_nodes), spec.num_tasks, len(able))
     idle = sum(not room.steps for room in able) if spec.first_node is None else len(able)
     useful = min([most, idle, *(e.in_all for e in rooms[0].asks if e.is_dealt)])
+    orders = [(order, _suffice(order[:most], spec)) for order in (able, by_size, by_devices)]
     for count in range(max(fewest, useful) if spreads else fewest, most + 1):
-        for order in (able, by_size, by_devices):
-            if _suffice(order[:count], spec):
+        for order, suffice in orders:
+            if suffice[count - 1]:
                 chosen = {room.node for room in order[:count]}
                 return [room for room in rooms if room.node in chosen]
     return []
 
 
-def _suffice(rooms: list[Room], spec: StepSpec) -> bool:
-    for ask in rooms[0].asks:
-        there = [room.most(ask) - room.most(ask) % (ask.per_task or 1) for room in rooms]
-        if sum(there) < ask.total(len(rooms), spec.num_tasks):
-            return False
-    return spec.overcommit or sum(room.tasks(spec) for room in rooms) >= spec.num_tasks
+def _suffice(rooms: list[Room], spec: StepSpec) -> list[bool]:
+    """Whether the first of them has room for the step, whether the first two have, and so on."""
+    found = [spec.overcommit or tasks >= spec.num_tasks for tasks in accumulate(room.tasks(spec) for room in rooms)]
+    for ask in rooms[0].asks if rooms else ():
+        for at, there in enumerate(accumulate(room.most(ask) - room.most(ask) % (ask.per_task or 1) for room in rooms)):
+            found[at] &= there >= ask.total(at + 1, spec.num_tasks)
+    return found
 
 
 def _shares(rooms: list[Room], spec: StepSpec, listed: list[str], turn: int) -> tuple[StepShare, ...] | Refusal:
     how = way_of(spec.distribution)
     if how == ARBITRARY:
-        tasks_on = [listed.count(room.node) for room in rooms]
+        named = Counter(listed)
+        tasks_on = [named[room.node] for room in rooms]
     else:
         tasks_on = counts(spec.num_tasks, [room.tasks(spec) for room in rooms], turn)
     picked = [room.stock if _takes_all(spec) else () for room in rooms]
