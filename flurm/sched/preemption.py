@@ -8,12 +8,13 @@ The one whose going made it fit may have been enough alone, so it is tried first
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from functools import cached_property
 from typing import NamedTuple
 
 from flurm.core.commands import Preemption
 from flurm.core.places import devices
+from flurm.core.places.growing import first_enough
 from flurm.core.places.placement import Free
 from flurm.core.places.quotas import held_by
 from flurm.core.policy import precedence
@@ -193,13 +194,23 @@ class Preemptor:
 
     def _until_it_fits(self, candidates: Iterable[Victim], placing: Placing) -> Room | None:
         free, gone, victims = self._soon.copy(), set(self._gone), []
-        lack = placing.lack(free)
-        for each in candidates:
-            victims.append(each)
-            lack -= self._without(free, (each,), gone)
-            if lack <= 0 and (allocation := placing(free)):
-                return Room(allocation, victims)
-        return None
+
+        def counts() -> Iterator[int]:
+            lack = placing.lack(free)
+            for each in candidates:
+                victims.append(each)
+                lack -= self._without(free, (each,), gone)
+                if lack <= 0:
+                    yield len(victims)
+
+        def room_without(count: int) -> Room | None:
+            then = free
+            if count < len(victims):
+                self._without(then := self._soon.copy(), victims[:count], set(self._gone))
+            allocation = placing(then)
+            return None if allocation is None else Room(allocation, victims[:count])
+
+        return first_enough(counts(), room_without)
 
     def _without(self, free: Free, victims: Iterable[Victim], gone: set[int]) -> int:
         """Give back what they hold, but for cores that somebody else has too; who is suspended keeps the rest. Tells

@@ -48,10 +48,12 @@ ROWS = (
 )
 
 
-def config_of(*lines, nodes=2, cpus=2):
+def config_of(*lines, nodes=2, cpus=2, topology=""):
     with tempfile.TemporaryDirectory() as folder:
         path = Path(folder, "slurm.conf")
         path.write_text(CONF.format(nodes=nodes, cpus=cpus) + "\n".join([*lines, ""]))
+        if topology:
+            Path(folder, "topology.conf").write_text(topology)
         return load(None, overrides={"slurm_conf": str(path)})
 
 

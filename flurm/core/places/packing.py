@@ -21,6 +21,7 @@ from flurm.core.places import features
 from flurm.core.places.dealing import Capacities
 from flurm.core.places.demand import Demand, features_of
 from flurm.core.places.free import Free, Layout, mask_of
+from flurm.core.places.growing import first_enough
 from flurm.core.places.offers import most_cpus
 from flurm.core.places.switching import attempts
 from flurm.core.records.bits import bits_of
@@ -92,11 +93,11 @@ def _place_apart(demand: Demand, free: Free, candidates: int) -> Allocation | No
 def _place_below(demand: Demand, free: Free, usable: int, nodes: int) -> Allocation | None:
     """On at least so many `nodes` below one switch."""
     switches = free.layout.switches
-    masks = attempts(switches, usable, demand.required, nodes, demand.most_switches)
+    series = attempts(switches, usable, demand.required, nodes, demand.most_switches)
     if demand.least_loaded and not demand.most_switches and not switches[0].block_size:
-        masks = chain([usable & max(switches).nodes], masks)  # the emptiest nodes may be below any leaf
-    for mask in masks:
-        found = _place_in(demand, free, mask)
+        series = chain([(usable & max(switches).nodes,)], series)  # the emptiest nodes may be below any leaf
+    for masks in series:
+        found = first_enough(masks, lambda mask: _place_in(demand, free, mask))
         if found is not None:
             return found
     return None
@@ -352,23 +353,21 @@ def _neighbours(demand: Demand, first: dict[int, int], others: dict[int, int]) -
     """The first stretch of neighbours, the shortest before others, that holds all required nodes and suffices."""
     capacities = {**first, **others}
     for run in sorted(_stretches(mask_of(capacities)), key=len):
-        if not first.keys() <= set(run):
-            continue
-        for start in run:
-            window = _window(demand, range(start, run.stop), capacities)
-            if window is None:
-                break
-            if first.keys() <= window.keys() and len(window) <= demand.max_nodes:
-                return window
+        if all(index in run for index in first):
+            window = _window(demand, run, [capacities[index] for index in run], sorted(first))
+            if window is not None:
+                return {index: capacities[index] for index in window}
     return None
 
 
-def _window(demand: Demand, run: range, capacities: dict[int, int]) -> dict[int, int] | None:
-    window: dict[int, int] = {}
-    cpus = demand.cpus
-    for index in run:
-        window[index] = capacities[index]
-        cpus -= capacities[index]
-        if cpus <= 0 and len(window) >= demand.target_nodes and not demand.required & ~mask_of(window):
-            return window
-    return window if cpus <= 0 and len(window) >= demand.min_nodes else None
+def _window(demand: Demand, run: range, cpus: list[int], held: list[int]) -> range | None:
+    """The first part of a stretch with these `cpus` that suffices, is not too long, and has the `held` nodes."""
+    before = [0, *accumulate(cpus)]
+    for at, start in enumerate(range(run.start, held[0] + 1) if held else run):
+        enough = bisect_left(before, before[at] + demand.cpus, at + 1)
+        if enough == len(before) or run.stop - start < demand.min_nodes:
+            break
+        stop = min(run.stop, max(run.start + enough, start + demand.target_nodes, demand.required.bit_length()))
+        if stop - start <= demand.max_nodes and (not held or held[-1] < stop):
+            return range(start, stop)
+    return None

@@ -10,7 +10,7 @@ Blocks (topology/block) are such switches, and strict: a job waits for the fewes
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -59,8 +59,8 @@ def _mask(text: str, index: dict[str, int]) -> int:
 
 def attempts(
     switches: tuple[Reach, ...], candidates: int, required: int, min_nodes: int, most_leaves: int = 0
-) -> Iterator[int]:
-    """Masks of candidates to try one after the other. `most_leaves`: leaf switches that may be used, 0 for any."""
+) -> Iterator[Iterable[int]]:
+    """For one switch after the other, growing masks of candidates. `most_leaves`: those that may be used, 0 for any."""
     if switches and (size := switches[0].block_size):
         enough = min((each.block_size for each in switches if each.block_size >= min_nodes), default=None)
         switches = tuple(each for each in switches if enough is None or each.block_size <= enough or required)
@@ -75,12 +75,12 @@ def attempts(
             rooms.append((switch.level, here.bit_count(), place, here, switch.leaves))
     for level, _, _, here, leaves in sorted(rooms):
         if level == 0:
-            yield here
+            yield (here,)
         else:
-            yield from _growing([leaf & here for leaf in leaves], required, min_nodes, most_leaves)
+            yield _growing([leaf & here for leaf in leaves], required, min_nodes, most_leaves)
     unconnected = candidates & ~everything
     if unconnected and not most_leaves and not required & ~unconnected:
-        yield unconnected
+        yield (unconnected,)
 
 
 def _growing(leaves: list[int], required: int, min_nodes: int, most_leaves: int) -> Iterator[int]:
