@@ -199,7 +199,7 @@ def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroun
         return (yield from agent_sruns.grant(task, attempt, cluster, env))
     if job.preparing and "deferbatch" in env.config.prolog_flags:
         return Sent(task, attempt, reached=True, done=False, error="a prolog still runs", retry_after_s=0.2)
-    if not (node.facts and node.facts.is_flurm) and output_folder.is_to_come(job, _now_s(env)):
+    if output_folder.is_to_come(job, node, _now_s(env)):
         return Sent(task, attempt, reached=True, done=False, error="no folder for the output yet", retry_after_s=0.2)
     record = launch.batch_launch(
         job, cluster, version=_version(node), blobs=env.store.blobs, config=env.config,

@@ -1,8 +1,8 @@
 """Whether the folder of a job's output is still to be made.
 
 Its name may have the job's number in it, which whoever submits has only just been told. FLURM's node daemons make
-it; slurmd 22.05 ends the job, so a launch on slurmd is held back. The look is a child's, as the job's user, and is
-given up where the file system does not answer.
+it, and so does slurmd from 23.02 on; an older one ends the job, so a launch there is held back. The look is a child's,
+as the job's user, and is given up where the file system does not answer.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from pathlib import Path
 
 from flurm.bridge.readable import as_given
 from flurm.core.records.jobs import Job
+from flurm.core.records.nodes import Node
 from flurm.node.filenames import expand
 from flurm.node.spec import NO_VAL, LaunchSpec
+from protocol.versions import Version
 
 __all__ = ["is_to_come"]
 
@@ -25,15 +27,16 @@ _LOOK_S = 0.5
 _IS_THERE = '[ -d "$1" ] || [ ! -d "$2" ]'
 
 
-def is_to_come(job: Job, now_s: int) -> bool:
+def is_to_come(job: Job, node: Node, now_s: int) -> bool:
     """True for a few seconds after the submission, while the folder above it is seen and the folder is not."""
-    if now_s - job.submit_s > FOLDER_S:
+    makes_it = node.facts is not None and (node.facts.is_flurm or node.facts.protocol_version >= Version.V23_02)
+    if makes_it or now_s - job.submit_s > FOLDER_S:
         return False
     return any(_is_missing(folder, job) for folder in _folders(job))
 
 
 def _folders(job: Job) -> set[Path]:
-    """Where the output goes, but for the job's own directory."""
+    """Where the output goes, but for the job's own directory and for devices."""
     script, array = job.script, job.array
     task = array.task_id if array is not None and array.task_id is not None else NO_VAL
     spec = LaunchSpec(
@@ -42,7 +45,7 @@ def _folders(job: Job) -> set[Path]:
     )  # fmt: skip
     home = Path(script.work_dir or "/")
     paths = (home / expand(path, spec, job.batch_host or "") for path in (script.std_out, script.std_err) if path)
-    return {path.parent for path in paths} - {home}
+    return {path.parent for path in paths} - {home, Path("/dev")}
 
 
 def _is_missing(folder: Path, job: Job) -> bool:
