@@ -185,10 +185,15 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         reason=reason,
         system_memory_mib=node.mem_spec_limit_mib,
     )
-    if node.core_spec_count:
-        return new.with_(system_cores=last_cores(new, node.core_spec_count))
-    listed = bits_of(parse_tasks(node.cpu_spec_list or "", new.cpus) or 0)
-    return new.with_(system_cores=sum({1 << cpu // new.cpus_per_core for cpu in listed}))
+    return with_system_cores(new, node.core_spec_count, node.cpu_spec_list)
+
+
+def with_system_cores(node: Node, count: int | None, cpu_list: str | None) -> Node:
+    """With the cores that CoreSpecCount keeps from jobs, else CpuSpecList."""
+    if count:
+        return node.with_(system_cores=last_cores(node, count))
+    listed = bits_of(parse_tasks(cpu_list or "", node.cpus) or 0)
+    return node.with_(system_cores=sum({1 << cpu // node.cpus_per_core for cpu in listed}))
 
 
 def _node_state(text: str) -> tuple[NodeState, NodeFlag]:

@@ -16,7 +16,7 @@ from protocol.constants import NO_VAL16, CpuBind, JobFlag, JobShared, PartitionF
 from protocol.field_constants import RebootFlag
 from protocol.schema import Record
 
-__all__ = ["UNBUILT", "Unbuilt", "refusal", "refused"]
+__all__ = ["UNBUILT", "Unbuilt", "asked_for", "refusal", "refused"]
 
 
 class Unbuilt(NamedTuple):
@@ -83,11 +83,18 @@ UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
 
 def refusal(record: Record, settings: Settings) -> Rejected | None:
     """What he is told who asks for any of it."""
-    for field, option, bits, asks, matters in UNBUILT[type(record)]:
-        value = getattr(record, field)
+    options = asked_for(type(record), record, settings)
+    return refused(options[0]) if options else None
+
+
+def asked_for(kind: type[Record], record: Record, settings: Settings) -> list[str]:
+    """The options that a request of this kind has, or what a slurmctld tells of its outcome under the same names."""
+    options = []
+    for field, option, bits, asks, matters in UNBUILT[kind]:
+        value = getattr(record, field, None)
         if value and (value & bits if bits else asks(value)) and matters(settings):
-            return refused(option)
-    return None
+            options.append(option)
+    return options
 
 
 def refused(option: str) -> Rejected:

@@ -5,5 +5,6 @@
 ``waiting``     dependencies, and what jobs wait for
 ``saved``       what slurmctld keeps of jobs beyond what it tells
 ``states``      node states, and partitions as they were changed at run time
+``unsupported`` what FLURM would have refused
 ``cluster``     all of it together, on the nodes and partitions that slurm.conf names; what does not come along is noted
 """

@@ -22,6 +22,7 @@ from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_o
 from flurm.bridge.importing.reservations import reservation_of
 from flurm.bridge.importing.standing import with_crontabs, with_triggers
 from flurm.bridge.importing.steps import steps_of
+from flurm.bridge.importing.unsupported import unsupported
 from flurm.bridge.importing.usage import with_usage
 from flurm.bridge.importing.waiting import held, with_reasons, with_requeues_timed
 from flurm.bridge.jobs.owner import doubt, doubted
@@ -32,11 +33,12 @@ from flurm.core.around import programs
 from flurm.core.buffers import stages
 from flurm.core.commands import Configure, KeepPowered
 from flurm.core.effects import Rejected
-from flurm.core.jobs.defaults import usual_memory
+from flurm.core.jobs.defaults import with_usual_memory
 from flurm.core.nodes.numbering import with_members
 from flurm.core.nodes.power.idle import kept_list
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
+from flurm.core.places.memory import UNSAID, default_memory, usual_memory
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeFlag
@@ -107,7 +109,7 @@ def cluster_of(
         build.differs += notes
     build.cluster = build.cluster.with_(next_priority=_next_priority(build.cluster))
     build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
-    build.differs += notes
+    build.differs += [*notes, *unsupported(build.cluster, answers)]
     cluster = with_triggers(build.cluster, answers).with_(
         next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
         imported_s=max([answers.asked_s, *(job.submit_s for job in build.cluster.jobs.values())]),
@@ -319,12 +321,20 @@ def _with_one_qos(build: _Building, answers: Answers, job: Job) -> Job:
 
 
 def _with_default_memory(job: Job, cluster: Cluster) -> Job:
-    """Memory that nobody has asked for is the default of whichever partition the job comes to run in."""
+    """Memory that nobody has asked for is the default of whichever partition the job comes to run in.
+
+    Where that goes by its GPUs, slurmctld tells the default of other jobs until it has tried this one, and then 0.
+    """
     spec, partition = job.spec, cluster.partitions.get(job.partition)
     if partition is None or spec.bit_flags & BitFlag.MEM_SET or spec.mem_per_tres:
         return job
-    is_usual = spec.with_(**usual_memory(cluster.settings, spec, partition)) == spec
-    return job.with_(spec=spec.with_(memory_is_default=is_usual))
+    named = list(filter(None, map(cluster.partitions.get, spec.partitions)))
+    defaults = [default_memory(cluster.settings, each) for each in named]
+    if any(usual_memory(cluster.settings, spec, each)["mem_per_tres"] for each in named):
+        defaults.append({"memory_per_node_mib": 0})
+    if not spec.memory_is_default and all(spec.with_(**UNSAID | each) != spec for each in defaults):
+        return job
+    return job.with_(spec=with_usual_memory(cluster, spec.with_(memory_is_default=True), partition))
 
 
 def _with_group(build: _Building, job: Job) -> Job:

@@ -58,6 +58,8 @@ def request_of(info: JobInfo, version: int, user_name: UserName) -> tuple[JobSpe
     """What the job asks for, as far as clients are told; without its texts of script and environment."""
     state = JobState(info.job_state & _BASE_STATE)
     asked_for, own = split(told(info))
+    by_default = {name for name in ("mem_per_tres", "cpus_per_tres") if _is_default(getattr(info, name))}
+    asked_for = {name: value for name, value in asked_for.items() if name not in by_default}
     flags = BitFlag(info.bitflags)
     spec = JobSpec(
         user_id=info.user_id,
@@ -70,6 +72,7 @@ def request_of(info: JobInfo, version: int, user_name: UserName) -> tuple[JobSpe
         bit_flags=int(flags & ~_WORKED_OUT),
         protocol_version=info.start_protocol_ver,
         kill_invalid_dependency=_kill_invalid_dependency(flags),
+        memory_is_default="mem_per_tres" in by_default and not info.pn_min_memory and not flags & BitFlag.MEM_SET,
     )
     paths = {name: _text(getattr(info, name)) for name in ("std_in", "std_out", "std_err")}
     script = Script(argv=_arguments(info, version)).with_(**own, **paths)
@@ -77,6 +80,12 @@ def request_of(info: JobInfo, version: int, user_name: UserName) -> tuple[JobSpe
     if "|" in (spec.licenses or "") and info.licenses_allocated and state is not JobState.PENDING:
         spec = licenses.chosen(spec, info.licenses_allocated)
     return spec, script
+
+
+def _is_default(for_each_gpu: str | None) -> bool:
+    """DefMemPerGPU and DefCpuPerGPU are told of each job that the scheduler has tried, whatever else it asks for. What
+    a user says of that kind begins with `gres`."""
+    return (for_each_gpu or "").startswith("gpu:")
 
 
 def _text(value: str | None) -> str | None:
@@ -90,15 +99,15 @@ def _given(value: int, unset: tuple[int, ...]) -> int | None:
 def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     """CPUs, nodes, tasks and memory: of a job that has started, what it holds is told, and what it asked for stands
     in its TRES."""
-    flags = BitFlag(info.bitflags)
     min_nodes = _count(info.tres_req_str, "node") or max(info.num_nodes, 1)
     min_cpus = _count(info.tres_req_str, "cpu") or max(info.num_cpus, 1)
-    cpus_per_task = info.cpus_per_task if flags & BitFlag.CPUS_SET and info.cpus_per_task != NO_VAL16 else None
+    cpus_per_task = _cpus_per_task(info)
     waits = state is JobState.PENDING
-    tasks = _tasks(info, min_nodes, waits=waits)
+    tasks = _tasks(info, min_nodes)
     least_cpus = max((cpus_per_task or 1) * (info.ntasks_per_node or 1), 1)
     per_cpu = bool(info.pn_min_memory & MEM_PER_CPU)
-    memory_mib = None if info.mem_per_tres else info.pn_min_memory & ~MEM_PER_CPU  # a default, which does not count
+    is_by_gpu = info.mem_per_tres and not _is_default(info.mem_per_tres)
+    memory_mib = None if is_by_gpu else info.pn_min_memory & ~MEM_PER_CPU
     return {
         "min_nodes": min_nodes,
         "max_nodes": _max_nodes(info, min_nodes),
@@ -113,14 +122,20 @@ def _size(info: JobInfo, state: JobState) -> dict[str, object]:
     }
 
 
-def _tasks(info: JobInfo, min_nodes: int, *, waits: bool) -> int | None:
-    """A number is told of every job. Of one that waits and has asked for none, it is that of its nodes."""
+def _cpus_per_task(info: JobInfo) -> int | None:
+    """Without -c as well, where MaxMemPerCPU, a plugin or an update has raised it; not where it follows from GPUs."""
+    is_raised = info.cpus_per_task > 1 and not (info.cpus_per_tres and info.tres_per_task)
+    return _given(info.cpus_per_task, (NO_VAL16,)) if is_raised or info.bitflags & BitFlag.CPUS_SET else None
+
+
+def _tasks(info: JobInfo, min_nodes: int) -> int | None:
+    """A number is told of every job. Of one that has asked for none, it is that of its nodes."""
     told = _given(info.num_tasks, (NO_VAL,))
     if info.bitflags & BitFlag.NTASKS_SET or 0 < info.ntasks_per_tres < NO_VAL16:
         return told
     if 0 < info.ntasks_per_node < NO_VAL16:
         return info.ntasks_per_node * min_nodes
-    return told if waits and (told or 0) > max(min_nodes, info.num_nodes) else None
+    return told if (told or 0) > max(min_nodes, info.num_nodes, _count(info.tres_alloc_str, "node")) else None
 
 
 def _max_nodes(info: JobInfo, min_nodes: int) -> int | None:

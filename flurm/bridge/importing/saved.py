@@ -13,7 +13,7 @@ from collections.abc import Container, Mapping
 from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import X11, ArrayTask, Job, JobSpec, Script
 from protocol.codec import unpack_at
-from protocol.constants import NO_VAL, NO_VAL16, WARN_SENT, JobFlag
+from protocol.constants import NO_VAL, NO_VAL8, NO_VAL16, WARN_SENT, JobFlag
 from protocol.errors import DecodeError
 from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
@@ -73,7 +73,9 @@ def with_saved(spec: JobSpec, record: JobRecord, info: JobInfo) -> JobSpec:
     details = record.job_details
     max_nodes = None if info.bitflags & JobFlag.IMPLICIT_MAX_NODES else _given(details.details_max_nodes, NO_VAL)
     counts = details.details_job_size_bitmap
+    shares_as_its_partition = details.details_share_res == NO_VAL8 and not details.details_whole_node
     return spec.with_(
+        exclusive=None if shares_as_its_partition else spec.exclusive,
         node_counts=tuple(bits_of(counts.mask)) if counts else spec.node_counts,
         max_nodes=max_nodes and max(max_nodes, spec.min_nodes),
         open_mode=details.details_open_mode,

@@ -10,6 +10,7 @@ import re
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 
+from flurm.bridge.configure import with_system_cores
 from flurm.bridge.importing.holdings import names_of
 from flurm.bridge.shown.nodes import NEXT_STATES, node_info
 from flurm.bridge.shown.partitions import partition_info
@@ -17,7 +18,7 @@ from flurm.core.nodes.power.states import powered_down
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
 from flurm.core.records.gres import declared
-from flurm.core.records.nodes import Node, NodeFacts, Partition, Reboot
+from flurm.core.records.nodes import CREATED, Node, NodeFacts, Partition, Reboot
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import (
     INFINITE16,
@@ -186,13 +187,10 @@ def is_dynamic(info: NodeInfo) -> bool:
 
 
 def joined(info: NodeInfo, index: int) -> Node:
-    """A node that slurm.conf does not name, as it would have joined."""
+    """A node that slurm.conf does not name. The line that it has joined with is not told, so it counts as created: it
+    stays what it is where its daemon says nothing else."""
     name = info.name or ""
-    line = (
-        f"NodeName={name} CPUs={info.cpus} Boards={info.boards} SocketsPerBoard={info.sockets // max(info.boards, 1)} "
-        f"CoresPerSocket={info.cores} ThreadsPerCore={info.threads} RealMemory={info.real_memory}"
-    )
-    return Node(
+    node = Node(
         name=name,
         index=index,
         hostname=info.node_hostname or name,
@@ -209,8 +207,10 @@ def joined(info: NodeInfo, index: int) -> Node:
         features=_words(info.features),
         gres=info.gres or None,
         flags=NodeFlag.DYNAMIC_NORM | NodeFlag(info.node_state & NodeFlag.CLOUD),
-        declared=line,
+        declared=CREATED,
+        system_memory_mib=info.mem_spec_limit,
     )
+    return with_system_cores(node, None if info.cpu_spec_list else info.core_spec_cnt, info.cpu_spec_list)
 
 
 Convert = Callable[[PartitionInfo], object]

@@ -1,0 +1,93 @@
+"""What slurmctld tells of a job mixes what its user asked for with what limits, defaults and plugins made of that."""
+
+import pytest
+from msgspec.structs import replace
+
+from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.partitions import partition_info
+from flurm.core.records.nodes import CREATED
+from protocol.constants import MEM_PER_CPU, NO_VAL8, CpuBind, JobFlag, JobShared, NodeStateFlag, PartitionFlag
+from protocol.messages import JobDefaults
+from tests.bridge.importing import running, site, taken, waiting
+from tests.bridge.test_importing_living import kept
+
+ONE_GPU = {"tres_per_job": "gres/gpu:1"}
+BY_DEFAULT = {"mem_per_tres": "gpu:700", "cpus_per_tres": "gpu:3"}
+"""What a job is told with once the scheduler has tried it in a partition with DefMemPerGPU and DefCpuPerGPU."""
+
+
+def debug(**changes):
+    cluster = site()
+    return replace(partition_info(cluster, cluster.partitions["debug"]), **changes)
+
+
+def spec_of(job, **told):
+    for_gpus = debug(job_defaults_list=[JobDefaults(1, 3), JobDefaults(2, 700)])
+    return taken([job], partitions=(for_gpus,), **told).cluster.jobs[70000].spec
+
+
+@pytest.mark.parametrize("job", [waiting, running])
+@pytest.mark.parametrize(("told", "cpus"), [
+    ({"cpus_per_task": 3, "pn_min_memory": MEM_PER_CPU | 334}, 3),
+    ({"cpus_per_task": 1}, None),
+    ({"cpus_per_task": 3, "tres_per_task": "gres/gpu:1", **BY_DEFAULT}, None),
+])  # fmt: skip
+def test_cpus_that_a_limit_of_memory_or_a_plugin_has_given_each_task_stay(job, told, cpus):
+    assert spec_of(job(70000, **told)).cpus_per_task == cpus
+
+
+@pytest.mark.parametrize(("told", "tasks"), [
+    ({"num_tasks": 3, "num_cpus": 3}, 3),
+    ({"num_tasks": 2, "num_nodes": 1, "tres_alloc_str": "cpu=2,node=2"}, None),
+])  # fmt: skip
+def test_tasks_that_a_plugin_has_given_a_running_job_stay(told, tasks):
+    assert spec_of(running(70000, **told)).num_tasks == tasks
+
+
+@pytest.mark.parametrize("job", [waiting, running])
+@pytest.mark.parametrize(("told", "memory"), [
+    ({}, (None, None, "gres/gpu:700", True)),
+    ({"pn_min_memory": 0, **BY_DEFAULT}, (None, None, "gres/gpu:700", True)),
+    ({"pn_min_memory": 0, "partition": "long,debug"}, (100, None, None, True)),
+    ({"pn_min_memory": 500, "bitflags": int(JobFlag.MEM_SET), **BY_DEFAULT}, (None, 500, None, False)),
+    ({"pn_min_memory": 0, "bitflags": int(JobFlag.MEM_SET), **BY_DEFAULT}, (None, 0, None, False)),
+    ({"pn_min_memory": 0, "mem_per_tres": "gres:gpu:900"}, (None, None, "gres:gpu:900", False)),
+    ({"pn_min_memory": 0, "partition": "long"}, (None, 0, None, False)),
+])  # fmt: skip
+def test_a_default_for_gpus_is_not_taken_for_what_the_job_has_asked(job, told, memory):
+    spec = spec_of(job(70000, **ONE_GPU, **told))
+    assert (spec.memory_per_cpu_mib, spec.memory_per_node_mib, spec.mem_per_tres, spec.memory_is_default) == memory
+    assert spec.cpus_per_tres is None
+
+
+@pytest.mark.parametrize(("share_res", "whole_node", "asked"), [(NO_VAL8, 0, None), (0, 1, JobShared.NONE)])
+def test_a_job_that_only_its_partition_makes_exclusive_is_not_so_in_another(share_res, whole_node, asked):
+    known = kept({"details_share_res": share_res, "details_whole_node": whole_node})
+    assert spec_of(waiting(70000, shared=JobShared.NONE), saved=known).exclusive == asked
+
+
+def unsupported(**told):
+    return [str(note) for note in taken(**told).differs if "does not support" in note.text]
+
+
+def test_what_flurm_would_have_refused_is_told():
+    jobs = [waiting(70000), waiting(70001, reboot=1, mem_update_margin=10, mem_update_delay=5)]
+    nodes = [replace(node_info(site().node_at(index), None), cpu_bind=int(CpuBind.TO_CORES)) for index in (0, 1)]
+    partition = debug(flags=int(PartitionFlag.EXCLUSIVE_TOPO))
+    ended = running(70002, job_state=3, reboot=1)
+    assert unsupported(jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=kept(resv_port_cnt=2)) == [
+        "node n[1-2]: FLURM does not support CpuBind",
+        "partition debug: FLURM does not support ExclusiveTopo",
+        "job 70000: FLURM does not support --resv-ports",
+        "job 70001: FLURM does not support --mem-update, --reboot",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("told", "cores"), [({"core_spec_cnt": 1}, 0b10), ({"core_spec_cnt": 1, "cpu_spec_list": "0"}, 0b01)]
+)
+def test_a_node_that_was_created_keeps_what_is_not_for_jobs_and_what_its_daemon_does_not_name(told, cores):
+    info = node_info(site().node_at(0), None)
+    info = replace(info, name="d1", node_state=int(NodeStateFlag.DYNAMIC_NORM), mem_spec_limit=200, **told)
+    node = taken(nodes=(info,)).cluster.nodes["d1"]
+    assert (node.system_cores, node.system_memory_mib, node.declared.startswith(CREATED)) == (cores, 200, True)
