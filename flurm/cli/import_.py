@@ -31,7 +31,7 @@ from flurm.config.drop_in import load_drop_in, slurm_conf_path
 from flurm.config.reconfigure import check_texts
 from flurm.core.records.cluster import Cluster
 from flurm.importing import spool
-from flurm.importing.asking import Asking, CannotImport, tres_ids
+from flurm.importing.asking import Asking, CannotImport, of_the_accounts
 from flurm.storage import founding
 from flurm.storage.errors import StorageError
 from flurm.uninterrupted import uninterrupted
@@ -101,8 +101,8 @@ def command(
             founding.check_free(directory, force)
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)
-        known_tres = tres_ids(config, asking.signer)
-        answers = msgspec.structs.replace(asking.all(kept_in), tres_ids=known_tres)
+        ids = of_the_accounts(config, asking.signer)
+        answers = msgspec.structs.replace(asking.all(kept_in), **ids)
         _check_cluster(answers, config, source)
     # Once slurmctld has ended the site has no controller, and a second try nobody to ask.
     with uninterrupted() if shutdown else contextlib.nullcontext():

@@ -26,13 +26,13 @@ from flurm.net import rpc
 from flurm.net.persistent import TurnedDown, connect
 from protocol import messages as wire
 from protocol.auth import FrameSigner
-from protocol.constants import NO_VAL, JobFlag, MessageType, ShowFlag, ShutdownOp
+from protocol.constants import NO_VAL, DbdMessageType, JobFlag, MessageType, ShowFlag, ShutdownOp
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.schema import Record
 from protocol.versions import Version
 
-__all__ = ["Asking", "CannotImport", "tres_ids"]
+__all__ = ["Asking", "CannotImport", "of_the_accounts"]
 
 _R = TypeVar("_R", bound=Record)
 _ALL = int(ShowFlag.ALL | ShowFlag.DETAIL)
@@ -227,13 +227,19 @@ class Asking:
         return answer.body
 
 
-def tres_ids(config: Config, signer: FrameSigner) -> dict[str, int]:
-    """By name, from the accounting daemon: slurmctld does not tell them. Nothing where none answers."""
+def of_the_accounts(config: Config, signer: FrameSigner) -> dict[str, Any]:
+    """The fields of `Answers` with ids that slurmctld does not tell. Nothing where no accounting daemon answers."""
     if keeper_of(config) != "daemon":
         return {}
+    name = config.cluster_name.lower()
+    not_over = wire.DbReservationCond([name], time_start=int(time.time()), time_end=NO_VAL)
     try:
-        with connect(daemon_addresses(config), config.cluster_name.lower(), signer) as connection:
-            return {name: number for number, name in Accounts(connection, config.cluster_name).tres.items()}
+        with connect(daemon_addresses(config), name, signer) as connection:
+            accounts = Accounts(connection, config.cluster_name)
+            return {
+                "tres_ids": {tres: number for number, tres in accounts.tres.items()},
+                "reserved": tuple(accounts.items(DbdMessageType.DBD_GET_RESVS, not_over)),
+            }
     except (rpc.Unreachable, TurnedDown):
         return {}
 

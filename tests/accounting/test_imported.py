@@ -1,12 +1,14 @@
-"""The scripts and environments of jobs that the history hears of otherwise than by their submission."""
+"""What the history hears of otherwise than when it was made: scripts, environments, reservations."""
 
 from flurm.accounting.chronicle import reports_of
 from flurm.accounting.reports import Own
+from flurm.bridge.importing.reservations import FIRST_ID
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
 from flurm.core.watching import watched
 from protocol.constants import DbdMessageType as Dbd
+from protocol.messages import DbReservation, ReservationInfo
 from tests.bridge.importing import ENVIRONMENT, NOW_S, SCRIPT, configured, taken, waiting
 
 BOTH = [SCRIPT, b"\n".join([*ENVIRONMENT, b""])]
@@ -34,3 +36,14 @@ def test_an_imported_job_tells_them_with_its_record():
 def test_a_cluster_that_begins_to_keep_accounts_tells_each_of_them_once():
     command = configured(FOUND.cluster).with_(accounting=storing("controllers").accounting)
     assert texts_after_the_starts(storing("nobody"), command) == BOTH
+
+
+def test_a_reservation_goes_on_in_its_last_row_of_the_history():
+    times = {"start_time": NOW_S - 100, "end_time": NOW_S + 100}
+    rows = [
+        DbReservation(id=number, name=name, time_start=start_s, time_end=NOW_S + 100)
+        for number, name, start_s in ((4, "r", NOW_S - 100), (7, "r", NOW_S - 50), (8, "other", NOW_S - 10))
+    ]
+    cluster = taken(reservations=[ReservationInfo(name="r", node_list="n1", **times)], reserved=rows).cluster
+    known = cluster.reservations["r"]
+    assert (known.id, known.changed_s, cluster.next_reservation) == (7, NOW_S - 50, FIRST_ID + 1)

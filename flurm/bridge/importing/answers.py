@@ -12,6 +12,7 @@ from flurm.core.records.power import Kept
 from protocol.messages import (
     AssocMgrInfoResponse,
     CrontabResponse,
+    DbReservation,
     JobInfo,
     NodeInfo,
     PartitionInfo,
@@ -36,7 +37,8 @@ class Note(NamedTuple):
 
 
 class Answers(msgspec.Struct, frozen=True):
-    """Everything that a slurmctld told; `environments` and `saved` are not from itself but from its StateSaveLocation.
+    """Everything that a slurmctld told; `environments` and `saved` are not from itself but from its StateSaveLocation,
+    `tres_ids` and `reserved` from the accounting daemon.
 
     Scripts and environments are by the id of the job that has them, an array's by the array's own id.
     """
@@ -59,6 +61,8 @@ class Answers(msgspec.Struct, frozen=True):
     usage: AssocMgrInfoResponse | None = None
     tres_ids: Mapping[str, int] = {}
     """By name, as the accounting daemon has them."""
+    reserved: tuple[DbReservation, ...] = ()
+    """The rows that it has of reservations which are not over."""
     scripts: Mapping[int, bytes] = {}
     environments: Mapping[int, tuple[bytes, ...]] = {}
     """`NAME=value` each."""

@@ -19,7 +19,7 @@ from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, wi
 from flurm.bridge.importing.buffers import with_buffer
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
 from flurm.bridge.importing.jobs import UserName, job_id_of, job_of, open_mode_of, parts_of, request_of, runs_script
-from flurm.bridge.importing.reservations import reservation_of
+from flurm.bridge.importing.reservations import in_its_row, reservation_of
 from flurm.bridge.importing.standing import with_crontabs, with_triggers
 from flurm.bridge.importing.steps import steps_of
 from flurm.bridge.importing.unsupported import unsupported
@@ -125,8 +125,12 @@ def cluster_of(
 def _take_reservations(build: _Building, answers: Answers) -> None:
     for place, info in enumerate(answers.reservations):
         known, about = reservation_of(info, place, answers.asked_s), f"reservation {info.name}"
-        table = build.cluster.reservations.set(known.name, known)
-        build.cluster = build.cluster.with_(reservations=table, next_reservation=known.id + 1)
+        recorded = in_its_row(known, answers.reserved)
+        if recorded is None and build.cluster.accounting.keeper == "daemon" and not known.has("TIME_FLOAT"):
+            build.differs.append(Note(about, "the accounting daemon has not told of it: sacct may not name it"))
+        table = build.cluster.reservations.set(known.name, recorded or known)
+        next_id = max(known.id, *(each.id for each in table.values())) + 1
+        build.cluster = build.cluster.with_(reservations=table, next_reservation=next_id)
         build.taken.append(f"{about}: {info.node_list or info.licenses}")
         if info.burst_buffer:
             build.differs.append(Note(about, f"reserves no burst buffer any more: it had {info.burst_buffer}"))

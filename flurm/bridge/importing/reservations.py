@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+
 from flurm.bridge import users
 from flurm.bridge.reservations import FIELDS, LISTS, flag_words
 from flurm.core.jobs.targets import parse_array
@@ -10,9 +12,9 @@ from flurm.core.records.bits import as_mask
 from flurm.core.records.reservations import Reservation
 from flurm.sched.calendars import utc_offset_s
 from protocol.hostlist import expand
-from protocol.messages import ReservationInfo
+from protocol.messages import DbReservation, ReservationInfo
 
-__all__ = ["reservation_of"]
+__all__ = ["in_its_row", "reservation_of"]
 
 FIRST_ID = 1_000_000
 """Above those by which the site's history knows its earlier reservations: slurmctld does not tell them."""
@@ -32,6 +34,15 @@ def reservation_of(info: ReservationInfo, place: int, now_s: int) -> Reservation
         uids={name: -1 if uid is None else uid for name, uid in uids.items()},
         used_s=now_s, has_begun=info.start_time <= now_s and "TIME_FLOAT" not in flags,
     ).with_(**lists, **{field: getattr(info, name) for field, name in FIELDS.items()})  # fmt: skip
+
+
+def in_its_row(known: Reservation, rows: Iterable[DbReservation]) -> Reservation | None:
+    """With the id of its last row in the history, where its jobs and changes go on; None where it has none."""
+    own = (row for row in rows if (row.name, row.time_end) == (known.name, known.end_s))
+    row = max(own, key=lambda row: row.time_start, default=None)
+    if row is None:
+        return None
+    return known.with_(id=row.id, changed_s=row.time_start if row.time_start > known.start_s else 0)
 
 
 def _gres(tres: str | None) -> str | None:
