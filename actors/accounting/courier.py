@@ -21,7 +21,7 @@ from actors.accounting.embedded import UNSENT, Embedded
 from actors.net.peers import PeerError
 from flurm.accounting import reports
 from flurm.accounting.chronicle import census_of_jobs, texts_of
-from flurm.accounting.chronicle.nodes import resources
+from flurm.accounting.chronicle.nodes import absences, resources
 from flurm.accounting.errors import Away
 from flurm.accounting.inherited import record_number, record_numbers, unknown_runs
 from flurm.accounting.outbox import Outbox, Stretch
@@ -63,6 +63,8 @@ class Courier(Embedded):
     """The only ones who connect to it are daemons with news."""
 
     form = Form.CONTROLLER
+    _resized: tuple[int, int] | None = None
+    """The entry and the time at which the daemon has found the cluster changed, until it has heard of nodes again."""
 
     def __init__(self, system: SystemPort[Any]) -> None:
         super().__init__(system)
@@ -139,7 +141,15 @@ class Courier(Embedded):
             self._to_send.taken(number)
         if self._connection is not None and self._registered is not None:
             self._bring_up_to_date(self._connection, *self._registered)
+        if self._connection is not None and self._resized is not None:
+            self._tell_of_absences(self._connection, *self._resized)
         return self._to_send.waiting > 1
+
+    def _tell_of_absences(self, connection: Connection, index: int, resized_s: int) -> None:
+        """slurmdbd takes all nodes to be back when the cluster's resources change. What it has heard since stays."""
+        if self._done_upto >= index or not self._to_send.waiting:
+            self._send(connection, absences(self._env.published.cluster, resized_s))
+            self._resized = None
 
     def _bring_up_to_date(self, connection: Connection, index: int, registered_s: int) -> None:
         """Once all has been delivered that waited at the registration. slurmdbd takes a cluster for down from when its
@@ -239,14 +249,16 @@ class Courier(Embedded):
 
     def _send(self, connection: Connection, told: Iterable[Report]) -> None:
         lot: list[Message] = []
+        news: list[int] = []
         for kind, record in told:
             if connection.version < Version.V24_11 and _is_resize(kind, record):
-                _hand_over(connection, lot)  # the record may be among these
+                news += _hand_over(connection, lot)  # the record may be among these
                 number = record_number(connection.ask, self.own_cluster, record.job_id, record.submit_time)
                 lot = [Message(kind, replace(record, db_index=number))] if number else []
             else:
                 lot.append(_message(kind, record, connection.version, self._inherited))
-        _hand_over(connection, lot)
+        if news := news + _hand_over(connection, lot):
+            self._resized = self._env.published.cluster_index, max(news)
 
     def _hang_up(self) -> None:
         connection, self._connection = self._connection, None
@@ -262,8 +274,10 @@ def _is_resize(kind: int, record: Any) -> bool:
     return kind == Dbd.DBD_JOB_COMPLETE and bool(record.job_state & JobStateFlag.RESIZING)
 
 
-def _hand_over(connection: Connection, rest: list[Message]) -> None:
-    """slurmdbd answers up to the first that it has anything to say about."""
+def _hand_over(connection: Connection, rest: list[Message]) -> list[int]:
+    """slurmdbd answers up to the first that it has anything to say about. Returns the times of those reports of the
+    cluster's resources that were news to it."""
+    news = []
     while rest:
         try:
             packed = pack_messages(rest[:AT_ONCE], connection.version)
@@ -278,8 +292,11 @@ def _hand_over(connection: Connection, rest: list[Message]) -> None:
             code = answer.return_code if isinstance(answer, wire.DbdIdRc) else answer.rc
             if code and code not in _NEWS:
                 raise TurnedDown(code, f"{type(sent.record).__name__} is refused: {TurnedDown(code)}")
+            if code and isinstance(sent.record, wire.DbdClusterTres):
+                news.append(sent.record.event_time)
         del rest[: len(answers)]
     connection.ask(Dbd.DBD_FINI, wire.DbdFini(commit=1))
+    return news
 
 
 def _fits(message: Message, version: int) -> bool:

@@ -4,6 +4,7 @@ import os
 import subprocess
 from types import SimpleNamespace
 
+import pytest
 from structlog.testing import capture_logs
 
 from actors.accounting.courier import Courier
@@ -20,6 +21,7 @@ from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import DbJobFlag, JobCondFlag
 from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.versions import NEWEST
+from tests.accounting.office import Cast, Office, why_not
 from tests.application.controllers import until
 from tests.application.three import KEY, Three
 from tests.ports import free_ports
@@ -94,3 +96,16 @@ def test_steps_of_a_job_that_has_shrunk_under_another_controller_end_in_its_earl
 
     shrunk = Job(7, JobSpec(), state=JobState.RUNNING, start_s=100, queued_s=200, allocation=Allocation(()))
     assert record_numbers(ask, "c", [shrunk, Job(8, JobSpec())]) == {index_of(7, 100): 11, index_of(7, 200): 22}
+
+
+@thorough_only
+def test_a_node_stays_out_of_service_in_slurmdbds_history_when_the_cluster_grows():
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    lasting = "sacctmgr -nP list event format=end,nodename,reason,clusternodes | grep -q '^Unknown|{}'"
+    with Office(Cast("slurmdbd", "mariadb", "flurm"), conf=("MaxNodeCount=9",), nodes=("n1",)) as office:
+        office.does("scontrol update node=n1 state=drain reason=fan")
+        office.until(lasting.format("n1|fan"))
+        office.does("scontrol create nodename=more state=cloud")
+        office.until(lasting.format("|.*more"))
+        office.until(lasting.format("n1|fan"), timeout_s=20)

@@ -20,7 +20,7 @@ from protocol.dbd_constants import NodeStateChange
 from protocol.hostlist import fold
 from protocol.messages import DbdClusterTres, DbdNodeState
 
-__all__ = ["of", "resources"]
+__all__ = ["absences", "of", "resources"]
 
 _TAKEN_OUT = int(NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.POWERED_DOWN)
 
@@ -44,11 +44,20 @@ def of(change: Change) -> Iterator[Report]:
         node = after.nodes.get(name)
         if name in before.nodes and _absence(before.nodes[name]) == _absence(node):
             continue
-        told = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s)
-        if node is not None and (absence := _absence(node)) is not None:
-            told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
-            told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={_billing(after, [node])}{_gres(after, [node])}"
-        yield Dbd.DBD_NODE_STATE, told
+        yield _state(after, name, now_s)
+
+
+def absences(cluster: Cluster, since_s: int) -> list[Report]:
+    """Of all nodes that are away."""
+    return [_state(cluster, name, since_s) for name in cluster.node_order if _absence(cluster.nodes[name])]
+
+
+def _state(cluster: Cluster, name: str, now_s: int) -> Report:
+    told, node = DbdNodeState(name, new_state=NodeStateChange.UP, event_time=now_s), cluster.nodes.get(name)
+    if node is not None and (absence := _absence(node)) is not None:
+        told.new_state, (told.state, told.reason), told.reason_uid = NodeStateChange.DOWN, absence, node.reason_uid
+        told.tres_str = f"1={node.cpus},2={node.real_memory_mib},5={_billing(cluster, [node])}{_gres(cluster, [node])}"
+    return Dbd.DBD_NODE_STATE, told
 
 
 def _has(cluster: Cluster, names: list[str]) -> str:
