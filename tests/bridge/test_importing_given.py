@@ -6,8 +6,18 @@ from msgspec.structs import replace
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core.records.nodes import CREATED
-from protocol.constants import MEM_PER_CPU, NO_VAL8, CpuBind, JobFlag, JobShared, NodeStateFlag, PartitionFlag
-from protocol.messages import JobDefaults
+from protocol.constants import (
+    INFINITE16,
+    MEM_PER_CPU,
+    NO_VAL8,
+    CpuBind,
+    JobFlag,
+    JobShared,
+    NodeStateFlag,
+    PartitionFlag,
+)
+from protocol.messages import JobDefaults, MultiCoreData
+from tests.bridge import importing
 from tests.bridge.importing import running, site, taken, waiting
 from tests.bridge.test_importing_living import kept
 
@@ -88,6 +98,22 @@ def test_what_flurm_would_have_refused_is_told():
 )
 def test_a_node_that_was_created_keeps_what_is_not_for_jobs_and_what_its_daemon_does_not_name(told, cores):
     info = node_info(site().node_at(0), None)
-    info = replace(info, name="d1", node_state=int(NodeStateFlag.DYNAMIC_NORM), mem_spec_limit=200, **told)
+    info = replace(
+        info, name="d1", version=None, node_state=int(NodeStateFlag.DYNAMIC_NORM), mem_spec_limit=200, **told
+    )
     node = taken(nodes=(info,)).cluster.nodes["d1"]
     assert (node.system_cores, node.system_memory_mib, node.declared.startswith(CREATED)) == (cores, 200, True)
+
+
+@pytest.mark.parametrize(("selection", "asked"), [(("cr_one_task_per_core",), INFINITE16), ((), None)])
+def test_any_number_of_tasks_on_a_core_was_asked_for_where_the_site_gives_one(selection, asked, monkeypatch):
+    cluster = site()
+    monkeypatch.setattr(importing, "site", lambda: cluster.with_(settings=cluster.settings.with_(selection=selection)))
+    job = waiting(70000, boards_per_node=MultiCoreData(ntasks_per_core=INFINITE16))
+    assert spec_of(job).ntasks_per_core == asked
+
+
+def test_a_daemon_that_has_listed_the_systems_cores_goes_on_deciding_them():
+    info = replace(node_info(site().node_at(0), None), name="d1", node_state=int(NodeStateFlag.DYNAMIC_NORM))
+    node = taken(nodes=(replace(info, version="26.05.5", core_spec_cnt=1, cpu_spec_list="0"),)).cluster.nodes["d1"]
+    assert (node.system_cores, node.declared.startswith(CREATED)) == (0b01, False)

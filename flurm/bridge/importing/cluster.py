@@ -47,8 +47,8 @@ from flurm.core.records.occupancy import mark_completing, occupy
 from flurm.core.records.power import KEPT_KEYS
 from flurm.core.records.tables import put, put_node
 from flurm.core.reservations.access import names_in
+from protocol.constants import INFINITE16, JobStateFlag
 from protocol.constants import JobFlag as BitFlag
-from protocol.constants import JobStateFlag
 from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
 from protocol.versions import Version
@@ -292,7 +292,8 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
         build.left.append(Note(about, f"runs on {info.nodes}, of which slurm.conf names none"))
         return
     job = _with_one_qos(build, answers, job if kept is None else _with_kept(job, kept, build.cluster))
-    job = _with_blobs(build, answers, _with_default_memory(job, build.cluster), info)
+    job = _with_threads(_with_default_memory(job, build.cluster), info, build.cluster)
+    job = _with_blobs(build, answers, job, info)
     job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
         build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
@@ -339,6 +340,13 @@ def _with_default_memory(job: Job, cluster: Cluster) -> Job:
     if not spec.memory_is_default and all(spec.with_(**UNSAID | each) != spec for each in defaults):
         return job
     return job.with_(spec=with_usual_memory(cluster, spec.with_(memory_is_default=True), partition))
+
+
+def _with_threads(job: Job, info: JobInfo, cluster: Cluster) -> Job:
+    """Any number of tasks on a core is what nobody needs to ask for, but under CR_ONE_TASK_PER_CORE."""
+    if info.boards_per_node.ntasks_per_core != INFINITE16 or "cr_one_task_per_core" not in cluster.settings.selection:
+        return job
+    return job.with_(spec=job.spec.with_(ntasks_per_core=INFINITE16))
 
 
 def _with_group(build: _Building, job: Job) -> Job:

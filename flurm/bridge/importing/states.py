@@ -210,7 +210,10 @@ def joined(info: NodeInfo, index: int) -> Node:
         declared=CREATED,
         system_memory_mib=info.mem_spec_limit,
     )
-    return with_system_cores(node, None if info.cpu_spec_list else info.core_spec_cnt, info.cpu_spec_list)
+    counted = with_system_cores(node, info.core_spec_cnt, None)
+    listed = with_system_cores(node, None, info.cpu_spec_list) if info.cpu_spec_list else counted
+    # Of a created node only the number of these cores outlasts its daemon's line, which may have listed them.
+    return listed.with_(declared=f"NodeName={name}") if info.version and listed != counted else listed
 
 
 Convert = Callable[[PartitionInfo], object]
