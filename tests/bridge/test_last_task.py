@@ -58,3 +58,13 @@ def test_the_flag_for_a_single_task_once_meant_all(cluster):
     record = wire.KillStep(sjob_id="1", signal=9, flags=int(KillFlag.JOB_ARRAY))
     command = ask(MessageType.REQUEST_KILL_JOB, record, context(cluster, Version.V22_05)).command
     assert len(records_named(cluster, command.target)) == 3
+
+
+def test_an_old_slurmd_whose_prolog_has_failed_is_given_no_cause_to_cancel_the_array():
+    world = World(nodes=3)
+    world.submit(array="1-3", requeue=False)
+    while world.schedule():
+        pass
+    record = wire.RequeueJob(job_id=ARRAY, flags=int(JobStateFlag.LAUNCH_FAILED | JobStateFlag.REQUEUE_HOLD))
+    world.do(ask(MessageType.REQUEST_JOB_REQUEUE, record, context(world.cluster, Version.V22_05, uid=ROOT)).command)
+    assert [job.array.task_id for job in world.cluster.jobs.values() if job.state.is_finished] == [3]

@@ -346,6 +346,10 @@ def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)
+    job = _first(target, context) if failed and context.version < Version.V24_11 else None
+    if job is not None and job.array is not None and not job.may_begin_anew:
+        # Refused, an older slurmd would cancel the job by its number, which for the last task is the whole array's.
+        return for_jobs(KillJob(now_s=context.now_s, user_id=context.uid, target=target))
     # A slurmd of 22.05 says so itself, a newer one leaves it to us.
     hold |= failed and (bool(record.flags & _NO_LOGIN_ENVIRONMENT) or not context.config.nohold_on_prolog_fail)
     return for_jobs(
