@@ -1,16 +1,27 @@
-"""What FLURM's controller and flurmd tell each other about a script beyond Slurm's words: that its job may end with it,
-without a further request, and which run of the job has ended.
+"""What FLURM's controller and flurmd tell each other beyond Slurm's words: that a job may end with its script, without
+a further request, and of which run of the job a script or a step has ended.
 
 Each stands in a field that no other daemon reads, so slurmd, slurmctld and earlier releases go the long way.
 """
 
 from typing import NamedTuple
 
-__all__ = ["ENDS_AT_ONCE", "ScriptEnd"]
+__all__ = ["ENDS_AT_ONCE", "ScriptEnd", "is_of_another_run", "mark_of_run"]
 
 ENDS_AT_ONCE = 0x464C524D
 """As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `nothing_left`."""
 _MARK, _NOTHING_LEFT, _LAST_RUN = 0xFFFC0000, 0x10000, 0xFFFF
+_TELLS_RUN = 0x80
+
+
+def mark_of_run(restarts: int) -> int:
+    """For the byte which says that the end of a step tells what it has used: Slurm writes 1, and takes all but 0."""
+    return _TELLS_RUN | restarts % _TELLS_RUN
+
+
+def is_of_another_run(mark: int, restarts: int) -> bool:
+    """Whether that byte names a run, and not the one with this restart count."""
+    return bool(mark & _TELLS_RUN) and mark != mark_of_run(restarts)
 
 
 class ScriptEnd(NamedTuple):

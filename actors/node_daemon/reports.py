@@ -11,7 +11,7 @@ from protocol.messages.job_control import KillStep, RequeueJob
 from protocol.messages.launch import BatchComplete, EpilogComplete, PrologComplete
 from protocol.messages.nodes import NodeUpdate
 from protocol.messages.steps import JobAccounting, StepComplete
-from protocol.nothing_left import ScriptEnd
+from protocol.nothing_left import ScriptEnd, mark_of_run
 
 _SIGKILL = 9
 
@@ -45,6 +45,8 @@ def step_complete(ended: m.Ended, node_id: int) -> m.Report:
         step_rc=event.wait_status,
         jobacct=gathered(event.usage, node_id) if isinstance(event, StepEnded) else JobAccounting(),
     )
+    if record.jobacct.has_user_cpu_sec:
+        record.jobacct.has_user_cpu_sec = mark_of_run(key.restart_count)
     name = f"end {key.restart_count} {key.step_id}"
     return m.Report(key.job_id, name, MessageType.REQUEST_STEP_COMPLETE, record, m.Acknowledged(key))
 

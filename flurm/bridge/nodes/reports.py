@@ -24,7 +24,7 @@ from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
-from protocol.nothing_left import ScriptEnd
+from protocol.nothing_left import ScriptEnd, is_of_another_run
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -305,6 +305,8 @@ def step_complete(record: wire.StepComplete, context: Context) -> Mapped:
     if not may_touch(context.cluster, job, context.uid):
         return Rejected(Refusal.USER_ID_MISSING)
     running, named = context.cluster.steps.get(job.id, NO_STEPS).running, step_ids.from_wire(told)
+    if not job.is_completing and is_of_another_run(record.jobacct.has_user_cpu_sec, job.restarts):
+        return Done()  # each run numbers its steps anew
     meant = {step.id for step in (*running, *job.ending_steps) if means(named, step.id)}
     if len(meant) > 1 or not (meant or job.is_completing):  # each part counts its own nodes
         return Done()
