@@ -131,10 +131,7 @@ def open_launch_credential(
     claims = _open_token(credential.token, "launch", key, now_s, reader_uids)
     if not is_supported(claims.ver):
         raise MalformedCredential(f"a launch credential of the unknown version {claims.ver:#x}")
-    try:
-        body = unpack(CredentialBody, claims.data, claims.ver)
-    except DecodeError as error:
-        raise MalformedCredential(f"a launch credential that cannot be read: {error}") from error
+    body = _body_in(claims)
     body.id = _identity(claims, body.id)
     if (claims.uid, claims.gid) != (body.id.uid, body.id.gid):
         raise ForgedCredential("a launch credential that names two users")
@@ -227,6 +224,18 @@ def _open_token(text: str | None, context: str, key: TokenKey, now_s: float, rea
     if text is None:
         raise MalformedCredential(f"a {context} credential without a token")
     return check_token(key, text, now_s, contexts=(context,), reader_uids=reader_uids, limit=MAX_LAUNCH_TOKEN)
+
+
+def _body_in(claims: Claims) -> CredentialBody:
+    """slurmctld names its own version in a token, also where it has packed the body in an older one, for older nodes.
+    Nothing in a launch tells which."""
+    errors = []
+    for version in sorted((each for each in Version if each <= claims.ver), reverse=True):
+        try:
+            return unpack(CredentialBody, claims.data, version)
+        except DecodeError as error:
+            errors.append(error)
+    raise MalformedCredential(f"a launch credential that cannot be read: {errors[0]}")
 
 
 def _identity(claims: Claims, otherwise: UserIdentity) -> UserIdentity:

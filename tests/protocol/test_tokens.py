@@ -25,9 +25,12 @@ from protocol.auth import (
 )
 from protocol.auth.slurm_token import Claims
 from protocol.auth.tokens import MAX_TOKEN, seal_token
+from protocol.codec import pack
 from protocol.constants import AUTH_PLUGIN_SLURM, MessageType
+from protocol.credential import open_launch_credential
 from protocol.exchange import make_request
 from protocol.frame import AuthSection, Frame, decode_frame
+from protocol.messages import CredentialBody, LaunchCredential, UserIdentity
 from protocol.versions import Version
 from tests.protocol.wire_data import KEY
 
@@ -165,3 +168,10 @@ def test_an_empty_key_is_refused_and_none_is_ever_shown():
     with pytest.raises(ValueError, match="an empty token key"):
         TokenKey(b"")
     assert "kkk" not in repr(ALICE)
+
+
+def test_a_launch_token_may_name_a_newer_version_than_its_body_has():
+    signer, who = TokenSigner(TokenKey(b"k"), 0, 0, "c", "h"), UserIdentity(uid=1001, gid=1001)
+    body = CredentialBody(id=who, job_partition="debug")
+    token = signer.token("launch", pack(body, Version.V24_11), Version.V26_05, 1000, uid=1001, gid=1001)
+    assert open_launch_credential(LaunchCredential(token=token), Version.V26_05, signer.key, 1000).id == who
