@@ -269,8 +269,9 @@ class SrunStreams(_Streams):
         if len(self._buffer) < 4:
             return None
         (length,) = _LENGTH.unpack_from(self._buffer)
-        if length > MAX_INIT:
-            raise DecodeError("io_init", "length", 0, f"{length} bytes are more than {MAX_INIT}")
+        longest = MAX_INIT + len(self._key)  # a token names all groups of its user
+        if length > longest:
+            raise DecodeError("io_init", "length", 0, f"{length} bytes are more than {longest}")
         if len(self._buffer) < 4 + length:
             return None
         init = decode_init(bytes(self._buffer[: 4 + length]))

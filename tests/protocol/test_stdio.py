@@ -199,6 +199,11 @@ def test_an_opening_that_is_cut_short_altered_or_too_long_is_refused():
         said(srun, b"\x7f\xff\xff\xff")
 
 
+def test_the_key_may_be_the_token_of_a_user_with_a_thousand_groups():
+    init = IoInit(Version.V24_11, 2, 1, 1, "k" * 100_000)
+    assert said(SrunStreams(init.io_key, {2: (0,)}), encode_init(init)) == [init]
+
+
 def test_a_packet_that_is_cut_short_is_no_packet():
     data = encode_packet(Packet(1, 0, 0, b"12345"))
     for end in range(len(data)):
