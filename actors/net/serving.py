@@ -51,6 +51,7 @@ from flurm.raft.effects import Reject, RejectReason
 from flurm.storage.errors import StorageError, StorageFull
 from flurm.threads import step_aside
 from protocol.auth import CredentialError, Identity, credential_id
+from protocol.auth.authority import identified
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.frame import Frame, decode_frame
@@ -118,7 +119,7 @@ class Service:
                 "version", f"protocol version {frame.version:#x} is not spoken here", self._framer.bad_version(frame)
             )
         if forwarded is not None:
-            identity = Identity(forwarded.uid, forwarded.gid)
+            identity = identified(frame, forwarded.uid, forwarded.gid)
         else:
             identity = self._identify(frame, peer)
         frame.sender_uid = identity.uid
@@ -393,6 +394,7 @@ class Service:
             version=version,
             uid=who.uid,
             gid=who.gid,
+            told=who.told if self.env.config.use_client_ids else None,
             contacts=self.published.contacts,
             now_s=int(self._clock.time()),
             config=self.env.config,

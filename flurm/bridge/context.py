@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 
 from flurm.bridge import users
 from flurm.bridge.federation.contacts import Contact
+from flurm.bridge.readable import readable
 from flurm.bridge.sackds import Sackds
 from flurm.bridge.shown import nodes as show_nodes
 from flurm.bridge.shown import stats as show_stats
@@ -17,6 +18,7 @@ from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.sched.verdict import Verdict
 from protocol.auth import Authority
+from protocol.auth.identity import TokenIdentity
 
 
 class HostNames:
@@ -79,3 +81,14 @@ class Context:
     """What is served to those without a slurm.conf; None where the site does not want that."""
     authority: Authority | None = None
     """Who makes tokens of users."""
+    told: TokenIdentity | None = None
+    """Who asks, by his own machine, where the site goes by that (AuthInfo=use_client_ids)."""
+
+    def told_of(self, uid: int) -> TokenIdentity | None:
+        """What the request says of a user: of nobody but who asks."""
+        return self.told if uid == self.uid and self.told is not None and self.told.name else None
+
+    def user_name(self, uid: int) -> str | None:
+        """The login name of whom a request is for."""
+        told = self.told_of(uid)
+        return readable(told.name) if told and told.name else users.user_name(uid)

@@ -23,10 +23,12 @@ from typing import Any, TypeVar
 from flurm.bridge.readable import as_given, readable
 from flurm.config.addresses import is_loopback
 from flurm.threads import APPLICATION, begun, helper, waiting
+from protocol.auth.identity import TokenIdentity
 from protocol.messages.common import UserIdentity
 
 __all__ = [
     "entry_of",
+    "for_tokens",
     "forget",
     "group_name",
     "group_number",
@@ -138,6 +140,15 @@ def identity_of(uid: int, gid: int) -> UserIdentity:
         uid=uid, gid=gid, pw_name=entry.pw_name, pw_gecos=entry.pw_gecos, pw_dir=entry.pw_dir, pw_shell=entry.pw_shell,
         gids=list(_gids(uid)),
     )  # fmt: skip
+
+
+def for_tokens(uid: int) -> TokenIdentity | None:
+    """A user as his own token tells of him; None where he is not known here."""
+    entry = _entry(uid)
+    if entry is None:
+        return None
+    name, gecos, home, shell = map(readable, (entry.pw_name, entry.pw_gecos, entry.pw_dir, entry.pw_shell))
+    return TokenIdentity(name, gecos, home, shell, groups={group_name(gid) or str(gid): gid for gid in _gids(uid)})
 
 
 def is_at_hand(uid: int) -> bool:

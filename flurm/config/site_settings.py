@@ -161,6 +161,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     requeue_delay: int | None = None
     requeue_setup_env_fail: bool = False
     shutdown_on_reboot: bool = False
+    use_client_ids: bool = False
 
     @property
     def prolog_limit_s(self) -> int:

@@ -26,12 +26,12 @@ from protocol.auth.identity import (
 from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, claimed_user, token_user
 from protocol.auth.munge import ANY, CredentialError, MungeKey, RestrictedCredential
 from protocol.auth.replays import ReplayCache
-from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token
+from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token, claims_in
 from protocol.auth.tokens import TokenKey
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
-__all__ = ["Authority", "NoneSigner", "UnknownUser", "UserIds"]
+__all__ = ["Authority", "NoneSigner", "UnknownUser", "UserIds", "identified"]
 
 UserIds = Callable[[str], tuple[int, int] | None]
 """uid and gid of a login name, None where there is none."""
@@ -145,7 +145,7 @@ class Authority:
     def _bearer(self, frame: Frame, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
         claims = check_token(key, auth.token, now_s, contexts=AUTH_CONTEXTS, reader_uids=self._reader_uids)
         check_body(frame, claims.data)
-        return Identity(claims.uid, claims.gid)
+        return Identity(claims.uid, claims.gid, claims.id)
 
     def _holder(self, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
         holder = token_user(key, auth.token, now_s)
@@ -158,6 +158,15 @@ class Authority:
         if ids is None:
             raise UnknownUser(f"the token names {name!r}, whom this host does not know")
         return Identity(*ids)
+
+
+def identified(frame: Frame, uid: int, gid: int) -> Identity:
+    """The sender of a frame that another controller has identified by these numbers."""
+    auth = frame.auth
+    if auth is None or auth.plugin_id != AUTH_PLUGIN_SLURM or not auth.token:
+        return Identity(uid, gid)
+    claims = claims_in(auth.token)
+    return Identity(uid, gid, claims.id if claims.uid == uid else None)
 
 
 def _neighbour(auth: AuthSection, peer: str) -> Identity:

@@ -15,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import hmac
 from collections.abc import Collection
-from typing import Literal, Protocol
+from typing import Annotated, Literal, Protocol
 
 import msgspec
 
@@ -41,6 +41,7 @@ __all__ = [
     "Identity",
     "NoCredential",
     "Signer",
+    "TokenIdentity",
     "UnsupportedPlugin",
     "authenticate",
     "check_body",
@@ -50,6 +51,7 @@ __all__ = [
 ]
 
 _BY_K12 = bytes((HASH_K12,))
+_U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
 
 
 class NoCredential(CredentialError):
@@ -64,11 +66,25 @@ class BodyMismatch(CredentialError):
     """The credential is genuine but was made for another body."""
 
 
+class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
+    """A user as tokens of auth/slurm carry him; his uid and gid stand in the token itself."""
+
+    name: str | None = None
+    gecos: str | None = None
+    dir: str | None = None
+    shell: str | None = None
+    gids: list[_U32] = []
+    groups: dict[str, _U32] = {}
+    """The same by name, where nss_slurm is to know them."""
+
+
 class Identity(msgspec.Struct, frozen=True):
     """The user that a frame proves to come from."""
 
     uid: int
     gid: int
+    told: TokenIdentity | None = None
+    """Who he is on the machine that has made his token, where that says so."""
 
 
 class FrameSigner(Protocol):

@@ -11,7 +11,8 @@ Claims, in all of them:
     payload      base64 of what a MUNGE credential would carry: hash type and digest of a frame's body, the packed
                  body of a launch credential, packed node addresses
 
-A launch or sbcast token also has `id`, the user's identity, and an sbcast token has `sbcast` instead of a payload.
+A launch or sbcast token also has `id`, the user's identity, as has a user's own under AuthInfo=use_client_ids.
+An sbcast token has `sbcast` instead of a payload.
 """
 
 from __future__ import annotations
@@ -23,16 +24,17 @@ from typing import Annotated, Any
 
 import msgspec
 
-from protocol.auth.identity import check_reader
+from protocol.auth.identity import TokenIdentity, check_reader
 from protocol.auth.k12 import body_digest
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
-from protocol.auth.tokens import MAX_TOKEN, TokenKey, open_token, seal_token
+from protocol.auth.tokens import TokenKey, open_token, read_token, seal_token
 from protocol.constants import AUTH_PLUGIN_SLURM, HASH_K12
 from protocol.frame import AuthSection
 from protocol.versions import NEWEST
 
 __all__ = [
     "AUTH_CONTEXTS",
+    "MAX_AUTH_TOKEN",
     "MAX_LAUNCH_TOKEN",
     "TOKEN_TTL_S",
     "Claims",
@@ -40,29 +42,20 @@ __all__ = [
     "TokenIdentity",
     "TokenSigner",
     "check_token",
+    "claims_in",
     "make_token",
 ]
 
 TOKEN_TTL_S = 60
 """How long a token is valid."""
+MAX_AUTH_TOKEN = 256 << 10
+"""Room for the names of some thousand groups."""
 MAX_LAUNCH_TOKEN = 16 << 20
 AUTH_CONTEXTS = frozenset(("auth", "sack"))
 """Contexts of tokens that a frame may carry."""
 
 _U16 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFF)]
 _U32 = Annotated[int, msgspec.Meta(ge=0, le=0xFFFFFFFF)]
-
-
-class TokenIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A user as launch tokens carry him; his uid and gid stand in the token itself."""
-
-    name: str | None = None
-    gecos: str | None = None
-    dir: str | None = None
-    shell: str | None = None
-    gids: list[_U32] = []
-    groups: dict[str, _U32] = {}
-    """The same by name, where nss_slurm is to know them."""
 
 
 class SbcastClaims(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -135,6 +128,11 @@ def make_token(key: TokenKey, claims: Claims) -> str:
     return seal_token(key, msgspec.to_builtins(claims, order="sorted"))
 
 
+def claims_in(text: str) -> Claims:
+    """What a token says that somebody else has checked. Raises MalformedCredential."""
+    return _claims(read_token(text))
+
+
 def check_token(
     key: TokenKey,
     text: str | None,
@@ -142,19 +140,22 @@ def check_token(
     *,
     contexts: Collection[str],
     reader_uids: Collection[int] = (),
-    limit: int = MAX_TOKEN,
+    limit: int = MAX_AUTH_TOKEN,
 ) -> Claims:
     """What a token says, once it is genuine, valid now, for one of `contexts` and for one of `reader_uids` (empty:
     any, as root reads everything).
 
     Raises the subclass of CredentialError that says what is wrong.
     """
-    found = open_token(key, text, now_s, limit=limit)
-    try:
-        claims = msgspec.convert(found, Claims)
-    except msgspec.ValidationError as error:
-        raise MalformedCredential(f"a token with unsound claims: {error}") from error
+    claims = _claims(open_token(key, text, now_s, limit=limit))
     if claims.context not in contexts:
         raise RestrictedCredential(f"a token for {claims.context!r} is not one for {' or '.join(sorted(contexts))}")
     check_reader(claims.uid, claims.ruid, reader_uids)
     return claims
+
+
+def _claims(found: object) -> Claims:
+    try:
+        return msgspec.convert(found, Claims)
+    except msgspec.ValidationError as error:
+        raise MalformedCredential(f"a token with unsound claims: {error}") from error

@@ -6,6 +6,7 @@ secret gets anywhere. Time is told by the caller: a token must say when it ends,
 
 from __future__ import annotations
 
+import base64
 import functools
 import json
 from typing import TYPE_CHECKING, Any
@@ -20,7 +21,7 @@ from protocol.auth.munge import (
 if TYPE_CHECKING:
     from jwt import PyJWS
 
-__all__ = ["LEEWAY_S", "MAX_TOKEN", "TokenKey", "open_token", "seal_token"]
+__all__ = ["LEEWAY_S", "MAX_TOKEN", "TokenKey", "open_token", "read_token", "seal_token"]
 
 MAX_TOKEN = 16 << 10
 """Longest token that is looked at, unless the caller expects longer ones."""
@@ -70,6 +71,14 @@ def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MA
         raise MalformedCredential("a token without claims")
     _check_times(claims, now_s)
     return claims
+
+
+def read_token(text: str) -> object:
+    """The claims of a token that somebody else has checked. Raises MalformedCredential."""
+    try:
+        return json.loads(base64.urlsafe_b64decode(text.split(".")[1] + "=="))
+    except (IndexError, ValueError) as error:
+        raise MalformedCredential(f"not a token: {error}") from error
 
 
 @functools.cache

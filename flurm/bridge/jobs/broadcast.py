@@ -3,11 +3,11 @@ credential that says to which it may."""
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids, users
+from flurm.bridge import step_ids
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.nodes.credentials import sluid_of
-from flurm.bridge.nodes.identities import identity_told
+from flurm.bridge.nodes.identities import identity_told, user_of
 from flurm.bridge.nodes.signers import signer_for
 from flurm.bridge.replies import number
 from flurm.core.outcome import may_act_as
@@ -43,7 +43,7 @@ def credential(record: wire.SelectedStep, context: Context) -> Answer:
         if not parts:
             return number(Errno.ESLURM_INVALID_JOB_ID)
         names = tuple(share.node for part in parts for share in part.shares)
-    who, nodes = identity_told(users.identity_of(job.spec.user_id, job.spec.group_id), context.config), fold(names)
+    who, nodes = identity_told(user_of(job.spec), context.config), fold(names)
     if not who.gids:  # slurmd looks the groups up for a user without a name alone
         who = wire.UserIdentity(who.uid, who.gid)
     blank = wire.SbcastCredential(

@@ -165,6 +165,7 @@ ELSEWHERE = {
     "group_proven": "from the credential",
     "kill_invalid_dependency": "from the flags",
     "license_choice": "is what `licenses` was before the job started",
+    "login": "from the credential",
     "memory_is_default": "follows from what is not asked",
     "memory_per_cpu_mib": "one number on the wire for both kinds of memory",
     "memory_per_node_mib": "one number on the wire for both kinds of memory",

@@ -115,7 +115,7 @@ class JobView:
             case "group_id":
                 return named(record, self._context).gid
             case "user_name":
-                return users.user_name(self.get("user_id"))
+                return self._context.user_name(self.get("user_id"))
             case "min_mem_per_cpu" | "min_mem_per_node":
                 return memory_fields("min", record.pn_min_memory)[name]
             case "site_factor" if record.site_factor != NO_VAL:

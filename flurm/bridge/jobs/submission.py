@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from flurm.bridge import releases, unbuilt, users
+from flurm.bridge import releases, unbuilt
 from flurm.bridge.buffers import directives
 from flurm.bridge.calls import Mapped, for_jobs
 from flurm.bridge.context import Context
@@ -19,6 +19,7 @@ from flurm.bridge.jobs.asked import asked, dependencies_of
 from flurm.bridge.jobs.fields import split
 from flurm.bridge.jobs.owner import owner_of
 from flurm.bridge.jobs.sampling import is_too_seldom
+from flurm.bridge.nodes.identities import login_of
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
@@ -153,7 +154,8 @@ def request_of(record: JobDescription, context: Context) -> tuple[JobSpec, Scrip
         user_id=owner.uid,
         group_id=owner.gid,
         group_proven=True,
-        user_name=users.user_name(owner.uid),
+        user_name=context.user_name(owner.uid),
+        login=login_of(context.told_of(owner.uid)) if context.cluster.machine_version >= 2 else None,
         submit_host=shown_host_of_client(context) or record.alloc_node,
         submit_sid=0 if record.alloc_sid == NO_VAL else record.alloc_sid,
         spank_environment=tuple(item for item in record.spank_job_env if item is not None),
@@ -178,7 +180,7 @@ def mail_address(user: object, uid: int, context: Context) -> str:
     """Whom mail about a job goes to: who is named, else its owner in the site's MailDomain."""
     if user:
         return str(user)
-    owner, domain = users.user_name(uid) or str(uid), context.config.mail_domain
+    owner, domain = context.user_name(uid) or str(uid), context.config.mail_domain
     return f"{owner}@{domain}" if domain else owner
 
 

@@ -6,8 +6,9 @@ the nodes: it is signed.
 
 from __future__ import annotations
 
-from flurm.bridge import step_ids, users
+from flurm.bridge import step_ids
 from flurm.bridge.nodes import gres
+from flurm.bridge.nodes.identities import user_of
 from flurm.bridge.readable import as_given
 from flurm.bridge.shown.nodes import aliases
 from flurm.bridge.shown.requested import SHARED_APART, sharing_of
@@ -82,7 +83,7 @@ def _body(
     spec, script = job.spec, job.script
     body = credential_body(
         step_id=step_ids.to_wire(job.id, step_id, sluid_of(job, version)),
-        identity=users.identity_of(spec.user_id, spec.group_id),
+        identity=user_of(spec),
         job_nodes=fold(cluster.names_by_share(job)),
         step_nodes=step_nodes,
         cores=cores,

@@ -10,10 +10,10 @@ import re
 from collections.abc import Iterator
 from typing import Protocol
 
-from flurm.bridge import releases, users
+from flurm.bridge import releases
 from flurm.bridge.nodes.credentials import credential_of, sluid_of, task_count, tasks_on_nodes
 from flurm.bridge.nodes.for_all_nodes import for_all
-from flurm.bridge.nodes.identities import with_identity_told
+from flurm.bridge.nodes.identities import user_of, with_identity_told
 from flurm.bridge.nodes.programs import launches_prologs
 from flurm.bridge.nodes.reports import ends_at_once
 from flurm.bridge.readable import as_given
@@ -140,7 +140,7 @@ def prolog_launch(
         std_out=as_given(script.std_out),
         std_err=as_given(script.std_err),
         work_dir=as_given(script.work_dir),
-        user_name=users.identity_of(spec.user_id, spec.group_id).pw_name,
+        user_name=user_of(spec).pw_name,
         spank_job_env=[as_given(each) for each in spec.spank_environment],
         slurm_cred=unsigned_or_token(with_identity_told(body, config), version, signer, now_s),
     )

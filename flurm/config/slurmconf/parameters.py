@@ -74,6 +74,7 @@ PARAMETERS = (
               "it is the wait after a requeue alone; a step's credential lasts five minutes"),
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
     Parameter("AuthInfo", "ttl", TTL, "munge_ttl"),
+    Parameter("AuthInfo", "use_client_ids", FLAG, "use_client_ids"),
     Parameter("CommunicationParameters", "EnableIPv6", FLAG, "enable_ipv6", note=_BINDS),
     Parameter("CommunicationParameters", "NoCtldInAddrAny", FLAG, "no_ctld_in_addr_any", note=_BINDS),
     Parameter("CommunicationParameters", "NoInAddrAny", FLAG, "no_in_addr_any", note=_BINDS),

@@ -42,6 +42,16 @@ class X11(Record, frozen=True):
     port: int = 0
 
 
+class Login(Record, frozen=True):
+    """A job's user as the machine knew him from which he has submitted it (AuthInfo=use_client_ids)."""
+
+    gecos: str = ""
+    home: str = ""
+    shell: str = ""
+    groups: tuple[tuple[str, int], ...] = ()
+    """Names and numbers."""
+
+
 class JobSpec(Record, frozen=True, cache_hash=True):
     """What a user asked for, after defaults: nothing here changes but by an update.
 
@@ -54,6 +64,7 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """Whether a credential or an operator has given the job its group. None: nobody knows, as with jobs of the first
     release and of a slurmctld; False: an operator has been asked."""
     user_name: str | None = None
+    login: Login | None = None
     account: str | None = None
     qos: str | None = None
     wckey: str | None = None
