@@ -27,6 +27,7 @@ from actors.accounting.embedded import Embedded
 from actors.checkpoints import Checkpoints
 from actors.environment import ControllerSystem
 from actors.names import JOB_MANAGER, SCHEDULER
+from actors.net import sack_socket
 from actors.net.forwarding import RequestIds
 from actors.net.joining.door import JoinDoor
 from actors.net.members import Members
@@ -52,7 +53,7 @@ from flurm.preparing import StartFailed
 from flurm.reconfiguring import Reconfiguring
 from flurm.storage.layout import Store
 from flurm.threads import take_name
-from protocol.auth import Authority, Signer
+from protocol.auth import Authority, Signer, sack
 
 READY_TIMEOUT_S = 60.0
 HTTP_TIMEOUT_S = 60.0
@@ -104,6 +105,7 @@ class Application:
         self.system: ControllerSystem | None = None
         self.store: Store | None = None
         self.munge: MungeService | None = None
+        self.sack: sack_socket.SackSocket | None = None
         self.peering: Peering | None = None
         self.join_door: JoinDoor | None = None
 
@@ -140,6 +142,7 @@ class Application:
             self.munge = MungeService.of(config, authority.signer.key)
         if self.munge is not None:
             self.munge.start()
+        self.sack = sack_socket.serve(sack.OF_CONTROLLER, config, authority.signer, lambda: self.config.use_client_ids)
         if self._user is not None:
             self._user.become()
             self.store = Store(Path(config.state_dir))
@@ -299,6 +302,8 @@ class Application:
             self.listener.close()
         if self.munge is not None:
             self.munge.close()
+        if self.sack is not None:
+            self.sack.close()
         if self.store is not None:
             self.store.close()
 

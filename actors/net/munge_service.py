@@ -11,7 +11,8 @@ import threading
 
 import structlog
 
-from actors.net.munge_socket import MungeSocket, NotASocket, NotSafe, PathTooLong, SocketInUse
+from actors.net.credential_socket import NotASocket, NotSafe, PathTooLong, SocketInUse
+from actors.net.munge_socket import MungeSocket
 from flurm.config import Config, own_munge_socket_path
 from flurm.net import munge_client
 from flurm.threads import helper

@@ -17,6 +17,7 @@ from pathlib import Path
 import structlog
 from msgspec import structs
 
+from actors.net import sack_socket
 from actors.net.descriptors import room
 from actors.net.listener import Listener
 from actors.net.munge_service import MungeService
@@ -41,7 +42,7 @@ from flurm.node.spank.around import Resident
 from flurm.os_errors import in_words, is_shortage
 from flurm.otp import Crash, OtpError, RuntimeEvent, System
 from flurm.threads import helper, take_name
-from protocol.auth import Authority, MungeKey, Signer
+from protocol.auth import Authority, MungeKey, Signer, sack
 from protocol.messages import ConfigResponse
 
 HANDLERS = 4
@@ -92,6 +93,8 @@ class NodeDaemon:
         self.system: System[NodeEnvironment] | None = None
         self.listener: Listener | None = None
         self.munge: MungeService | None = None
+        self.sack: sack_socket.SackSocket | None = None
+        self._uses_client_ids = False
         self.lock: SpoolLock | None = None
 
     def start(self) -> None:
@@ -114,6 +117,8 @@ class NodeDaemon:
             self.munge = MungeService.of(config, authority.signer.key)
         if self.munge is not None:
             self.munge.start()
+        self._uses_client_ids = config.use_client_ids
+        self.sack = sack_socket.serve(sack.OF_NODE, config, authority.signer, lambda: self._uses_client_ids)
         self.system = System(self._environment(settings, authority, self.listener))
         self.system.observers.append(self._observe)
         self.system.start("supervisors.flurmd_sup:SPEC", ROOT)
@@ -162,6 +167,8 @@ class NodeDaemon:
             self.listener.close()
         if self.munge is not None:
             self.munge.close()
+        if self.sack is not None:
+            self.sack.close()
         self._plugins.stop()
         log.info("node daemon stopped")  # before a successor, which waits for the lock, writes to the same log
         if self.lock is not None:
@@ -184,6 +191,7 @@ class NodeDaemon:
         if _is_of_another_key(self.system.env.authority, config):
             log.warning("takes a restart of this node daemon", key="munge_key")
         LEVELS.set(config.log_level)
+        self._uses_client_ids = config.use_client_ids
         self.system.env.settings = settings
         self.system.env.controllers.renew(settings.controllers, settings.message_timeout_s, settings.connect_s)
         for exchanges in (self.system.env.lingering, self.system.env.launching, self.system.env.ordering):

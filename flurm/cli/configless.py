@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import os
 import time
+from itertools import product
 from pathlib import Path
 
 from flurm.cli.daemons.daemon import DaemonError
-from flurm.config import Config, signer_of
+from flurm.config import Config, munge_key_path, signer_of
+from flurm.config.auth import SYSTEM_SLURM_KEY
 from flurm.config.records import bracketed
 from flurm.net import rpc
 from flurm.storage import trusted_paths
+from protocol.auth import FrameSigner
 from protocol.constants import ConfigRequestFlag, MessageType
 from protocol.errors import ProtocolError
 from protocol.messages import ConfigRequest, ConfigResponse
@@ -83,8 +86,7 @@ def _ask(address: tuple[str, int]) -> ConfigResponse:
     """The files, asked for in the newest version that the controller speaks. Raises DaemonError."""
     where, problem = f"{bracketed(address[0])}:{address[1]}", "it speaks no version that we know"
     request = ConfigRequest(flags=ConfigRequestFlag.SLURMD)
-    signer = signer_of(Config(state_dir="/var/lib/flurm"))
-    for version in _VERSIONS:
+    for signer, version in product(_signers(), _VERSIONS):
         try:
             answer = rpc.call(address, MessageType.REQUEST_CONFIG, request, version=version, signer=signer)
         except rpc.NoAnswer:
@@ -95,6 +97,15 @@ def _ask(address: tuple[str, int]) -> ConfigResponse:
             return answer.body
         problem = f"it answers {answer.body}; has it SlurmctldParameters=enable_configless?"
     raise DaemonError(f"{where}: {problem}")
+
+
+def _signers() -> list[FrameSigner]:
+    """Nothing tells the cluster's AuthType yet, so each key of this machine is tried."""
+    munge = Config(state_dir="/var/lib/flurm")
+    if not os.access(SYSTEM_SLURM_KEY, os.R_OK):
+        return [signer_of(munge)]
+    tokens = signer_of(Config(auth_type="slurm", slurm_key=SYSTEM_SLURM_KEY))
+    return [tokens, signer_of(munge)] if os.access(munge_key_path(munge), os.R_OK) else [tokens]
 
 
 def _write(answer: ConfigResponse, directory: Path) -> Path:

@@ -1,4 +1,4 @@
-"""Who a user's commands are believed to come from: a token, the cluster's key, or the munged that serves this machine.
+"""Who a user's commands are believed to come from: a token, the cluster's key, or a daemon of this machine.
 
 Where nothing of this can be had, the text says what was looked for, where, and what to do.
 """
@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from flurm.client.errors import NotSetUp
 from flurm.config import Config, munge_key_path, munge_socket_path, signer_of
+from flurm.config.auth import slurm_key_path
 from flurm.config.load import MACHINE_STATE
 from flurm.config.munge_key import SYSTEM_KEY, SYSTEM_SOCKET, is_socket, read_key
 from protocol.auth import Authority, FrameSigner, JwtSigner, MungeKey, NoneSigner, Signer, TokenSigner
@@ -32,6 +33,8 @@ def own_credentials(config: Config) -> Credentials:
     """Those of the user who runs this. Raises NotSetUp, ConfigError."""
     if token := os.environ.get("SLURM_JWT"):
         return Credentials(JwtSigner(token), "the token in SLURM_JWT")
+    if config.auth_type == "slurm" and config.slurm_conf is not None and not os.access(slurm_key_path(config), os.R_OK):
+        return _of_sack(config)
     if config.auth_type != "munge":
         return Credentials(signer_of(config), f"auth_type {config.auth_type}")
     return _of_munge(config, os.getuid(), os.getgid())
@@ -40,11 +43,26 @@ def own_credentials(config: Config) -> Credentials:
 def sender_of(frame: Frame, signer: FrameSigner, peer: str) -> int:
     """The uid that a frame is from, checked with what makes the own credentials. Raises CredentialError, NotSetUp."""
     from flurm.client.munge_socket import SocketSigner
+    from flurm.client.sack_socket import SackSigner
 
-    if isinstance(signer, SocketSigner):
+    if isinstance(signer, SocketSigner | SackSigner):
         return signer.sender_of(frame, peer)
     assert isinstance(signer, Signer | TokenSigner | NoneSigner)
     return Authority(signer).identify(frame, time.time(), peer).uid
+
+
+def _of_sack(config: Config) -> Credentials:
+    """Tokens of auth/slurm for who may not read the key. Raises NotSetUp."""
+    from flurm.client.sack_socket import SackSigner, sockets_of
+
+    key, sockets = slurm_key_path(config), sockets_of(config.cluster_name)
+    if served := [each for each in sockets if is_socket(each)]:
+        return Credentials(SackSigner.at(served), f"the daemon at {served[0]}")
+    raise NotSetUp(
+        f"no token for cluster {config.cluster_name} of {config.slurm_conf}: the key {key} cannot be read "
+        f"({_why_unread(key)}), and nobody serves {' or '.join(sockets)}. It takes a controller, a node daemon or "
+        "Slurm's sackd on this machine"
+    )
 
 
 def _of_munge(config: Config, uid: int, gid: int) -> Credentials:

@@ -32,8 +32,9 @@ from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, 
 from protocol.auth.authority import UserIds
 from protocol.credential import LaunchSigner
 
-__all__ = ["authority_of", "jwt_key_of", "signer_of", "slurm_key_path"]
+__all__ = ["SYSTEM_SLURM_KEY", "authority_of", "jwt_key_of", "signer_of", "slurm_key_path"]
 
+SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
 _UNKNOWN_UID = 0xFFFFFFFE
 
 
@@ -46,6 +47,7 @@ def signer_of(config: Config, ids: tuple[int, int] | None = None) -> Signer | To
     match config.auth_type:
         case "slurm":
             path = slurm_key_path(config)
+            _check_is_no_key_set(path, config)
             key = _key_of(path, "slurm_key", may_create=config.slurm_key is None and path == _own_slurm_key(config))
             return TokenSigner(key, uid, gid, config.cluster_name, host)
         case "none":
@@ -136,11 +138,21 @@ def _usual_jwt_key(config: Config) -> str:
 
 
 def slurm_key_path(config: Config) -> str:
-    """The key of auth/slurm: the one named, the one beside the site's slurm.conf, else one of our own."""
+    """The key of auth/slurm: the one named, the one beside the site's slurm.conf, the system's, else our own."""
     if config.slurm_key is not None:
         return config.slurm_key
-    beside = Path(config.slurm_conf or "/etc/slurm/slurm.conf").parent / "slurm.key"
-    return str(beside) if config.slurm_conf or os.access(beside, os.R_OK) else _own_slurm_key(config)
+    if not config.slurm_conf:
+        return SYSTEM_SLURM_KEY if os.access(SYSTEM_SLURM_KEY, os.R_OK) else _own_slurm_key(config)
+    beside = str(Path(config.slurm_conf).with_name("slurm.key"))  # none lies among the files that a controller has sent
+    return SYSTEM_SLURM_KEY if not os.access(beside, os.F_OK) and os.access(SYSTEM_SLURM_KEY, os.F_OK) else beside
+
+
+def _check_is_no_key_set(path: str, config: Config) -> None:
+    """Raises ConfigError where a site has its keys in slurm.jwks alone."""
+    key_set = Path(path).with_name("slurm.jwks")
+    if config.slurm_key is None and os.access(key_set, os.F_OK) and not os.access(path, os.F_OK):
+        why = f"FLURM has one key and reads no such set: decode `k` of its default key (base64url) into {path}"
+        raise ConfigError(why, file=config.slurm_conf or "defaults", key="slurm_key", value=str(key_set))
 
 
 def _own_slurm_key(config: Config) -> str:

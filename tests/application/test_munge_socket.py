@@ -19,18 +19,18 @@ from pathlib import Path
 import pytest
 import structlog
 
-from actors.net.munge_service import MungeService
-from actors.net.munge_socket import (
+from actors.net.credential_socket import (
     DISPLACED,
     MALFORMED,
     MAX_CONNECTIONS,
     TIMED_OUT,
     TRUNCATED,
-    MungeSocket,
     NotASocket,
     NotSafe,
     SocketInUse,
 )
+from actors.net.munge_service import MungeService
+from actors.net.munge_socket import MungeSocket
 from flurm.net import munge_client
 from protocol.auth.munge import MungeKey
 from protocol.auth.munge_means import CipherType, MacType, ZipType
