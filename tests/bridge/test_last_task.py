@@ -1,7 +1,9 @@
 """The last task of an array has the array's id as its own: a request that names it by number means no other task."""
 
 import pytest
+from msgspec.structs import replace
 
+from flurm.client.scontrol.update import empty_job_change
 from flurm.core import commands as c
 from flurm.core.jobs.arrays import records_named
 from flurm.core.records.steps import StepSpec
@@ -43,6 +45,8 @@ def test_its_srun_cancels_its_own_step(cluster):
         ("CANCEL_JOB_STEP", wire.KillStep(step(BATCH_STEP), signal=9), [3]),
         ("JOB_REQUEUE", wire.RequeueJob(job_id=ARRAY, flags=int(JobStateFlag.LAUNCH_FAILED)), [3]),
         ("SUSPEND", wire.SuspendJob(job_id=ARRAY), [3]),
+        ("UPDATE_JOB", replace(empty_job_change(""), job_id=ARRAY, comment="x"), [3]),
+        ("UPDATE_JOB", replace(empty_job_change("1"), comment="x"), [1, 2, 3]),
         ("KILL_JOB", wire.KillStep(sjob_id="1", signal=9, flags=int(KillFlag.ARRAY_TASK)), [3]),
         ("KILL_JOB", wire.KillStep(sjob_id="1", signal=9), [1, 2, 3]),
         ("JOB_REQUEUE", wire.RequeueJob(job_id_str="1"), [1, 2, 3]),

@@ -84,7 +84,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
 
 def _to_change(record: wire.JobDescription, context: Context) -> Target | None:
     """From 25.11 on a job's number stands in `step_id`."""
-    return _target(record.job_id_str, record.step_id.job_id or record.job_id, context)
+    return _named(record.job_id_str, record.step_id.job_id or record.job_id, context)
 
 
 def _changes(record: wire.JobDescription, target: Target, context: Context) -> dict[str, object] | Rejected:
