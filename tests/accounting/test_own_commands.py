@@ -43,6 +43,8 @@ OTHERS = (
     "sacctmgr list user",
     "sacctmgr list user withassoc format=user,maxsubmitjobsperuser,maxjobspu,maxtrespu,maxjobs,maxsubmit",
     "sacctmgr list qos",
+    "sacctmgr list qos format=name,maxjobs,maxsubmit,maxsubmitjobs,maxsubmitjobspu,maxsubmitjobspa",
+    "sacctmgr list assoc format=user,maxsubmitjobspu",
     "sacctmgr list cluster withfed",
     "sacctmgr list assoc tree format=account,user,id,parentid,grpmem",
     "sacctmgr -snorp list account withcoord",
@@ -98,7 +100,7 @@ OTHERS = (
 def office():
     with Office(Cast("flurmdbd")) as made:
         for words in (
-            "add qos high priority=5 usagefactor=2 maxtresperuser=cpu=4",
+            "add qos high priority=5 usagefactor=2 maxtresperuser=cpu=4 maxjobs=6 maxsubmitjobs=7 maxsubmitjobspa=8",
             "add account physics,biology fairshare=3 maxwall=1:00:00 grptres=mem=2G description=Fun",
             "add user alice,bob account=physics qos+=high",
         ):

@@ -29,6 +29,11 @@ _OF_CLUSTERS = (
     Value("NodeNames", "nodes", width=-15, title="NodeName"),
     Value("NodeCount", "tres_str", one_of(NODE), 9),
 )
+_PER_USER = (
+    Value("MaxJobs", "max_jobs_pu", COUNT, 7),
+    Value("MaxSubmitJobs", "max_submit_jobs_pu", COUNT, 9, "MaxSubmit"),
+)
+"""A QOS's limits for each user also go by the words and under the titles of an association's."""
 _DELETED = {"account": AccountFlag.DELETED, "qos": QosCondFlag.WITH_DELETED}
 _EACH_JOB = "maxjobs,maxnodes,maxcpus,maxsubmit,maxwall,maxcpumins,qos,defqos"
 _USUAL = {
@@ -71,8 +76,11 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
     taken = {each.title for each in columns}
     of_qos = [each for each in OF_QOS if (each.title or each.word) not in taken and "all" not in wanted.split(",")]
     columns += [table.Column(each.title or each.word, each.width, lambda _: None) for each in of_qos]  # as Slurm's
-    words = {each.word.lower(): each.title.replace(" ", "") for each in (*of_qos, *own, *of_places) if each.title}
-    chosen = table.chosen(wanted, columns, **words, coordinators="CoordAccounts", acct="Account")
+    borrowed = _PER_USER if said.kind == "qos" else ()
+    titled = [each for each in (*of_qos, *own, *of_places, *borrowed) if each.title]
+    words = {word.lower(): each.title.replace(" ", "") for each in titled for word in each.words}
+    by_name = [_column(each, 0, said) for each in borrowed]
+    chosen = table.chosen(wanted, columns, by_name, **words, coordinators="CoordAccounts", acct="Account")
     table.show(chosen, _rows(said, things, has_places), options)
 
 
