@@ -6,7 +6,7 @@ Each stands in a field that no other daemon reads, so slurmd, slurmctld and earl
 
 from typing import NamedTuple
 
-__all__ = ["ENDS_AT_ONCE", "ScriptEnd", "is_of_another_run", "mark_of_run"]
+__all__ = ["ENDS_AT_ONCE", "ScriptEnd", "is_of_another_run", "mark_of_run", "names_a_run"]
 
 ENDS_AT_ONCE = 0x464C524D
 """As the profile of a batch launch, of which FLURM's daemon gathers none: its controller understands `nothing_left`."""
@@ -19,9 +19,14 @@ def mark_of_run(restarts: int) -> int:
     return _TELLS_RUN | restarts % _TELLS_RUN
 
 
+def names_a_run(mark: int) -> bool:
+    """Whether that byte is flurmd's."""
+    return bool(mark & _TELLS_RUN)
+
+
 def is_of_another_run(mark: int, restarts: int) -> bool:
     """Whether that byte names a run, and not the one with this restart count."""
-    return bool(mark & _TELLS_RUN) and mark != mark_of_run(restarts)
+    return names_a_run(mark) and mark != mark_of_run(restarts)
 
 
 class ScriptEnd(NamedTuple):

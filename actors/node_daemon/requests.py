@@ -130,6 +130,17 @@ def _watch_steps(exchange: Exchange, system: NodeSystem) -> Response:
     return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
 
 
+def _hand_on_an_end(exchange: Exchange, system: NodeSystem) -> Response:
+    """A slurmd below this node in a step's tree (`flurm.core.jobs.step_tree`) tells its end. Nothing of it is kept
+    here: unless the answer is that a controller has it, slurmd asks again, and after four seconds goes there itself."""
+    frame = exchange.frame
+    try:
+        number = return_code(system.env.controllers.call(frame.msg_type, exchange.record, frame.version))
+    except (rpc.Unreachable, ProtocolError):
+        number = None
+    return code(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR if number is None else number)
+
+
 def _status(exchange: Exchange, system: NodeSystem) -> Response:
     env = system.env
     hardware = registration.shape(env.settings, inventory.hardware(env.settings.tmp_fs))
@@ -219,6 +230,7 @@ SERVED: dict[int, Served] = {
     MessageType.REQUEST_SUSPEND_INT: Served(interfering.suspend, Who.CONTROLLER),
     MessageType.REQUEST_JOB_NOTIFY: Served(interfering.notify, Who.OWNER),
     MessageType.REQUEST_STEPS_DRAINED_SUBSCRIBE: Served(_watch_steps, Who.ANYBODY, lasts=True),  # it checks the owner
+    MessageType.REQUEST_STEP_COMPLETE: Served(_hand_on_an_end, Who.DAEMON, lasts=True),
     MessageType.REQUEST_DAEMON_STATUS: Served(_status, Who.ANYBODY),
     MessageType.REQUEST_JOB_STEP_STAT: Served(_step_stat, Who.OWNER, lasts=True),
     MessageType.REQUEST_JOB_STEP_PIDS: Served(_step_stat, Who.OWNER, lasts=True),

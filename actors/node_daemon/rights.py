@@ -18,6 +18,7 @@ class Who(enum.Enum):
     """Who may make a request."""
 
     CONTROLLER = "root, SlurmUser and the user that the daemon runs as"
+    DAEMON = "the same, though it is no controller that asks"
     OWNER = "those, and the owner of the job that it is about"
     HOLDER = "those, and the user for whom a controller has signed the launch credential that it carries"
     ANYBODY = "whoever has a valid credential"
@@ -30,7 +31,7 @@ def refusal(who: Who, uid: int, trusted_uids: Collection[int], owner_of_job: Cal
     """
     if uid in trusted_uids or who is Who.ANYBODY:
         return None
-    if who is Who.CONTROLLER:
+    if who in (Who.CONTROLLER, Who.DAEMON):
         return Errno.ESLURM_USER_ID_MISSING
     owner = owner_of_job()
     if owner is None:

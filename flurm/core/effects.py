@@ -63,6 +63,17 @@ class ExpireStep(msgspec.Struct, frozen=True):
     nodes: tuple[str, ...]
 
 
+class TellParent(msgspec.Struct, frozen=True):
+    """Tell a slurmd that a step is over on these of its places, which it waits to hear (`flurm.core.jobs.step_tree`).
+    Nobody takes it up again: slurmd gives up after a minute."""
+
+    job_id: int
+    step_id: int
+    node: str
+    first: int
+    last: int
+
+
 class News(enum.Enum):
     """What an srun or salloc is called about."""
 
@@ -149,6 +160,7 @@ Effect = (
     | PauseJob
     | LaunchStep
     | ExpireStep
+    | TellParent
     | CallSruns
     | CallMoreSruns
     | NotifyJob

@@ -9,7 +9,7 @@ from flurm.bridge import step_ids
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.nodes.for_all_nodes import for_all
 from flurm.bridge.readable import as_given
-from flurm.core.effects import SignalJob
+from flurm.core.effects import SignalJob, TellParent
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
@@ -29,7 +29,7 @@ from protocol.credential import unsigned_or_token
 from protocol.hostlist import fold
 from protocol.versions import Version
 
-__all__ = ["notice", "pause", "reboot", "signal", "step_timeout", "termination"]
+__all__ = ["branch_ended", "notice", "pause", "reboot", "signal", "step_timeout", "termination"]
 
 _ALL_STEPS_22_05 = 40001
 """22.05 names all steps of a job by the step after the last possible one (MaxStepCount is 40000)."""
@@ -82,6 +82,12 @@ def step_timeout(job: Job, step_id: int, node: Node, *, now_s: int, plugin: int)
         step_id=step_ids.to_wire(job.id, step_id), job_uid=job.spec.user_id,
         job_gid=job.spec.group_id, nodes=node.name, time=now_s, start_time=job.start_s, select_jobinfo=plugin,
     )  # fmt: skip
+
+
+def branch_ended(job: Job, effect: TellParent, *, version: int) -> wire.StepComplete:
+    """The record of REQUEST_STEP_COMPLETE, as a slurmd has it from one below: nothing was used, nothing has failed."""
+    step_id = step_ids.to_wire(job.id, effect.step_id, sluid_of(job, version))
+    return wire.StepComplete(step_id=step_id, range_first=effect.first, range_last=effect.last)
 
 
 def signal(job: Job, effect: SignalJob, *, version: int) -> wire.SignalTasks:

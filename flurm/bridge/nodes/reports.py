@@ -14,6 +14,7 @@ from flurm.config.from_slurm import node_line
 from flurm.config.nodes import MOST_MEMORY_MIB
 from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
 from flurm.core.effects import Done, Rejected
+from flurm.core.jobs import step_tree
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
@@ -24,7 +25,7 @@ from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
 from protocol.constants import EXTERN_STEP, NO_VAL, DynamicNode, RegistrationFlag
 from protocol.errno import Errno
-from protocol.nothing_left import ScriptEnd, is_of_another_run
+from protocol.nothing_left import ScriptEnd, is_of_another_run, names_a_run
 
 __all__ = ["allocation_complete", "batch_complete", "epilog_complete", "prolog_complete", "register", "step_complete"]
 
@@ -310,10 +311,12 @@ def step_complete(record: wire.StepComplete, context: Context) -> Mapped:
     meant = {step.id for step in (*running, *job.ending_steps) if means(named, step.id)}
     if len(meant) > 1 or not (meant or job.is_completing):  # each part counts its own nodes
         return Done()
-    return for_jobs(
-        StepEnded(
-            now_s=context.now_s, job_id=told.job_id, step_id=min(meant, default=named), first=record.range_first,
-            last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MOST_STATUS else _FAILED,
-            used=measured.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NOTHING_USED,
-        )
+    ended = StepEnded(
+        now_s=context.now_s, job_id=told.job_id, step_id=min(meant, default=named), first=record.range_first,
+        last=record.range_last, exit_status=record.step_rc if record.step_rc <= _MOST_STATUS else _FAILED,
+        used=measured.from_wire(record.jobacct) if is_super_user(context.cluster, context.uid) else NOTHING_USED,
     )  # fmt: skip
+    if ended.used != NOTHING_USED and not names_a_run(record.jobacct.has_user_cpu_sec):  # flurmd speaks for itself
+        own = step_tree.speaker(context.cluster, job.id, ended.step_id, ended.first, ended.last)
+        ended = ended if own is None else ended.with_(first=own, last=own)
+    return for_jobs(ended)

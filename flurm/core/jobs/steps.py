@@ -8,7 +8,7 @@ Steps are numbered from 0 in each run of a job. What they may have is decided in
 
 from flurm.core.commands import CreateStep, KillStep, RegisterNode, StepEnded, StepLaunched, WatchSteps
 from flurm.core.effects import CallSruns, Effect, Rejected, SignalJob, StepCreated
-from flurm.core.jobs import allocators, step_ends, step_queue
+from flurm.core.jobs import allocators, step_ends, step_queue, step_tree
 from flurm.core.jobs.step_places import kept, place
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
@@ -172,16 +172,21 @@ def ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False) -> Out
         if job.ending_steps:
             job = job.with_(ending_steps=tuple(as_told(each, command) for each in job.ending_steps))
             cluster = put(cluster, job)
-        return Outcome(_with_exit_status(cluster, job, command.exit_status) if ends_with_job(job) else cluster)
+        cluster = _with_exit_status(cluster, job, command.exit_status) if ends_with_job(job) else cluster
+        return _told_above(cluster, command)
     step = as_told(step, command)
     if step.ended.bit_count() < len(step.shares):
-        return Outcome(_put(cluster, job.id, steps.with_step(step), command.now_s))
+        return _told_above(_put(cluster, job.id, steps.with_step(step), command.now_s), command)
     steps = steps.with_(running=tuple(each for each in steps.running if each.id != step.id))
     steps = steps if is_lost else allocators.with_own_end(job, steps, step, command.now_s)
     steps, begun = step_queue.go_on(cluster, job, steps, command.now_s)
     steps, calls = step_ends.call_waiting(job.id, steps, command.now_s, step.spec.cpus)
     cluster = _with_exit_status(cluster, job, step.exit_status)
     return Outcome(_put(cluster, job.id, steps, command.now_s), effects=(*begun, *calls))
+
+
+def _told_above(cluster: Cluster, command: StepEnded) -> Outcome:
+    return Outcome(cluster, effects=step_tree.to_tell(cluster, command.job_id, command.step_id, command.first))
 
 
 def as_told(step: Step, command: StepEnded) -> Step:
