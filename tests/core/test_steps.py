@@ -585,3 +585,12 @@ def test_an_srun_hears_that_a_node_of_its_step_has_failed():
 def test_a_packed_step_takes_no_more_nodes_than_it_needs(distribution, least, tasks):
     step = Job(nodes=3, cpus=4).step(tasks=5, min_nodes=least, max_nodes=3, distribution=distribution, **WHOLE)
     assert [share.tasks for share in step.shares] == tasks
+
+
+def test_a_failure_on_one_node_counts_for_the_job_that_ends_before_the_others_have_told():
+    job = Job()
+    step = job.step(nodes=2, tasks=2)
+    job.over(step, 0, 0, status=9 << 8)
+    job.do(c.BatchEnded(now_s=job.now_s, job_id=job.id, node="n1", exit_status=0))
+    job.over(step, 1, 1)
+    assert job.job(job.id).derived_exit_status == 9 << 8

@@ -172,7 +172,9 @@ def ended(cluster: Cluster, command: StepEnded, *, is_lost: bool = False) -> Out
         if job.ending_steps:
             job = job.with_(ending_steps=tuple(as_told(each, command) for each in job.ending_steps))
             cluster = put(cluster, job)
-        cluster = _with_exit_status(cluster, job, command.exit_status) if ends_with_job(job) else cluster
+        so_far = (each.exit_status for each in job.ending_steps if each.id == command.step_id)
+        status = next(so_far, command.exit_status) if cluster.machine_version >= 2 else command.exit_status
+        cluster = _with_exit_status(cluster, job, status) if ends_with_job(job) else cluster
         return _told_above(cluster, command)
     step = as_told(step, command)
     if step.ended.bit_count() < len(step.shares):
