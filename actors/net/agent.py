@@ -56,6 +56,8 @@ TERMINATE_AGAIN_S = 30.0
 REVOKED_TRIES = 8
 """A minute's worth. slurmd refuses a launch that seems older than the job's last end there: for a second, or for as
 long as the clocks were set back."""
+PARENT_TRIES = 8
+"""A minute's worth. slurmd refuses to hear of a step that has not begun there, and of one that waits no longer."""
 _UNKNOWN = (OLDEST, Version.V23_02, Version.V24_11)
 """A daemon hangs up on versions that it does not know; each release from 22.05 on knows one of these."""
 _REFUSALS: dict[int, str] = {
@@ -286,6 +288,15 @@ def _expire_step(task: Task, attempt: int, cluster: Cluster, node: Node, env: Su
     return Sent(task, attempt, reached=job is not None, done=True)
 
 
+def _tell_parent(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
+    """Tell a slurmd that a step has ended on the nodes of a flurmd's branch below it."""
+    assert task.branch is not None
+    record = orders.branch_ended(cluster.jobs[task.job_id], task.branch, version=_version(node))
+    answer = yield from _call(node, MessageType.REQUEST_STEP_COMPLETE, record, env)
+    is_taken = getattr(answer.body, "return_code", None) == 0
+    return Sent(task, attempt, reached=True, done=is_taken or attempt >= PARENT_TRIES)
+
+
 def _notify(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
     """Pass a user's words on to the job; what does not arrive now is not said later."""
     try:
@@ -404,6 +415,7 @@ _DO = {
     Kind.PAUSE: _pause,
     Kind.LAUNCH_STEP: _launch_step,
     Kind.EXPIRE_STEP: _expire_step,
+    Kind.TELL_PARENT: _tell_parent,
     Kind.NOTIFY: _notify,
     Kind.PING: _ping,
     Kind.REGISTER: _register,

@@ -26,9 +26,10 @@ from flurm.core.effects import (
     PingNodes,
     RebootNode,
     SignalJob,
+    TellParent,
     TerminateJob,
 )
-from flurm.core.jobs import allocators
+from flurm.core.jobs import allocators, step_tree
 from flurm.core.nodes.reboots import must_be_told
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, NodeState
@@ -46,6 +47,7 @@ class Kind(enum.Enum):
     PAUSE = "pause"
     LAUNCH_STEP = "launch step"
     EXPIRE_STEP = "expire step"
+    TELL_PARENT = "tell parent"
     NOTIFY = "notify"
     PING = "ping"
     REGISTER = "register"
@@ -71,6 +73,7 @@ class Task(msgspec.Struct, frozen=True):
     srun: Srun | None = None
     step_id: int | None = None
     news: News = News.OVER
+    branch: TellParent | None = None
 
 
 class Sent(msgspec.Struct, frozen=True):
@@ -118,6 +121,8 @@ def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list
             return [Task(Kind.LAUNCH_STEP, name, job_id, step_id=step_id) for name in nodes]
         case ExpireStep(job_id, step_id, nodes):
             return [Task(Kind.EXPIRE_STEP, name, job_id, step_id=step_id) for name in nodes]
+        case TellParent(job_id, _, name):
+            return [Task(Kind.TELL_PARENT, name, job_id, branch=effect)]
         case CallSruns(job_id, sruns, news, text):
             return [
                 Task(Kind.CALL_SRUN, "", job_id, srun=srun, step_id=step, news=news, text=text) for srun, step in sruns
@@ -170,6 +175,9 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
         case Kind.EXPIRE_STEP:
             step = cluster.steps.get(task.job_id, NO_STEPS).find(task.step_id or 0)
             return step is not None and step.expired  # not its namesake in the job's next run
+        case Kind.TELL_PARENT:
+            told = task.branch
+            return told is not None and told in step_tree.to_tell(cluster, told.job_id, told.step_id, told.first)
         case Kind.REBOOT:
             return must_be_told(node)
     return True

@@ -133,6 +133,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a partition that running jobs have only listed can be deleted (`flurm.core.nodes.partitions`);
 - the end of an earlier run's script does not end a job (`flurm.core.jobs.lifecycle`);
 - a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
+- a step that ends with its job gives it the exit status that its nodes have told before (`flurm.core.jobs.steps`);
 - FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
