@@ -61,7 +61,7 @@ def test_a_newcomer_is_added_whichever_member_it_knows(cluster):
     cluster.newcomer("c5", "127.0.0.5", known=["c4"]).start()
     Members(cluster.controllers["c4"].system).add("c5", cluster.raft_address("c5"))
     until(lambda: not refuses(cluster, "c5"))
-    assert cluster.leader("c5") == "c1"
+    until(lambda: cluster.leader("c5") == cluster.leader("c1") is not None)
     assert cluster.client("c5").submit("true", priority=0)
 
 

@@ -219,7 +219,9 @@ class Sandbox:
 
     def _await_ready(self) -> None:
         assert self._holder.stdout is not None and self._holder.stderr is not None
-        readable, _, _ = select.select([self._holder.stdout], [], [], 30)
+        watch = select.poll()  # late in a long run descriptors are too high for select
+        watch.register(self._holder.stdout, select.POLLIN)
+        readable = watch.poll(30_000)
         line = self._holder.stdout.readline() if readable else b""
         if line.strip() != b"ready":
             self._holder.kill()
