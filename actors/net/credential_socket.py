@@ -27,7 +27,6 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Protocol
 
 import msgspec
 import structlog
@@ -36,6 +35,7 @@ from actors.net.peer_credentials import peer_credentials
 from flurm.portable.files import chmod_socket
 from flurm.portable.sockets import LONGEST_PATH, NO_SIGNAL
 from flurm.threads import helper
+from protocol.auth.collecting import Collector
 from protocol.errors import DecodeError
 
 __all__ = ["CredentialSocket", "NotASocket", "NotSafe", "PathTooLong", "Peer", "SocketInUse"]
@@ -81,17 +81,6 @@ class Counters(msgspec.Struct):
     dropped: dict[str, int] = msgspec.field(default_factory=lambda: dict.fromkeys(DROPPED, 0))
 
 
-class Reader(Protocol):
-    """Collects one request."""
-
-    def feed(self, data: bytes) -> bytes | None:
-        """Take what came; the request once it is whole. Raises DecodeError."""
-
-    @property
-    def pending(self) -> int:
-        """Bytes that came."""
-
-
 class Peer:
     """The process at the other end, as it was when it connected."""
 
@@ -113,7 +102,7 @@ class _Conversation:
 
     __slots__ = ("deadline_s", "outgoing", "peer", "reader", "socket")
 
-    def __init__(self, connection: socket.socket, reader: Reader, patience_s: float) -> None:
+    def __init__(self, connection: socket.socket, reader: Collector, patience_s: float) -> None:
         self.socket = connection
         self.peer = Peer(connection)
         self.reader = reader
@@ -144,7 +133,7 @@ class CredentialSocket(ABC):
         self._thread.start()
 
     @abstractmethod
-    def reader(self) -> Reader:
+    def reader(self) -> Collector:
         """For the request of a new connection."""
 
     @abstractmethod

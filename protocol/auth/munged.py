@@ -28,6 +28,7 @@ from typing import Protocol
 import msgspec
 
 from protocol.auth import munge
+from protocol.auth.collecting import Collector
 from protocol.auth.munge import ANY, DEFAULT_TTL_S, MAX_TTL_S, Credential, MungeKey
 from protocol.auth.munge_means import CipherType, MacType, ZipType
 from protocol.auth.replays import ReplayCache, TooManyCredentials
@@ -146,24 +147,11 @@ class Peer(Protocol):
         ...
 
 
-class Reader:
-    """Collects one message of at most MAX_BODY bytes; memory grows with what arrives, never with what is announced."""
+class Reader(Collector):
+    """Collects one message of at most MAX_BODY bytes."""
 
     def __init__(self) -> None:
-        self._data = bytearray()
-
-    def feed(self, data: bytes) -> bytes | None:
-        """Take what came; the message once it is whole. What follows it is dropped. Raises DecodeError."""
-        self._data += data
-        if len(self._data) < _HEADER.size:
-            return None
-        end = _HEADER.size + _read_header(self._data)[2]
-        return bytes(self._data[:end]) if len(self._data) >= end else None
-
-    @property
-    def pending(self) -> int:
-        """Bytes that came."""
-        return len(self._data)
+        super().__init__(_HEADER.size, lambda head: _HEADER.size + _read_header(head)[2])
 
 
 def encode_request(request: EncodeRequest | DecodeRequest) -> bytes:

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from struct import Struct
 
+from protocol.auth.collecting import Collector
 from protocol.auth.identity import Identity
 from protocol.auth.munge import CredentialError
 from protocol.auth.slurm_token import AUTH_CONTEXTS, MAX_AUTH_TOKEN, TokenSigner, check_token
@@ -34,26 +35,11 @@ _REFUSED = _U32.pack(0xFFFFFFFF)
 _VERSION_BYTES = 2
 
 
-class Reader:
+class Reader(Collector):
     """Collects one request."""
 
     def __init__(self) -> None:
-        self._data = bytearray()
-
-    def feed(self, data: bytes) -> bytes | None:
-        """Take what came; the request once it is whole. Raises DecodeError."""
-        self._data += data
-        if len(self._data) < _HEAD.size:
-            return None
-        end = _VERSION_BYTES + _HEAD.unpack_from(self._data)[1]
-        if not _HEAD.size <= end <= 2 * MAX_AUTH_TOKEN:
-            raise DecodeError("sack request", reason=f"of {end} bytes")
-        return bytes(self._data[:end]) if len(self._data) >= end else None
-
-    @property
-    def pending(self) -> int:
-        """Bytes that came."""
-        return len(self._data)
+        super().__init__(_HEAD.size, _end_of)
 
 
 def create(payload: bytes, restrict_uid: int, version: int) -> bytes:
@@ -88,6 +74,13 @@ def answer(request: bytes, signer: TokenSigner, asker: Identity, now_s: float) -
     except CredentialError:
         return _REFUSED
     return GENUINE
+
+
+def _end_of(head: bytearray) -> int:
+    end: int = _VERSION_BYTES + _HEAD.unpack_from(head)[1]
+    if not _HEAD.size <= end <= 2 * MAX_AUTH_TOKEN:
+        raise DecodeError("sack request", reason=f"of {end} bytes")
+    return end
 
 
 def _request(version: int, kind: int, body: bytes) -> bytes:
