@@ -3,7 +3,8 @@
 One thread serves all connections: a request is small, and answering it costs some ten microseconds. Who asks is what
 the kernel says of the peer. A connection has `patience_s` for its request and the answer; there are at most
 `max_connections` at a time, and when one more comes the oldest goes of the user who has most. What a peer does wrong
-closes its connection and is counted.
+closes its connection and is counted. An answer that needs the name service is put off (`NotYet`): others are served
+meanwhile, and the wait is not held against the connection.
 
 A socket at which somebody answers is left alone (`SocketInUse`); one that a dead process left behind is replaced, under
 a lock, so that of several daemons that start together one serves. Nobody but the daemon's user can open the lock. Where
@@ -26,7 +27,9 @@ import time
 from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Iterator
+from concurrent.futures import Future
 from pathlib import Path
+from typing import Any
 
 import msgspec
 import structlog
@@ -38,7 +41,7 @@ from flurm.threads import helper
 from protocol.auth.collecting import Collector
 from protocol.errors import DecodeError
 
-__all__ = ["CredentialSocket", "NotASocket", "NotSafe", "PathTooLong", "Peer", "SocketInUse"]
+__all__ = ["CredentialSocket", "NotASocket", "NotSafe", "NotYet", "PathTooLong", "Peer", "SocketInUse"]
 
 MAX_CONNECTIONS = 256
 PATIENCE_S = 3.0
@@ -74,6 +77,13 @@ class PathTooLong(Exception):
     """No unix socket can have this path."""
 
 
+class NotYet(Exception):
+    """Ask again when `awaited` is done."""
+
+    def __init__(self, awaited: Future[Any]) -> None:
+        self.awaited = awaited
+
+
 class Counters(msgspec.Struct):
     """What the socket has seen: answers by request and error name, connections without an answer by why."""
 
@@ -98,14 +108,16 @@ class Peer:
 
 
 class _Conversation:
-    """One connection: first its request comes in, then `outgoing` goes out."""
+    """One connection: its `request` comes in, something may be `awaited`, then `outgoing` goes out."""
 
-    __slots__ = ("deadline_s", "outgoing", "peer", "reader", "socket")
+    __slots__ = ("awaited", "deadline_s", "outgoing", "peer", "reader", "request", "socket")
 
     def __init__(self, connection: socket.socket, reader: Collector, patience_s: float) -> None:
         self.socket = connection
         self.peer = Peer(connection)
         self.reader = reader
+        self.request: bytes | None = None
+        self.awaited: Future[Any] | None = None
         self.outgoing: memoryview | None = None
         self.deadline_s = time.monotonic() + patience_s
 
@@ -126,6 +138,7 @@ class CredentialSocket(ABC):
         self._inode = Path(path).stat().st_ino
         self._selector = selectors.DefaultSelector()
         self._wake, self._waker = socket.socketpair()
+        self._waker.setblocking(False)
         self._selector.register(self._socket, selectors.EVENT_READ)
         self._selector.register(self._wake, selectors.EVENT_READ)
         self._closed = False
@@ -138,7 +151,7 @@ class CredentialSocket(ABC):
 
     @abstractmethod
     def answer(self, request: bytes, peer: Peer) -> bytes:
-        """What is said to it. Raises DecodeError."""
+        """What is said to it. Raises DecodeError, NotYet."""
 
     def waiting(self) -> int:
         """Connections that have no answer yet."""
@@ -149,7 +162,7 @@ class CredentialSocket(ABC):
         if self._closed:
             return
         self._closed = True
-        self._waker.send(b"x")
+        self._wake_up()
         self._thread.join(4 * _TICK_S)
         with contextlib.suppress(OSError):
             if Path(self.path).stat().st_ino == self._inode:
@@ -164,9 +177,28 @@ class CredentialSocket(ABC):
             for key, _ in self._selector.select(_TICK_S if self._conversations else None):
                 if key.fileobj is self._socket:
                     self._accept()
-                elif key.data is not None:
+                elif key.fileobj is self._wake:
+                    self._take_up()
+                else:
                     self._proceed(key.data)
             self._sweep()
+
+    def _wake_up(self) -> None:
+        with contextlib.suppress(OSError):  # it has enough to wake it, or is closed
+            self._waker.send(b"x")
+
+    def _take_up(self) -> None:
+        """Go on with those who were put off and need wait no longer."""
+        self._wake.recv(_READ)
+        for conversation in list(self._conversations.values()):
+            if (awaited := conversation.awaited) is None or not awaited.done():
+                continue
+            if awaited.exception():
+                self._drop(conversation, FAILED, repr(awaited.exception()))
+                continue
+            conversation.awaited, conversation.deadline_s = None, time.monotonic() + self._patience_s
+            self._selector.register(conversation.socket, selectors.EVENT_READ, conversation)
+            self._proceed(conversation)
 
     def _accept(self) -> None:
         try:
@@ -188,8 +220,10 @@ class CredentialSocket(ABC):
     def _proceed(self, conversation: _Conversation) -> None:
         """Go as far with a connection as it goes now."""
         try:
-            if conversation.outgoing is None:
+            if conversation.request is None:
                 self._receive(conversation)
+            if conversation.request is not None and conversation.outgoing is None:
+                self._answer(conversation.request, conversation)
             if conversation.outgoing is not None:
                 self._send(conversation)
         except (BlockingIOError, InterruptedError):
@@ -207,15 +241,18 @@ class CredentialSocket(ABC):
             else:
                 self._end(conversation)
             return
-        message = conversation.reader.feed(data)
-        if message is not None:
-            self._answer(message, conversation)
+        conversation.request = conversation.reader.feed(data)
 
     def _answer(self, request: bytes, conversation: _Conversation) -> None:
         try:
             conversation.outgoing = memoryview(self.answer(request, conversation.peer))
         except DecodeError:
             raise
+        except NotYet as put_off:
+            conversation.awaited = put_off.awaited
+            self._selector.unregister(conversation.socket)
+            put_off.awaited.add_done_callback(lambda _: self._wake_up())
+            return
         except Exception as error:
             log.exception(f"{self.NAME.lower()} socket: request failed")
             self._drop(conversation, FAILED, repr(error))
@@ -230,12 +267,11 @@ class CredentialSocket(ABC):
             self._end(conversation)
 
     def _sweep(self) -> None:
-        """Drop who has been at it for too long; the oldest come first."""
+        """Drop who has been at it for too long."""
         now_s = time.monotonic()
         for conversation in list(self._conversations.values()):
-            if conversation.deadline_s > now_s:
-                return
-            self._drop(conversation, TIMED_OUT, f"not done in {self._patience_s:g} s")
+            if conversation.awaited is None and conversation.deadline_s <= now_s:
+                self._drop(conversation, TIMED_OUT, f"not done in {self._patience_s:g} s")
 
     def _displace(self) -> None:
         waiting = self._conversations.values()
@@ -251,7 +287,7 @@ class CredentialSocket(ABC):
         self._end(conversation)
 
     def _end(self, conversation: _Conversation) -> None:
-        if self._conversations.pop(conversation.socket.fileno(), None) is not None:
+        if self._conversations.pop(conversation.socket.fileno(), None) is not None and conversation.awaited is None:
             self._selector.unregister(conversation.socket)
         conversation.socket.close()
 

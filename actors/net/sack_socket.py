@@ -12,10 +12,11 @@ from pathlib import Path
 
 import structlog
 
-from actors.net.credential_socket import CredentialSocket, NotASocket, NotSafe, Peer, SocketInUse
+from actors.net.credential_socket import CredentialSocket, NotASocket, NotSafe, NotYet, Peer, SocketInUse
 from flurm.bridge import users
 from flurm.config import Config
 from protocol.auth import FrameSigner, Identity, TokenSigner, sack
+from protocol.auth.identity import TokenIdentity
 
 __all__ = ["SackSocket", "serve"]
 
@@ -35,7 +36,7 @@ class SackSocket(CredentialSocket):
         return sack.Reader()
 
     def answer(self, request: bytes, peer: Peer) -> bytes:
-        told = users.for_tokens(peer.uid) if self._tells_who() else None
+        told = _told_of(peer.uid) if self._tells_who() else None
         return sack.answer(request, self._signer, Identity(peer.uid, peer.gid, told), time.time())
 
 
@@ -55,6 +56,12 @@ def serve(path: str, config: Config, signer: FrameSigner, tells_who: Callable[[]
         return None
     log.info("sack socket served", path=path)
     return served
+
+
+def _told_of(uid: int) -> TokenIdentity | None:
+    if search := users.search_for_tokens(uid):
+        raise NotYet(search)
+    return users.for_tokens(uid)
 
 
 def _make_for(directory: Path, signer: TokenSigner) -> None:

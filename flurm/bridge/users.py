@@ -39,6 +39,7 @@ __all__ = [
     "identity_of",
     "ids_of",
     "is_at_hand",
+    "search_for_tokens",
     "uid_of",
     "user_name",
 ]
@@ -66,8 +67,8 @@ class _Kept:
 
 
 _kept: dict[tuple[Any, ...], _Kept] = {}
-_sought: dict[str, tuple[Future[str], float]] = {}
-"""Address -> the search for its name that is under way, and until when it is waited for."""
+_sought: dict[str | int, tuple[Future[Any], float]] = {}
+"""Address or uid -> the search for it that is under way, and when it began."""
 _renewals = threading.Semaphore(RENEWALS)
 _lock = threading.Lock()
 
@@ -151,12 +152,17 @@ def for_tokens(uid: int) -> TokenIdentity | None:
     return TokenIdentity(name, gecos, home, shell, groups={group_name(gid) or str(gid): gid for gid in _gids(uid)})
 
 
+def search_for_tokens(uid: int) -> Future[Any] | None:
+    """What must be done before `for_tokens` waits for nothing; None where that is so now."""
+    if is_at_hand(uid) and (_entry(uid) is None or all(_is_kept(("group", gid)) for gid in _gids(uid))):
+        return None
+    return _search(uid, "looks up a user and his groups", lambda: for_tokens(uid))[0]
+
+
 def is_at_hand(uid: int) -> bool:
     """Whether `identity_of` that user waits for nothing just now."""
-    now_s, entry, gids = time.monotonic(), _kept.get(("user", uid)), _kept.get(("gids", uid))
-    if entry is None or entry.until_s <= now_s:
-        return False
-    return entry.value is None or (gids is not None and gids.until_s > now_s)
+    entry = _kept.get(("user", uid))
+    return entry is not None and _is_kept(("user", uid)) and (entry.value is None or _is_kept(("gids", uid)))
 
 
 def host_of(address: str) -> str:
@@ -166,16 +172,12 @@ def host_of(address: str) -> str:
 
 def host_soon(address: str) -> str:
     """`host_of` for what is only shown: while the name service is silent, the host counts as one without a name."""
-    now_s, known = time.monotonic(), _kept.get(("host", address))
-    if known is not None and known.until_s > now_s:
+    if _is_kept(("host", address)):
         return host_of(address)
-    with _lock:
-        if address not in _sought:
-            _sought[address] = begun("looks up the name of a host", lambda: _seek(address)), now_s + SOON_S
-        search, until_s = _sought[address]
+    search, begun_s = _search(address, "looks up the name of a host", lambda: host_of(address))
     try:
         with waiting():
-            return search.result(max(until_s - now_s, 0))
+            return search.result(max(begun_s + SOON_S - time.monotonic(), 0))
     except TimeoutError:
         return _nameless(address)
 
@@ -231,12 +233,25 @@ def _nameless(address: str) -> str:
     return socket.gethostname().partition(".")[0] if is_loopback(address) else address
 
 
-def _seek(address: str) -> str:
-    try:
-        return host_of(address)
-    finally:
-        with _lock:
-            del _sought[address]
+def _is_kept(key: tuple[Any, ...]) -> bool:
+    known = _kept.get(key)
+    return known is not None and known.until_s > time.monotonic()
+
+
+def _search(sought: str | int, purpose: str, look_up: Callable[[], T]) -> tuple[Future[T], float]:
+    """The one search for something, in a thread of its own, and when it began."""
+
+    def seek() -> T:
+        try:
+            return look_up()
+        finally:
+            with _lock:
+                del _sought[sought]
+
+    with _lock:
+        if sought not in _sought:
+            _sought[sought] = begun(purpose, seek), time.monotonic()
+        return _sought[sought]
 
 
 def _or_none(look_up: Callable[[Any], T], key: Any) -> T | None:

@@ -1,14 +1,19 @@
 """The socket at which users get tokens of auth/slurm, asked as FLURM's own commands ask."""
 
+import contextlib
 import os
 import pwd
+import socket
 import tempfile
+import threading
 import time
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from actors.net import sack_socket
+from flurm.bridge import users
 from flurm.client.errors import NotSetUp
 from flurm.client.sack_socket import SackSigner
 from flurm.config import Config
@@ -69,3 +74,31 @@ def test_a_private_cluster_does_not_take_the_machines_socket(path):
     assert not Path(path).parent.exists()
     with pytest.raises(NotSetUp, match="no daemon makes tokens"):
         frame_of(SackSigner.at([path]))
+
+
+def test_a_user_whose_groups_are_slow_to_find_holds_up_nobody_and_gets_his_token(path, monkeypatch):
+    asked, found, real = threading.Event(), threading.Event(), os.getgrouplist
+    monkeypatch.setattr(os, "getgrouplist", lambda *who: asked.set() or (found.wait(20) and real(*who)))
+    monkeypatch.setattr(users, "_kept", {})
+    served = sack_socket.serve(path, SITE, DAEMON, lambda: not asked.is_set() or found.is_set())
+    with contextlib.closing(served), socket.socket(socket.AF_UNIX) as slow:
+        served._patience_s = 0.2
+        slow.connect(path)
+        slow.sendall(sack.create(b"", 0, NEWEST))
+        assert asked.wait(5)
+        with socket.socket(socket.AF_UNIX) as silent:
+            silent.settimeout(5)
+            silent.connect(path)
+            assert silent.recv(1) == b""  # so much time has passed
+        assert sack.token_in(exchange(path, sack.create(b"", 0, NEWEST)))
+        found.set()
+        slow.settimeout(5)
+        assert sack.token_in(slow.recv(65_536))
+
+
+def test_a_name_service_that_fails_costs_that_request_only(user, path, monkeypatch):
+    monkeypatch.setattr(users, "_kept", {})
+    with monkeypatch.context() as broken:
+        broken.setattr(os, "getgrouplist", Mock(side_effect=OSError("away")))
+        assert exchange(path, sack.create(b"", 0, NEWEST)) == b""
+    assert Authority(DAEMON).identify(frame_of(user), time.time()).told
