@@ -240,6 +240,14 @@ class Look:
         return any(_first_id(other) < own or not other.is_pending or other.is_elsewhere for other in others)
 
 
+def foremost(cluster: Cluster, name: namesakes.Name) -> list[Job]:
+    """The records of the earliest submission among the jobs of a name."""
+    known = [*map(cluster.jobs.__getitem__, namesakes.of(cluster.namesakes, name))]
+    ids = [*map(_first_id, known)]
+    first = min(ids, default=0)
+    return [job for job, each in zip(known, ids, strict=True) if each == first]
+
+
 def _first_id(job: Job) -> int:
     """That of its submission: tasks of an array get theirs later, and each part of a heterogeneous job has one."""
     if job.array is not None:

@@ -4,7 +4,7 @@ A job that ends because its dependency never comes true (sbatch(1), --kill-on-in
 so that goes on until nothing changes any more.
 """
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 
 from immutables import Map
 
@@ -27,10 +27,18 @@ def settle(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
         cluster, effects = look_again(cluster.with_(stirred=Map()), sorted(cluster.dependent), now_s)
     while cluster.stirred:
         changed, cluster = cluster.stirred, cluster.with_(stirred=Map())
-        waiting = {job_id for key in changed for job_id in cluster.awaited.get(key, ())}
+        waiting = {job_id for key in changed for job_id in _concerned(cluster, key)}
         cluster, more = look_again(cluster, sorted(waiting), now_s, changed)
         effects += more
     return cluster, tuple(effects)
+
+
+def _concerned(cluster: Cluster, key: Awaited) -> Iterable[int]:
+    """Those who wait for this. Of singletons only the foremost can go, and there may be thousands behind him."""
+    waiting: Collection[int] = cluster.awaited.get(key, ())
+    if isinstance(key, int) or not waiting or cluster.machine_version < 2:
+        return waiting
+    return [job.id for job in dependencies.foremost(cluster, key) if job.id in waiting]
 
 
 def look_again(

@@ -60,6 +60,8 @@ def stirred_by(waiting: Waiting, before: Job | None, job: Job) -> Iterator[Await
     for each in (before, job):
         if each is not None:
             yield from (key for key in _known_as(each) if key in waiting)
+    if before is not None:  # a namesake that is submitted lets no singleton go
+        yield from (name for name in (name_of(before), name_of(job)) if name in waiting)
 
 
 def _condition(job: Job) -> tuple[object, ...]:
@@ -70,6 +72,5 @@ def _condition(job: Job) -> tuple[object, ...]:
 
 def _known_as(job: Job) -> Iterator[Awaited]:
     yield job.id
-    yield name_of(job)
     if job.array is not None:
         yield job.array.job_id

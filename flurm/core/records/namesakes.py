@@ -4,11 +4,10 @@ A name of one job has its id. Else the ids mostly follow each other, as those of
 table has a mask for each stretch of `_STRETCH` ids in which there are any.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
 from immutables import Map
 
-from flurm.core.records.bits import bits_of
 from flurm.core.records.jobs import Job
 
 Name = tuple[int, str]
@@ -23,7 +22,7 @@ def name_of(job: Job) -> Name:
 
 
 def of(names: Namesakes, name: Name) -> Iterable[int]:
-    """The ids of the jobs of that name."""
+    """The ids of the jobs of that name, the lowest first."""
     return _each(_table(names.get(name)))
 
 
@@ -65,7 +64,7 @@ def _without(names: Namesakes, job: Job) -> Namesakes:
     mask = known[stretch] & ~(1 << bit)
     left = known.set(stretch, mask) if mask else known.delete(stretch)
     is_one = len(left) == 1 and sum(left.values()).bit_count() == 1
-    return names.set(name, next(iter(_each(left))) if is_one else left)
+    return names.set(name, next(_each(left)) if is_one else left)
 
 
 def _table(known: _Ids | None) -> Map[int, int]:
@@ -74,5 +73,10 @@ def _table(known: _Ids | None) -> Map[int, int]:
     return Map() if known is None else known
 
 
-def _each(table: Map[int, int]) -> Iterable[int]:
-    return (stretch * _STRETCH + bit for stretch, mask in table.items() for bit in bits_of(mask))
+def _each(table: Map[int, int]) -> Iterator[int]:
+    """One at a time: who asks whether there is an earlier one mostly needs no second."""
+    for stretch in sorted(table):
+        mask = table[stretch]
+        while mask:
+            yield stretch * _STRETCH + (mask & -mask).bit_length() - 1
+            mask &= mask - 1
