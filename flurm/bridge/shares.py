@@ -5,7 +5,6 @@ Usage is that of this very second; the fair share is that of the last reckoning,
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
@@ -19,8 +18,7 @@ from flurm.bridge import rights
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.core.policy.limits import Group
-from flurm.core.policy.tally import Tally
-from flurm.core.policy.terms import groups_in
+from flurm.core.policy.tally import Tally, submitted
 from flurm.core.policy.tres import WALL
 from flurm.core.policy.usage import up_to_date
 from flurm.core.records.registry import BILLING, NODE, STANDARD_TRES, Association, Registry
@@ -46,9 +44,7 @@ class _View:
         self.tres = dict(enumerate(STANDARD_TRES, 1)) | dict(sorted((e.id, e.name) for e in listed(self.registry.tres)))
         self._tally = Tally(context.cluster, context.now_s)
         self._bills = {"association": self.shares.bills, "qos": dict(cluster.qos_usage)}
-        self._submitted: Counter[Group] = Counter()
-        for payer, count in cluster.submitted.items():
-            self._submitted.update(dict.fromkeys(groups_in(cluster, payer, payer.partition.split(",")), count))
+        self._submitted = +submitted(context.cluster)
 
     @cached_property
     def factors(self) -> dict[int, float]:
@@ -77,8 +73,8 @@ class _View:
         users, accounts, hides = [], [], rights.hides(self.context, PrivateData.USERS)
         for group in sorted((each for each in self._submitted if each[:2] == ("qos", qos)), key=str):
             who, (held, seconds) = group[2], self._held(group)
-            running, submitted = self._tally.sums(group, WALL)[0], self._submitted[group]
-            its = wire.DbUsedLimits(jobs=running, submit_jobs=submitted, tres=held, tres_run_secs=seconds)
+            running, queued = self._tally.sums(group, WALL)[0], self._submitted[group]
+            its = wire.DbUsedLimits(jobs=running, submit_jobs=queued, tres=held, tres_run_secs=seconds)
             if isinstance(who, int) and (who == self.context.uid or not hides):
                 users.append(replace(its, uid=who))
             elif isinstance(who, str) and who and not hides:

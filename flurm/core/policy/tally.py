@@ -14,10 +14,13 @@ from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_o
 from flurm.core.policy.tres import WALL, Amounts
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
+from flurm.core.records.memo import Memo
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY, NODE
+from flurm.core.records.scheduling import Payer
 
 _TIMED = Measure.MINUTES, Measure.MINUTES_LEFT, Measure.MINUTES_SPENT
+_SUBMITTED = Memo[None, tuple[object, frozenset[tuple[Payer, int]], Counter[Group]]]("registry partitions accounting")
 
 
 class Need(msgspec.Struct, frozen=True, gc=False):
@@ -228,12 +231,18 @@ def longest(cluster: Cluster, spec: JobSpec, partition: str) -> int:
 
 def too_many(cluster: Cluster, terms: Terms, more: int, counted: Container[Group] = ()) -> Bound | None:
     """The first limit that leaves no room for so many more jobs in the queue, which some groups have `counted`."""
-    for bound in terms.bounds:
-        if bound.limit.measure is Measure.SUBMITTED and bound.group not in counted:
-            payers = cluster.submitted.items()
-            count = sum(
-                n for payer, n in payers if bound.group in groups_in(cluster, payer, payer.partition.split(","))
-            )
-            if count + more > bound.most:
-                return bound
-    return None
+    bounds = (each for each in terms.bounds if each.limit.measure is Measure.SUBMITTED and each.group not in counted)
+    return next((each for each in bounds if submitted(cluster)[each.group] + more > each.most), None)
+
+
+def submitted(cluster: Cluster) -> Counter[Group]:
+    """How many jobs and tasks of each group wait or run: the last answer, corrected by the payers that have changed."""
+    known = _SUBMITTED.of(cluster)
+    table, before, counts = known.get(None) or (None, frozenset(), Counter())
+    if table is not cluster.submitted:
+        now, counts = frozenset(cluster.submitted.items()), counts.copy()
+        for sign, changed in ((-1, before - now), (1, now - before)):
+            for payer, count in changed:
+                counts.update(dict.fromkeys(groups_in(cluster, payer, payer.partition.split(",")), sign * count))
+        known[None] = cluster.submitted, now, counts
+    return counts
