@@ -53,7 +53,7 @@ class Screen:
         self.wakes_s: set[int] = set()
         self._limits_block = cluster.scheduling.backfilling.limits_block
         self._likenesses = likenesses(len(cluster.pending))
-        self._standings, self._blanks = _STANDINGS.of(cluster), _BLANKS.of(cluster)
+        self._standings, self._blanks = _STANDINGS.of(cluster), _BLANKS.of(cluster, len(cluster.pending))
         self._shapes: dict[tuple[object, ...], Shape] = {}
         self._of_lines: dict[tuple[bytes, int], Shape] = {}
         self._last_need = Need({}, 0)

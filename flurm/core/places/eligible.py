@@ -20,9 +20,10 @@ def eligible_for(layout: Layout, demand: Demand, partition: Partition) -> int:
     variants = features.variants(demand.features)
     for node, alike in layout.kinds:
         if (
-            is_big_enough(demand, node)
+            alike & partition.node_mask
             and (not demand.features or any(features.matches(each.every, features_of(node)) for each in variants))
             and set(partition.features_required) <= set(features_of(node))
+            and is_big_enough(demand, node)
         ):
             mask |= alike
     return mask & partition.node_mask & ~demand.excluded

@@ -13,6 +13,7 @@ Node counts: `-N 2` takes two, `-N 1-3` three where there are three, without -N 
 
 from bisect import bisect_left
 from collections.abc import Iterator
+from functools import lru_cache
 from itertools import accumulate, chain
 
 from msgspec.structs import replace
@@ -157,15 +158,21 @@ def fits_when_idle(demand: Demand, layout: Layout, candidates: int) -> bool:
         return any(fits_when_idle(each, layout, candidates) for each in _by_count(demand))
     variants = features.variants(demand.features)
     if demand.required or demand.contiguous or demand.gres or len(variants) > 1 or variants[0].counts:
-        return place(demand, Free.empty(layout), candidates) is not None
+        return place(demand, _idle(layout).copy(), candidates) is not None
     room, cpus, nodes = demand.max_nodes, demand.cpus, demand.min_nodes
-    sizes = [(most_cpus(demand, node), (alike & candidates).bit_count()) for node, alike in layout.kinds]
+    there = ((node, alike & candidates) for node, alike in layout.kinds)
+    sizes = [(most_cpus(demand, node), some.bit_count()) for node, some in there if some]
     for size, count in sorted(sizes, reverse=True):
         if size < demand.floor or room <= 0:
             break
         taken = min(count, room)
         cpus, nodes, room = cpus - taken * size, nodes - taken, room - taken
     return cpus <= 0 and nodes <= 0
+
+
+@lru_cache(maxsize=2)
+def _idle(layout: Layout) -> Free:
+    return Free.empty(layout)
 
 
 def _place_on_one(demand: Demand, free: Free, mask: int, capacities: Capacities) -> Allocation | None:
@@ -194,6 +201,8 @@ def _choose_variant(
 ) -> dict[int, int] | None:
     """Index and capacity of the nodes to use under one variant of the features, in the order to fill them."""
     nodes = free.layout.nodes
+    if demand.required and not variant.counts and _needs_no_others(demand, capacities):
+        mask &= demand.required
     indexes = [index for index in bits_of(mask) if capacities[index]]
     if variant.every is not None:
         indexes = [index for index in indexes if features.matches(variant.every, features_of(nodes[index]))]
@@ -214,6 +223,13 @@ def _choose_variant(
         if chosen := _choose(demand, free, more, others & ~mask_of(more), capacities):
             return chosen
     return None
+
+
+def _needs_no_others(demand: Demand, capacities: Capacities) -> bool:
+    """Whether the nodes that it names have all that it wants."""
+    named = {index: capacities[index] for index in bits_of(demand.required)}
+    is_enough = len(named) >= demand.target_nodes and _suffices(demand, named)
+    return is_enough and not demand.contiguous and capacities.have_the_devices(named)
 
 
 def _choose(

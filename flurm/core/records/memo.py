@@ -16,10 +16,10 @@ class Memo(Generic[K, V]):
         self._tables, self._most = attrgetter(*tables.split()), most
         self._kept: tuple[tuple[object, ...], dict[K, V]] = (None,), {}
 
-    def of(self, cluster: Cluster) -> dict[K, V]:
-        """What is known of this state, to be added to."""
+    def of(self, cluster: Cluster, more: int = 0) -> dict[K, V]:
+        """What is known of this state, to be added to. Who needs much at once has room for so many `more`."""
         now, (then, known) = self._tables(cluster), self._kept
-        if len(known) >= self._most or not all(map(is_, now, then)):
+        if len(known) >= self._most + more or not all(map(is_, now, then)):
             known = {}
             self._kept = now, known
         return known
