@@ -11,6 +11,7 @@ the first that may: only its `license_choice` remembers the rest, for the next r
 from __future__ import annotations
 
 import re
+from collections import Counter
 from collections.abc import Iterable, Iterator
 from itertools import islice, product
 
@@ -18,7 +19,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.registry import Row, SharedResource
-from flurm.core.records.resources import NOTHING, Resources
+from flurm.core.records.resources import Resources
 
 MOST_WAYS = 64
 """So many choices are tried for all parts of a job together."""
@@ -103,7 +104,12 @@ def configured(cluster: Cluster) -> str:
 def used(cluster: Cluster, reservation: str | None = None) -> Resources:
     """What jobs hold now, all or those of a reservation."""
     jobs = (job for job in map(cluster.jobs.__getitem__, cluster.active) if reservation in (None, job.spec.reservation))
-    return sum((wanted(job.spec.licenses) for job in jobs if job.spec.licenses and job.state in _HOLDING), NOTHING)
+    held = Counter[str]()
+    for text, times in Counter(
+        job.spec.licenses for job in jobs if job.spec.licenses and job.state in _HOLDING
+    ).items():
+        held.update({name: count * times for name, count in wanted(text).counts})
+    return Resources.counted(held)
 
 
 def free(cluster: Cluster) -> Resources:

@@ -6,6 +6,7 @@ users, compared with a limit, and taken as often as there are nodes.
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections.abc import Callable, Mapping
 from operator import add, sub
 
@@ -47,15 +48,16 @@ class Resources(Record, frozen=True):
 
     def count(self, name: str) -> int:
         """How many there are of a name."""
-        return dict(self.counts).get(name, 0)
+        at = bisect_left(self.counts, (name,))
+        return self.counts[at][1] if at < len(self.counts) and self.counts[at][0] == name else 0
 
     def _with(self, do: Callable[[int, int], int], other: Resources) -> Resources:
         cpus, memory_mib = do(self.cpus, other.cpus), do(self.memory_mib, other.memory_mib)
         if not other.counts:
             return Resources(cpus, memory_mib, self.counts)
-        names = dict(self.counts) | dict(other.counts)
-        counts = Resources.counted({name: do(self.count(name), other.count(name)) for name in names}).counts
-        return Resources(cpus, memory_mib, counts)
+        own = dict(self.counts)
+        own.update({name: do(own.get(name, 0), count) for name, count in other.counts})
+        return Resources(cpus, memory_mib, Resources.counted(own).counts)
 
 
 NOTHING = Resources()
