@@ -84,6 +84,7 @@ class Preemptor:
         self._in_vain: set[tuple[Shape, str | None]] = set()
         self._gone: set[int] = set()
         self._at_best: dict[int, Free] = {}
+        self._useful: dict[int, list[Victim]] = {}
 
     @cached_property
     def _kinds(self) -> list[list[Job]]:
@@ -136,20 +137,33 @@ class Preemptor:
         if id(below) in self._at_best and not placing(self._at_best[id(below)]):
             return None
         candidates = (
-            each for each in below
+            each for each in (below if shape.demand.shared_in else self._of_use(below))
             if each.job.id not in self.decided and each.nodes & shape.eligible
             and (job.priority > each.job.priority or each.has_borrowed
                  or not precedence.takes_more_priority(cluster, job, each.job))
         )  # fmt: skip
         found = self._until_it_fits(candidates, placing)
         if found is None:
-            if id(below) not in self._at_best:
-                self._at_best[id(below)] = best = self._timeline.follower(self._soon)
-                self._without(best, below, set(self._gone))
+            self._best_without(below)
             return None
         for _ in range(min(cluster.scheduling.preempting.reorders + 1, len(found.victims) - 1)):
             found = self._until_it_fits([found.victims[-1], *found.victims[:-1]], placing) or found
         return self._room(*found)
+
+    def _best_without(self, below: list[Victim]) -> Free:
+        if id(below) not in self._at_best:
+            self._at_best[id(below)] = best = self._timeline.follower(self._soon)
+            self._without(best, below, set(self._gone))
+        return self._at_best[id(below)]
+
+    def _of_use(self, below: list[Victim]) -> list[Victim]:
+        """Without those who are suspended already for a job that stays: they have nothing more to give."""
+        if not self._timeline.contested:
+            return below
+        if id(below) not in self._useful:
+            cores = self._best_without(below).cores
+            self._useful[id(below)] = [each for each in below if not _is_buried(each, cores)]
+        return self._useful[id(below)]
 
     def _may_have(self, job: Job, shape: Shape, other: Job) -> bool:
         own = self._cluster.reservations.get(shape.reservation or "")
@@ -286,6 +300,13 @@ class Preemptor:
 
 def _kind(job: Job) -> tuple[str, str | None] | None:
     return None if job.is_completing or job.preempted_s or job.pause.by_hand else (job.partition, job.spec.qos)
+
+
+def _is_buried(victim: Victim, cores_at_best: list[int]) -> bool:
+    held = victim.job.allocation
+    if victim.mode != SUSPEND or held is None or not held.is_idle:
+        return False
+    return not any(share.cores & cores_at_best[share.node] for share in held.shares)
 
 
 def _share(job: Job, node: int) -> NodeShare:
