@@ -11,7 +11,7 @@ from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
 from flurm.core.places.features import names_in
-from flurm.core.places.known import known_misfit
+from flurm.core.places.known import known_layout, known_misfit
 from flurm.core.places.names import names_unknown_nodes
 from flurm.core.policy.terms import terms_of
 from flurm.core.records import bulk
@@ -180,7 +180,7 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     for name in spec.partitions:
         found = known_misfit(cluster, wanted, name)
         if found is not None and terms_of(cluster, spec, name).qos.flags:
-            found = placement.misfit(cluster, wanted, _partition_for(cluster, spec, name))
+            found = placement.misfit(cluster, wanted, _partition_for(cluster, spec, name), known_layout(cluster))
         if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
             return Rejected(limit)
         if found is None and spec.reservation:
@@ -200,13 +200,13 @@ def _partition_for(cluster: Cluster, spec: JobSpec, name: str) -> Partition:
 def _misfit_without_limits(cluster: Cluster, spec: JobSpec, name: str) -> placement.Misfit | None:
     """Of a job that would wait for a limit on time or memory to be raised, and could not run then either."""
     partition = _partition_for(cluster, spec, name).with_(max_time_min=UNLIMITED, max_memory_per_node_mib=UNLIMITED)
-    found = placement.misfit(cluster, placement.wanted_of(spec), partition)
+    found = placement.misfit(cluster, placement.wanted_of(spec), partition, known_layout(cluster))
     return _misfit_in_reservations(cluster, spec, partition) if found is None and spec.reservation else found
 
 
 def _misfit_in_reservations(cluster: Cluster, spec: JobSpec, partition: Partition) -> placement.Misfit | None:
     """Of a job that fits its partition, but has to make do with the nodes of one of its reservations."""
-    wanted, layout = placement.wanted_of(spec), placement.Layout(cluster)
+    wanted, layout = placement.wanted_of(spec), known_layout(cluster)
     required, holds_required = placement.demand_of(cluster, wanted, partition).required, False
     for each in map(cluster.reservations.__getitem__, access.names_in(spec)):
         nodes = -1 if each.has("FLEX", "ANY_NODES") else access.nodes_of(cluster, each)

@@ -14,7 +14,7 @@ from flurm.core.records.bulk import SMALL
 from flurm.core.records.cluster import Cluster, Settings
 from flurm.core.records.nodes import Partition
 
-__all__ = ["known_misfit"]
+__all__ = ["known_layout", "known_misfit"]
 
 MOST = 1024
 
@@ -43,13 +43,23 @@ _newest: list[_Known] = []
 
 def known_misfit(cluster: Cluster, wanted: Wanted, name: str) -> Misfit | None:
     """`misfit` in the partition of this name."""
-    known = next((each for each in _newest if each.is_of(cluster)), None)
-    if known is None or len(known.found) >= MOST:
-        place = cluster.node_order, cluster.shape_version, cluster.partitions, cluster.settings
-        known = _Known(*place, Layout(cluster) if known is None else known.layout, {})
-        _newest[:] = [known]
+    known = _known_of(cluster)
     if sum(map(len, filter(None, (wanted.features, wanted.required_nodes, wanted.excluded_nodes)))) > SMALL:
         return misfit(cluster, wanted, cluster.partitions[name], known.layout)
     if (name, wanted) not in known.found:
         known.found[name, wanted] = misfit(cluster, wanted, cluster.partitions[name], known.layout)
     return known.found[name, wanted]
+
+
+def known_layout(cluster: Cluster) -> Layout:
+    """For questions about idle nodes: what runs on them may be out of date."""
+    return _known_of(cluster).layout
+
+
+def _known_of(cluster: Cluster) -> _Known:
+    known = next((each for each in _newest if each.is_of(cluster)), None)
+    if known is None or len(known.found) >= MOST:
+        place = cluster.node_order, cluster.shape_version, cluster.partitions, cluster.settings
+        known = _Known(*place, Layout(cluster) if known is None else known.layout, {})
+        _newest[:] = [known]
+    return known
