@@ -108,3 +108,29 @@ def test_jobs_that_are_suspended_already_are_not_tried_as_victims_for_each_furth
         return made
 
     assert calls(60, 12) - calls(60, 4) < 1.5 * (calls(4, 12) - calls(4, 4))
+
+
+def test_a_task_that_ends_has_only_those_looked_at_who_wait_for_it_or_for_all(monkeypatch):
+    world = World()
+    first = world.submit(array="1-9")
+    second = world.submit(array="1-10", dependency=f"aftercorr:{first}")
+    each = {task: world.submit(dependency=f"afterany:{first}_{task}") for task in range(1, 10)}
+    two, whole = world.submit(dependency=f"afterany:{first}_1:{first}_5"), world.submit(dependency=f"afterany:{first}")
+    for task in (1, 2, 3):
+        world.kill(f"{first}_{task}")
+    monkeypatch.setattr(dependents, "waiting_reason", looked := Mock(wraps=dependents.waiting_reason))
+    world.kill(f"{first}_5")
+    jobs = [call.args[1] for call in looked.call_args_list]
+    assert {job.id for job in jobs if job.array is None} == {each[5], two, whole}
+    assert {job.array.task_id for job in jobs if job.array} == {None, 5, 10}, "10 has no counterpart"
+    assert not world.job(each[5]).dependencies and not world.job(two).dependencies and world.job(second).dependencies
+
+
+def test_a_job_for_a_reservation():
+    def calls(nodes):
+        site = Site(nodes=nodes)
+        site.reserve(node_count=2)
+        site.submit(reservation="r")
+        return calls_of(lambda: site.submit(reservation="r"))
+
+    assert calls(200) < 1.1 * calls(10)

@@ -7,7 +7,7 @@ from itertools import chain
 from flurm.core.jobs.arrays import cancelled_of, each_record_of, records_of, records_with
 from flurm.core.jobs.targets import MOST_TASKS, parse_tasks
 from flurm.core.records import namesakes
-from flurm.core.records.awaiting import SINGLETON, Awaited, awaited_by
+from flurm.core.records.awaiting import AFTERCORR, ALL, SINGLETON, Awaited, awaited_by
 from flurm.core.records.bits import bits_of
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
@@ -19,7 +19,6 @@ from flurm.core.records.ties import Phase, bit, origin_of
 MOST_AT_ONCE = 1_000_000
 """So many conditions all waiting jobs may have together: they are kept in memory, and looked at again and again."""
 UNFULFILLED, FULFILLED, FAILED = "unfulfilled", "fulfilled", "failed"
-AFTERCORR = "aftercorr"
 KINDS = ("after", "afterany", "afterok", "afternotok", AFTERCORR, "afterburstbuffer", "expand", SINGLETON)
 _ALONE = re.compile(r"[0-9]{1,10}(?:_(?:[0-9]{1,10}|\*))?")
 _JOB = re.compile(r"([0-9]{1,10})(?:_([0-9]{1,10}|\*))?(?:\+([0-9]{1,10}))?")
@@ -106,7 +105,7 @@ def stir(cluster: Cluster, job: Job) -> Cluster:
     """Have what an array waits for looked at when this command is over, where some of its tasks may go already."""
     if job.array is None or job.array.task_id is not None or job.state is not JobState.PENDING:
         return cluster
-    asked = {each.job_id: 1 for each in job.dependencies if each.kind == AFTERCORR and each.whole_array}
+    asked = {each.job_id: ALL for each in job.dependencies if each.kind == AFTERCORR and each.whole_array}
     return cluster.with_(stirred=cluster.stirred.update(asked)) if asked else cluster
 
 
@@ -277,6 +276,11 @@ def _state(cluster: Cluster, dependency: Dependency, verdicts: set[str]) -> str:
         return FAILED if dependency.kind == "afternotok" or had_failed else FULFILLED
     in_order = (UNFULFILLED, FULFILLED, FAILED) if dependency.kind == "afternotok" else (FAILED, UNFULFILLED, FULFILLED)
     return next(each for each in in_order if each in verdicts)
+
+
+def known_tasks(cluster: Cluster, array_id: int) -> int:
+    """The mask of those of which it is known how they have got on."""
+    return sum(_by_state(cluster, Dependency(AFTERCORR, array_id)).values())
 
 
 def _by_state(cluster: Cluster, dependency: Dependency) -> dict[str, int]:

@@ -4,7 +4,7 @@ A job that ends because its dependency never comes true (sbatch(1), --kill-on-in
 so that goes on until nothing changes any more.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from immutables import Map
 
@@ -13,7 +13,7 @@ from flurm.core.effects import Effect, JobEnded, ScheduleSoon
 from flurm.core.jobs import arrays, dependencies
 from flurm.core.jobs.dependencies import Look
 from flurm.core.jobs.submission import waiting_reason
-from flurm.core.records.awaiting import Awaited
+from flurm.core.records.awaiting import ALL, Awaited
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Reason
 from flurm.core.records.jobs import Job
@@ -27,18 +27,22 @@ def settle(cluster: Cluster, now_s: int) -> tuple[Cluster, tuple[Effect, ...]]:
         cluster, effects = look_again(cluster.with_(stirred=Map()), sorted(cluster.dependent), now_s)
     while cluster.stirred:
         changed, cluster = cluster.stirred, cluster.with_(stirred=Map())
-        waiting = {job_id for key in changed for job_id in _concerned(cluster, key)}
+        waiting = {job_id for key, tasks in changed.items() for job_id in _concerned(cluster, key, tasks)}
         cluster, more = look_again(cluster, sorted(waiting), now_s, changed)
         effects += more
     return cluster, tuple(effects)
 
 
-def _concerned(cluster: Cluster, key: Awaited) -> Iterable[int]:
-    """Those who wait for this. Of singletons only the foremost can go, and there may be thousands behind him."""
-    waiting: Collection[int] = cluster.awaited.get(key, ())
-    if isinstance(key, int) or not waiting or cluster.machine_version < 2:
-        return waiting
-    return [job.id for job in dependencies.foremost(cluster, key) if job.id in waiting]
+def _concerned(cluster: Cluster, key: Awaited, tasks: int) -> Iterable[int]:
+    """Those to whom this change may mean something. Of singletons only the foremost can go; who waits for a task that
+    is not there goes by the whole array."""
+    waiting = cluster.awaited.get(key)
+    if waiting is None or cluster.machine_version < 2:
+        return waiting or ()
+    if not isinstance(key, int):
+        return [job.id for job in dependencies.foremost(cluster, key) if job.id in waiting]
+    unchanged = dependencies.known_tasks(cluster, key) & ~tasks
+    return [job_id for job_id, task in waiting.items() if task == ALL or not unchanged >> task & 1]
 
 
 def look_again(

@@ -41,8 +41,8 @@ def put(cluster: Cluster, job: Job) -> Cluster:
     before = cluster.jobs.get(job.id)
     pending, active, ended, timed, dependent, planned = _places(job)
     stirred, were_active = cluster.stirred, len(cluster.active)
-    for key in stirred_by(cluster.awaited, before, job):
-        stirred = stirred.set(key, 1)
+    for key, tasks in stirred_by(cluster.awaited, before, job):
+        stirred = stirred.set(key, stirred.get(key, 0) | tasks)
     cluster = cluster.with_(
         jobs=cluster.jobs.set(job.id, job),
         pending=_member(cluster.pending, job.id, pending),
