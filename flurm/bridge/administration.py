@@ -182,11 +182,16 @@ def create_nodes(record: wire.NodeUpdate, context: Context) -> Mapped:
     except (ConfigError, ValueError) as error:
         if isinstance(error, ConfigError) and error.key == "State":
             return only
-        return Rejected(Refusal.UNSPECIFIED, f"Failed to parse nodeline '{line[:200]}'")
+        return Rejected(Refusal.UNSPECIFIED, f"Failed to parse nodeline '{line[:200]}': {_without_place(error)}")
     if any(each.state.upper() not in ("FUTURE", "CLOUD") for each in found):
         return only
     nodes = tuple(_created(each, context.now_s) for each in found)
     return for_jobs(CreateNodes(now_s=context.now_s, user_id=context.uid, nodes=nodes))
+
+
+def _without_place(error: ConfigError | ValueError) -> str:
+    """What is wrong in a line that stands in no file."""
+    return str(error.all[0]).partition(": ")[2] if isinstance(error, ConfigError) else str(error)
 
 
 def _created(config: NodeConfig, now_s: int) -> Node:

@@ -92,7 +92,8 @@ def test_scontrol_creates_nodes_and_says_why_it_does_not(sandbox: Sandbox) -> No
     only = "scontrol: error: Only State=FUTURE and State=CLOUD allowed for nodes created by scontrol"
     assert said("create nodename=g1 cpus=4") == f"{only}\n{wrong}\n"
     assert said("create nodename=g1 bogus=4 state=future") == (
-        "scontrol: error: Failed to parse nodeline 'nodename=g1 bogus=4 state=future'\n"
+        "scontrol: error: Failed to parse nodeline 'nodename=g1 bogus=4 state=future': "
+        "bogus = '4': unknown key in a NodeName line\n"
         "Error creating the node(s): Unspecified error\n"
     )
     assert said("create nodename=g1 state=future", "alice") == "Error creating the node(s): Invalid user id\n"
