@@ -117,6 +117,19 @@ def test_ours_print_what_slurms_print(office, command):
 
 
 @thorough_only
+def test_a_transaction_names_the_limits_that_it_has_changed_and_no_others(office):
+    office.does("sacctmgr -i add account grant maxjobs=3 maxwall=60 grptresmins=cpu=100 description='A grant'")
+    office.does("sacctmgr -i modify account grant set maxjobs=-1 grptresmins=cpu=500,mem=7 qos=normal,high")
+    told = office.does("sacctmgr -nP list transactions accounts=grant format=info").splitlines()
+    office.does("sacctmgr -i delete account grant")
+    assert told == [
+        "description='a grant'",
+        "grp_tres_mins='1=100', max_jobs=3, max_wall_pj=60",
+        "grp_tres_mins='1=500,2=7', max_jobs=NULL, qos='1,2'",
+    ]
+
+
+@thorough_only
 def test_a_job_that_was_cancelled_before_it_began_has_waited_until_then(office):
     assert office.does("flurm sacct -nP -j 4 -o reserved") == "01:00:00\n"
 

@@ -94,7 +94,7 @@ class Draft:
         self.note(
             action,
             " ".join(row.key.split()),
-            ", ".join(f"{name}={value}" for name, value in new.items()),
+            ", ".join(f"{name}={_written(value)}" for name, value in _news(row, new).items()),
             accts=getattr(row, "account", own.get("account")),
             users=getattr(row, "user", own.get("user")),
             clusters=getattr(row, "cluster", own.get("site")),
@@ -136,3 +136,25 @@ def denied(text: str = "Your user doesn't have privilege to perform this action"
 def unchanged(text: str = "Request didn't affect anything") -> TurnedDown:
     """For a request that comes to nothing."""
     return TurnedDown(Errno.SLURM_NO_CHANGE_IN_DATA, text)
+
+
+def _news(row: Row, new: dict[str, Any]) -> dict[str, Any]:
+    """The new values, with each limit that changes by itself; one that is taken away is None."""
+    before = getattr(row, "limits", {})
+    after = new.get("limits", before)
+    limits = {name: after.get(name) for name in sorted({*before, *after}) if before.get(name) != after.get(name)}
+    return limits | {name: value for name, value in new.items() if name != "limits"}
+
+
+def _written(value: object) -> str:
+    """As in the transactions of slurmdbd, which scripts read: `5`, `'1=4,2=800'`, `NULL`."""
+    match value:
+        case None:
+            return "NULL"
+        case int() | float():
+            return str(+value)  # of True and of flags, the number
+        case Mapping():
+            return _written(tuple(f"{key}={each}" for key, each in value.items()))
+        case tuple():
+            return _written(",".join(map(str, value)))
+    return f"'{value}'"
