@@ -93,6 +93,10 @@ OTHERS = (
     "sacctmgr list assoc user= parent=root format=account,user",
     "sacctmgr list account organization=physics",
     "sacctmgr list user adminlevel=none defaultaccount=physics",
+    f"sreport -T cpu,gres/gpu,mem user top {SPAN}",
+    f"sreport user TopUsers {SPAN}",
+    f"sreport -nP job sizes {SPAN} flatview grouping=",
+    f"sreport cluster utilization {SPAN} format=cluster,cpucount",
 )
 
 

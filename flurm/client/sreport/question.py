@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -41,7 +42,7 @@ class Question:
         self.unit = table.named(options.get("unit") or "minutes", UNITS, "unit")
         tres = options.get("tres") or os.environ.get("SREPORT_TRES") or ""
         self.names_tres = bool(tres)
-        self.kinds = [*asked.tres] if tres.lower() == "all" else [asked.id_of("tres", n) for n in parts(tres or "cpu")]
+        self.kinds = [*asked.tres] if tres.lower() == "all" else _kinds(parts(tres or "cpu"), asked)
         names = parts(self.said.get("clusters") or options.get("clusters") or os.environ.get("SREPORT_CLUSTER"))
         is_all = "all_clusters" in self.said or "all_clusters" in options or names == ["all"]
         self.federation = None if names or is_all else federation
@@ -64,6 +65,21 @@ class Question:
         """What filters of clusters, associations and wckeys have alike."""
         span = {"usage_start": self.start_s, "usage_end": self.end_s}
         return {**span, "with_usage": 1, "with_deleted": 1, "cluster_list": self.clusters}
+
+
+def _kinds(names: list[str], asked: Accounts) -> list[int]:
+    """Of the TRES that are accounted, if any is: scripts for several sites name GPUs also where there are none."""
+    found, unknown = [], []
+    for name in names:
+        try:
+            found.append(asked.id_of("tres", name))
+        except ValueError as error:
+            unknown.append(str(error))
+    if not found:
+        raise ValueError(unknown[0] if unknown else "name a TRES, as in --tres=cpu")
+    for each in unknown:
+        print(f"sreport: warning: {each}", file=sys.stderr)
+    return found
 
 
 def _said(words: Sequence[str], own: Sequence[str]) -> dict[str, str]:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from itertools import pairwise
 
 from flurm.accounting.tres import amounts
-from flurm.client.accounting.asking import gid_of, uid_of
+from flurm.client.accounting.asking import gid_of, parts, uid_of
 from flurm.client.accounting.table import Column
 from flurm.client.sreport.question import Question, Row
 from flurm.client.sreport.units import Amount
@@ -21,7 +21,7 @@ from protocol.dbd_constants import AssocCondFlag, DbJobFlag, JobCondFlag
 __all__ = ["WORDS", "Sizes"]
 
 WORDS = "clusters accounts acctasparent flatview gid grouping jobs nodes partitions printjobcount users wckeys"
-_USUAL = ["50", "250", "500", "1000"]
+_USUAL = "50,250,500,1000"
 
 
 class Sizes:
@@ -82,7 +82,8 @@ class Sizes:
 
     def _ranges(self, sizes: set[int]) -> tuple[list[int], list[str]]:
         """Where each begins, and its title."""
-        given, what = self._question.listed("grouping") or _USUAL, "TRES" if self._question.names_tres else "CPUs"
+        given = parts(self._question.said.get("grouping", _USUAL))
+        what = "TRES" if self._question.names_tres else "CPUs"
         if [each.lower() for each in given] == ["individual"]:
             return sorted(sizes), [f"{each} {what}" for each in sorted(sizes)]
         if not all(each.isdecimal() for each in given):
