@@ -6,7 +6,7 @@ from collections import defaultdict
 
 from protocol.messages import DbAssocMembers
 
-__all__ = ["in_tree"]
+__all__ = ["in_tree", "spans"]
 
 
 def in_tree(associations: list[DbAssocMembers]) -> list[tuple[int, DbAssocMembers]]:
@@ -21,4 +21,15 @@ def in_tree(associations: list[DbAssocMembers]) -> list[tuple[int, DbAssocMember
     while ahead:
         found.append(last := ahead.pop())
         ahead += [(last[0] + 1, each) for each in reversed(below.pop((last[1].cluster, last[1].id), []))]
+    return found
+
+
+def spans(associations: list[DbAssocMembers]) -> dict[int, tuple[int, int]]:
+    """By id, two numbers for each of a cluster's, between which lie those of all below it: LFT and RGT."""
+    found: dict[int, tuple[int, int]] = {}
+    lineage: list[tuple[int, int]] = []
+    for number, (depth, each) in enumerate(in_tree(associations)):
+        left = 2 * number + 1 - depth
+        lineage[depth:] = [(each.id, left)]
+        found |= {its: (begin, left + height) for height, (its, begin) in enumerate(reversed(lineage), 1)}
     return found

@@ -25,17 +25,10 @@ from flurm.core.records.registry import ROOT
 from flurm.net.persistent import TurnedDown
 from protocol import messages as wire
 from protocol.constants import NO_VAL
-from protocol.dbd_constants import ClusterClass
 from protocol.errors import EncodeError
 
 __all__ = ["LIMITS", "OWN", "Entry", "Line", "entry_of", "lines_in", "text_of_line", "told_at"]
 
-_CLASSIFIED = 0x100
-_CLASSES = {each.name.title(): int(each) for each in ClusterClass}
-_CLASS = v.Kind(
-    lambda text, _: named(text.strip("*"), _CLASSES, "classification") | _CLASSIFIED * ("*" in text),
-    lambda number, _: "*" * (number >= _CLASSIFIED) + ClusterClass(number % _CLASSIFIED).name.title() if number else "",
-)
 _COORDINATED = v.Kind(
     lambda text, _: [wire.DbCoord(each, 1) for each in parts(text.lower())],
     lambda accounts, _: ",".join(sorted(each.name for each in accounts or () if each.direct)),
@@ -66,7 +59,7 @@ LIMITS = (
 )
 """All that an association has, in the order of Slurm's files."""
 OWN = {
-    "Cluster": (v.Value("Classification", "classification", _CLASS),),
+    "Cluster": (v.Value("Classification", "classification", v.CLASS),),
     "Parent": (),
     "Account": v.OF_ACCOUNTS,
     "User": (

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+from functools import cache, partial
 from typing import Any
 
 from flurm.client.accounting import table
-from flurm.client.accounting.tree import in_tree
+from flurm.client.accounting.tree import in_tree, spans
 from flurm.client.sacctmgr import federations
 from flurm.client.sacctmgr.sentence import Sentence
-from flurm.client.sacctmgr.values import COUNT, OF_ASSOCIATIONS, OF_QOS, TRES, Value, one_of
+from flurm.client.sacctmgr.values import CLASS, COUNT, OF_ASSOCIATIONS, OF_QOS, TEXT, TRES, Value, one_of
 from flurm.core.records.registry import NODE
-from protocol.dbd_constants import AccountFlag, QosCondFlag
+from protocol.constants import DbdMessageType as Dbd
+from protocol.dbd_constants import AccountFlag, ClusterFlag, QosCondFlag
+from protocol.messages import DbAssocCond
 
 __all__ = ["found", "show"]
 
@@ -20,6 +23,11 @@ _ID = Value("ID", "id", width=6)
 _PLACE = Value("Cluster", "cluster"), Value("Account", "acct"), Value("User", "user"), Value("Partition", "partition")
 _ONLY_SHOWN = _ID, Value("ParentID", "parent_id", width=8), Value("Lineage", "lineage", width=-20)
 """Of associations."""
+_CLUSTER_FLAGS = {
+    "FrontEnd": ClusterFlag.FE, "MultipleSlurmd": ClusterFlag.MULTSD, "Cray": ClusterFlag.CRAY,
+    "External": ClusterFlag.EXT,
+}  # fmt: skip
+_FLAGS = TEXT._replace(shown=lambda flags, _: ",".join(n for n, its in _CLUSTER_FLAGS.items() if flags & its) or "None")
 _OF_CLUSTERS = (
     Value("ControlHost", "control_host", width=15),
     Value("ControlPort", "control_port", width=12),
@@ -28,10 +36,13 @@ _OF_CLUSTERS = (
     Value("TRES", "tres_str", TRES, 20),
     Value("NodeNames", "nodes", width=-15, title="NodeName"),
     Value("NodeCount", "tres_str", one_of(NODE), 9),
+    Value("Flags", "flags", _FLAGS, 20),
+    Value("Classification", "classification", CLASS, 9, "Class"),
 )
 _PER_USER = (
     Value("MaxJobs", "max_jobs_pu", COUNT, 7),
     Value("MaxSubmitJobs", "max_submit_jobs_pu", COUNT, 9, "MaxSubmit"),
+    Value("MaxJobsAccrue", "max_jobs_accrue_pu", COUNT, 13),
 )
 """A QOS's limits for each user also go by the words and under the titles of an association's."""
 _DELETED = {"account": AccountFlag.DELETED, "qos": QosCondFlag.WITH_DELETED}
@@ -79,7 +90,7 @@ def show(said: Sentence, options: dict[str, str | None]) -> None:
     borrowed = _PER_USER if said.kind == "qos" else ()
     titled = [each for each in (*of_qos, *own, *of_places, *borrowed) if each.title]
     words = {word.lower(): each.title.replace(" ", "") for each in titled for word in each.words}
-    by_name = [_column(each, 0, said) for each in borrowed]
+    by_name = [_column(each, 0, said) for each in borrowed] + (_of_spans(said) if of_places else [])
     chosen = table.chosen(wanted, columns, by_name, **words, coordinators="CoordAccounts", acct="Account")
     table.show(chosen, _rows(said, things, has_places), options)
 
@@ -99,6 +110,20 @@ def _column(value: Value, part: int, said: Sentence) -> table.Column:
         return row[part] and value.kind.shown(getattr(row[part], value.told_in or value.field), said.asked)
 
     return table.Column(value.title or value.word, value.width, shown)
+
+
+def _of_spans(said: Sentence) -> list[table.Column]:
+    """LFT and RGT, which no keeper tells since 23.11: they follow from the whole tree, whatever part is listed."""
+
+    @cache
+    def of_cluster(name: str) -> dict[int, tuple[int, int]]:
+        return spans(said.asked.items(Dbd.DBD_GET_ASSOCS, DbAssocCond(cluster_list=[name])))
+
+    def end(which: int, row: Row) -> int | None:
+        span = row[1] and of_cluster(row[1].cluster).get(row[1].id)
+        return span[which] if span else None
+
+    return [table.Column(title, 6, partial(end, which)) for which, title in enumerate(("LFT", "RGT"))]
 
 
 def _indented(associations: list[Any]) -> table.Column:

@@ -14,10 +14,11 @@ from flurm.client.federation import STATES, state_text
 from flurm.config.values import memory_mib
 from flurm.core.records.registry import AS_PARENT, CPU, LEVELS, MEMORY, NODE
 from protocol.constants import INFINITE, INFINITE64, NO_VAL, PreemptMode
-from protocol.dbd_constants import QosFlag
+from protocol.dbd_constants import ClusterClass, QosFlag
 from protocol.messages import DbCluster
 
 __all__ = [
+    "CLASS",
     "FEATURES",
     "FED_STATE",
     "OF_ACCOUNTS",
@@ -40,6 +41,8 @@ _QOS_FLAGS = {
     "PartitionTimeLimit": QosFlag.PART_TIME_LIMIT, "RequiresReservation": QosFlag.REQ_RESV, "NoDecay": QosFlag.NO_DECAY,
     "UsageFactorSafe": QosFlag.USAGE_FACTOR_SAFE, "Relative": QosFlag.RELATIVE,
 }  # fmt: skip
+_CLASSIFIED = 0x100
+_CLASSES = {each.name.title(): int(each) for each in ClusterClass}
 _PREEMPT_MODES = {"cluster": 0} | {
     name: int(PreemptMode[name.upper()]) for name in ("gang", "within", "cancel", "requeue", "suspend")
 }
@@ -165,6 +168,10 @@ LEVEL = Kind(lambda text, _: named(text, _LEVELS, "admin level"), lambda value, 
 FEATURES = Kind(_signed, lambda names, _: ",".join(sorted(names or ())))
 MEMBERS = Kind(lambda text, asked: [DbCluster(name=each) for each in _signed(text.lower(), asked)], lambda *_: None)
 FED_STATE = Kind(lambda text, _: named(text, STATES, "federation state"), lambda state, _: state_text(state))
+CLASS = Kind(
+    lambda text, _: named(text.strip("*"), _CLASSES, "classification") | _CLASSIFIED * ("*" in text),
+    lambda number, _: "*" * (number >= _CLASSIFIED) + ClusterClass(number % _CLASSIFIED).name.title() if number else "",
+)
 QOS_FLAGS = Kind(_qos_flags, _flag_names)
 PREEMPTED = Kind(_qos, _preempted)
 PREEMPT_MODE = Kind(
