@@ -242,6 +242,19 @@ def test_a_hidden_partition_is_shown_to_whoever_names_it(command):
             command.run(words, lambda: controller)
 
 
+@pytest.mark.parametrize("words", [[], ["-a"]])
+def test_a_node_names_its_hidden_partitions_only_to_whoever_asks_for_all(words):
+    def fetch(expected, msg_type, record=None, version=0):
+        if isinstance(record, wire.PartitionInfoRequest):
+            raise LookupError(bool(record.show_flags & ShowFlag.ALL))
+        return wire.NodeInfoResponse()
+
+    controller = Submissions()
+    controller.fetch = fetch
+    with pytest.raises(LookupError, match=str(bool(words))):
+        scontrol.run([*words, "show", "node"], lambda: controller)
+
+
 @pytest.mark.parametrize(("tasks", "text"), [(range(0, 31, 3), "0-30:3"), ([1, 2, 5], "1-2,5"), ([], "")])
 def test_sacct_writes_the_waiting_tasks_of_an_array_as_they_were_asked_for(tasks, text):
     job = wire.DbJob(array_job_id=7, array_task_str=f"0x{sum(1 << each for each in tasks):X}", array_max_tasks=2)

@@ -158,7 +158,7 @@ def _nodes(which: str | None, settings: Settings, controller: Ask) -> int:
     try:
         future = ShowFlag.FUTURE if "future" in settings.options else 0
         found = load_nodes(controller(), _flags(settings) | ShowFlag.ALL | future)
-        parts = _load_partitions(controller(), show_all=True)
+        parts = _load_partitions(controller(), show_all=settings.all)
     except Refused as error:
         raise CommandError(f"slurm_load_node error: {error}") from error
     member = partitions_of(parts)
