@@ -115,8 +115,9 @@ def first_node(nodes: str | None) -> tuple[str, int] | None:
 
 
 def node_count(job: JobInfo) -> int:
-    """The nodes that the job has, or at least wants."""
-    return max(job.num_nodes, len(set(expand(job.req_nodes)))) if is_pending(job) else job.num_nodes
+    """The nodes that the job has, or at least wants: all that it names, unless these are to choose from."""
+    named = len(set(expand(job.req_nodes))) if is_pending(job) else 0
+    return job.num_nodes if 0 < job.max_nodes < named else max(job.num_nodes, named)
 
 
 def minimum_memory(job: JobInfo) -> str:

@@ -35,6 +35,8 @@ LATER = ",ExcNodes:"
 """A column that 22.05 complains of and ours shows, as later releases do (test_newer_options.py)."""
 LATER_AMONG_OTHERS = " %S %i "
 """The same of sinfo's, which is empty here; the columns beside it are compared."""
+ANY_OF_THEM = "sbatch -N 1 -w n1,n2 "
+"""22.05 refuses it; ours takes one of the two, as later releases do."""
 IN_THE_DEFAULT_RUN = {
     "alloc-salloc",
     "refusal-bad_partition",
@@ -57,6 +59,8 @@ def compared(step: Step) -> Step:
     """An answer without what our srun and salloc say otherwise, or not at all."""
     if LATER in step.command:
         return replace(step, stdout="", stderr="")
+    if ANY_OF_THEM in step.command:
+        return replace(step, stdout="", stderr="", exit=0)
     if LATER_AMONG_OTHERS in step.command:
         return replace(step, stdout=re.sub("%i|RESERVATION", "", step.stdout), stderr="")
     return replace(step, stdout=UNSAID.sub("", step.stdout), stderr=UNSAID.sub("", step.stderr))

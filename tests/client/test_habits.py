@@ -7,6 +7,7 @@ import pytest
 
 from flurm.cli import install_links
 from flurm.client.errors import CommandError, Refused
+from flurm.client.jobs import node_count
 from flurm.client.sacct.fields import job_name
 from flurm.client.sbatch import command as sbatch
 from flurm.client.sbatch.environment import for_another_job
@@ -253,6 +254,14 @@ def test_a_node_names_its_hidden_partitions_only_to_whoever_asks_for_all(words):
     controller.fetch = fetch
     with pytest.raises(LookupError, match=str(bool(words))):
         scontrol.run([*words, "show", "node"], lambda: controller)
+
+
+@pytest.mark.parametrize(("nodes", "wanted"), [("1", (1, 1)), ("1-2", (1, 2)), ("1-4", (3, 4))])
+def test_of_more_named_nodes_than_a_job_may_have_any_will_do(nodes, wanted):
+    job = submitted(f"-N{nodes}", "-wn[1-3]", "--wrap=true")
+    assert (job.min_nodes, job.max_nodes, job.req_nodes) == (*wanted, "n[1-3]")
+    waiting = wire.JobInfo(job_state=0, num_nodes=1, max_nodes=job.max_nodes, req_nodes=job.req_nodes)
+    assert node_count(waiting) == wanted[0]
 
 
 @pytest.mark.parametrize(("tasks", "text"), [(range(0, 31, 3), "0-30:3"), ([1, 2, 5], "1-2,5"), ([], "")])

@@ -90,7 +90,11 @@ def test_memory_nice_and_flags():
         ({"ntasks": "0"}, 'sbatch: error: Invalid numeric value "0" for --ntasks.', 1),
         ({"time": "never"}, "sbatch: error: Invalid --time specification", 255),
         ({"nodes": "2-1"}, "sbatch: error: Maximum node count 1 is less than minimum node count 2", 255),
-        ({"nodes": "1", "nodelist": "n1,n2"}, "sbatch: error: invalid number of nodes (-N 2-1)", 1),
+        (
+            {"nodes": "1", "nodelist": "n1,n2", "distribution": "arbitrary"},
+            "sbatch: error: invalid number of nodes (-N 2-1)",
+            1,
+        ),
     ],
 )
 def test_what_makes_no_sense_is_refused_with_slurms_words(options: dict[str, str], complaint: str, status: int):

@@ -82,15 +82,18 @@ def _number(options: Options, name: str, most: int = 0x7FFFFFFF) -> int | None:
 
 
 def _nodes(options: Options) -> tuple[int | None, int | None]:
-    """The least and the most nodes, None where nothing was said: the nodes that are named count too."""
+    """The least and the most nodes, None where nothing was said: the nodes that are named count too, unless they are
+    more than the most, and so to choose from."""
     least, most = _range(text) if (text := options.get("nodes")) is not None else (None, None)
     if nodelist := options.get("nodelist"):
         try:
-            least = max(least or 0, len(set(expand(nodelist))))
+            named = len(set(expand(nodelist)))
         except HostlistError as error:
             raise CommandError(f"sbatch: error: Invalid node name specification: {error}") from error
-        if most is not None and most < least:
-            raise CommandError(f"sbatch: error: invalid number of nodes (-N {least}-{most})")
+        if most is None or named <= most:
+            least = max(least or 0, named)
+        elif not most or is_arbitrary(options):
+            raise CommandError(f"sbatch: error: invalid number of nodes (-N {named}-{most})")
     return least, most
 
 
