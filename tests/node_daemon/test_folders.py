@@ -51,3 +51,9 @@ def test_the_newer_name_of_the_plugin_gives_jobs_a_tmp_of_their_own(tmp_path):
     config = site(tmp_path, "NamespaceType=namespace/tmpfs\nSlurmdSpoolDir=/var/spool/slurmd")
     assert list(settings_of(config, own_uid=0).private_dirs) == ["/tmp", "/dev/shm"]
     assert show.values(config, "26.05")["namespace_plugin"] == "namespace/tmpfs"
+
+
+def test_further_settings_may_follow_the_base_path_on_its_line(tmp_path):
+    (tmp_path / "job_container.conf").write_text("BasePath=/local Dirs=/tmp,/var/tmp CloneNSEpilog_Wait=5\n")
+    config = site(tmp_path, "NamespaceType=namespace/tmpfs\nSlurmdSpoolDir=/var/spool/slurmd")
+    assert settings_of(config, own_uid=0).private_dirs == {"/tmp": "/local", "/var/tmp": "/local"}

@@ -75,11 +75,13 @@ _CONTAINER = (
     *_keys(
         State.DIFFERS,
         _NOT_FLURMD,
-        text="CloneNSEpilog CloneNSProlog CloneNSScript CloneNSScript_Wait EntireStepInNS InitScript",
+        text="""
+            CloneNSEpilog CloneNSEpilog_Wait CloneNSProlog CloneNSScript CloneNSScript_Wait EntireStepInNS InitScript
+            """,
         yes_no="Shared",
     ),
 )
-JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),))
+JOB_CONTAINER_CONF = Grammar("job_container.conf", _CONTAINER, (RecordKind("NodeName", _CONTAINER),), leader="BasePath")
 OCI_CONF = Grammar(
     "oci.conf",
     (

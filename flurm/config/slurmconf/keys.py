@@ -118,10 +118,12 @@ class RecordKind:
 
 
 class Grammar:
-    """The keys of a file and the records in it."""
+    """The keys of a file and the records in it. Each key has a line of its own, but others may follow the `leader`."""
 
-    def __init__(self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = ()) -> None:
-        self.file, self.keys = file, keys
+    def __init__(
+        self, file: str, keys: tuple[Key, ...], records: tuple[RecordKind, ...] = (), *, leader: str = ""
+    ) -> None:
+        self.file, self.keys, self.leader = file, keys, leader
         self.records = {each.name: each for each in records}
         self._by_lower = {each.name.lower(): each for each in keys}
         self._records_by_lower = {each.name.lower(): each for each in records}

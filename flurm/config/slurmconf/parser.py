@@ -112,17 +112,25 @@ class _Reader:
         if opener is not None:
             self._record(opener, Setting(opener.name, value, line.file, line.number), rest)
             return
+        if not self._setting(name, value, line) and self.grammar.key(name) is not None:
+            return
+        for extra, extra_value in rest:
+            if name.lower() == self.grammar.leader.lower() and self.grammar.record(extra) is None:
+                self._setting(extra, extra_value, line)
+                continue
+            expected = f"expected on a line of its own, {name} stands before it"
+            fault = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)
+            self.found.faults.append(fault)
+
+    def _setting(self, name: str, value: str, line: Line) -> bool:
+        """Whether it was taken."""
         key = self.grammar.key(name)
         if key is None:
             self._unknown(name, value, line, self.grammar.names(), "")
         elif self._is_good(setting := Setting(key.name, value, line.file, line.number), key):
             self._add(setting, key)
-        else:
-            return
-        for extra, extra_value in rest:
-            expected = f"expected on a line of its own, {name} stands before it"
-            fault = ConfigError(expected, file=line.file, line=line.number, key=extra, value=extra_value)
-            self.found.faults.append(fault)
+            return True
+        return False
 
     def _add(self, setting: Setting, key: Key) -> None:
         before = self._seen.get(key.name)
