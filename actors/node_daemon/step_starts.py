@@ -15,6 +15,7 @@ from actors.node_daemon.registrar import PROLOG_FAILED
 from actors.node_daemon.settings import Settings
 from flurm.bridge.nodes.answers import NODE_FAILS
 from flurm.node.plan import LaunchRefusedError, StepPrograms
+from flurm.node.private_dirs import NoPrivateDirs
 from flurm.node.spec import EXTERN_STEP, PROLOG_STAGE, StepKey
 from flurm.os_errors import is_shortage
 from protocol.errno import Errno
@@ -71,6 +72,10 @@ def _failed(steps: Process, key: StepKey, error: OSError, state: State) -> int:
     of srun's launches it hears nothing."""
     if is_shortage(error):
         return Errno.ESLURMD_FORK_FAILED
+    if isinstance(error, NoPrivateDirs):
+        reason = f"job_container.conf: {error.filename}: {error.strerror}"
+        steps.cast(m.REPORTER, reports.drain(key.job_id, state.settings.node_name, reason))
+        return Errno.ESLURMD_SETUP_ENVIRONMENT_ERROR
     full = error.errno in (errno.ENOSPC, errno.EDQUOT)
     number = Errno.ESLURMD_CREATE_BATCH_DIR_ERROR if full else Errno.ESLURMD_CREATE_BATCH_SCRIPT_ERROR
     if key.is_sruns and (full or error.errno in (errno.EROFS, errno.EIO)):

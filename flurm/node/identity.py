@@ -79,8 +79,7 @@ def enter_job(plan: dict[str, Any], cgroup: StepGroup | None) -> None:
     kernel.leave_keyring()
     if cgroup:
         cgroup.enter()
-    if plan.get("private"):
-        private_dirs.enter(plan["private"])
+    private_dirs.enter_as_planned(plan)
     kernel.bind_cpus(plan["cpu_ids"])
     with contextlib.suppress(PermissionError):
         os.nice(plan.get("nicer_by", 0))

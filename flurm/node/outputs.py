@@ -69,7 +69,7 @@ def read_piece(order: dict[str, Any], block: int) -> None:
 
 def complaint(plan: dict[str, Any], text: str) -> dict[str, Any]:
     """The order that says something in the error output of a batch step which will not begin."""
-    order = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "private", "work_dir")}
+    order = {name: plan[name] for name in ("uid", "gid", "gids", "umask", "work_dir")}
     return order | {"do": "complain", "path": plan["stderr"] or plan["stdout"], "text": text}
 
 

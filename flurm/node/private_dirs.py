@@ -1,13 +1,15 @@
 """A /tmp and a /dev/shm that one job has for itself (job_container/tmpfs). Standard library only.
 
 The daemon makes a folder for each, inside one that is root's, and notes them in its spool. Every process of the job
-mounts them in a namespace of its own. When the job is over its user empties them.
+mounts them in a namespace of its own. When the job is over its user empties them. So the files that a job names for its
+input and output are those of the machine, as with slurmd (`outside`).
 """
 
 from __future__ import annotations
 
 import contextlib
 import ctypes
+import errno
 import os
 import subprocess
 from collections.abc import Mapping
@@ -15,11 +17,16 @@ from pathlib import Path
 from typing import Any
 
 from flurm.node import spool
+from flurm.os_errors import is_shortage
 
-__all__ = ["NEW_NAMESPACE", "enter", "give_up", "of_job", "remove"]
+__all__ = ["NEW_NAMESPACE", "NoPrivateDirs", "enter", "enter_as_planned", "give_up", "of_job", "outside", "remove"]
 
 NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
 _EMPTY = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
+
+
+class NoPrivateDirs(OSError):
+    """This node can give no job its folders; `filename` is the one that stands in the way."""
 
 
 def of_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str, str]) -> dict[str, str]:
@@ -28,17 +35,28 @@ def of_job(spool_dir: Path, job_id: int, uid: int, gid: int, bases: Mapping[str,
         return {}
     noted = spool.read_record(spool_dir, f"private{job_id}")
     if noted is None or noted["uid"] != uid or not all(map(os.path.isdir, noted["places"].values())):
-        import tempfile  # it brings `random`, which has work to do at each fork of a manager
-
-        noted = {"uid": uid, "gid": gid, "places": {}}
-        for seen_as, base in bases.items():
-            own = Path(tempfile.mkdtemp(prefix=f"flurm-job{job_id}-", dir=base), "own")
-            own.mkdir(0o700)
-            os.chown(own, uid, gid)
-            own.parent.chmod(0o711)
-            noted["places"][seen_as] = str(own)
+        for folder in (*bases, *bases.values()):
+            if not Path(folder).is_dir():
+                raise NoPrivateDirs(errno.ENOENT, os.strerror(errno.ENOENT), folder)
+        places = {seen_as: _made_below(base, job_id, uid, gid) for seen_as, base in bases.items()}
+        noted = {"uid": uid, "gid": gid, "places": places}
         spool.write_record(spool_dir, f"private{job_id}", noted)
     return dict(noted["places"])
+
+
+def _made_below(base: str, job_id: int, uid: int, gid: int) -> str:
+    import tempfile  # it brings `random`, which has work to do at each fork of a manager
+
+    try:
+        own = Path(tempfile.mkdtemp(prefix=f"flurm-job{job_id}-", dir=base), "own")
+        own.mkdir(0o700)
+        os.chown(own, uid, gid)
+        own.parent.chmod(0o711)
+    except OSError as error:
+        if is_shortage(error):
+            raise
+        raise NoPrivateDirs(error.errno, error.strerror, base) from error
+    return str(own)
 
 
 def enter(places: Mapping[str, str]) -> None:
@@ -48,6 +66,22 @@ def enter(places: Mapping[str, str]) -> None:
     for seen_as, handle in [(seen_as, os.open(place, os.O_PATH)) for seen_as, place in places.items()]:
         _check(libc.mount(b"/proc/self/fd/%d" % handle, os.fsencode(seen_as), None, ctypes.c_ulong(_BIND), None))
         os.close(handle)
+
+
+def enter_as_planned(plan: dict[str, Any]) -> None:
+    """`enter` for a step that has any, once. Its plan keeps a way out until a program is executed. Raises OSError."""
+    if plan.get("private") and "machines_root" not in plan:
+        plan["machines_root"] = os.open("/", os.O_PATH | os.O_CLOEXEC)
+        enter(plan["private"])
+
+
+def outside(plan: dict[str, Any], path: str) -> str:
+    """The way to the machine's file of this name where a private folder hides it, else the path itself."""
+    if "machines_root" not in plan:
+        return path
+    whole = Path(plan["work_dir"], path)
+    is_hidden = any(map(Path(os.path.normpath(whole)).is_relative_to, plan["private"]))
+    return f"/proc/self/fd/{plan['machines_root']}{whole}" if is_hidden else path
 
 
 def _check(result: int) -> None:

@@ -12,6 +12,7 @@ import os
 from typing import Any
 
 from flurm.node.error_numbers import ESLURMD_IO_ERROR
+from flurm.node.private_dirs import outside
 
 __all__ = ["SetupError", "complain", "enter_directory", "make_folder_of", "make_tmpdir", "open_files", "writing"]
 
@@ -33,16 +34,16 @@ def open_files(plan: dict[str, Any], own: dict[str, Any], streams: tuple[int, in
     open; raises SetupError."""
     work_dir = plan["work_dir"]
     if (complaint := enter_directory(work_dir)) and "tasks" not in plan and _lies_in(work_dir, own["stdout"]):
-        make_folder_of(f"{work_dir}/")  # it is a folder of the script's output like any other
+        make_folder_of(f"{outside(plan, work_dir)}/")  # it is a folder of the script's output like any other
         complaint = enter_directory(work_dir)
     stdin, stdout, stderr = streams
     if stdin < 0:
-        stdin = _open("stdin", own["stdin"], os.O_RDONLY)
+        stdin = _open(plan, "stdin", own["stdin"], os.O_RDONLY)
     if stdout < 0:
-        stdout = _open_output("stdout", own["stdout"], writing(plan))
+        stdout = _open_output(plan, "stdout", own["stdout"])
     if stderr < 0:
         same = own["stderr"] in (None, own["stdout"])
-        stderr = stdout if same else _open_output("stderr", own["stderr"], writing(plan))
+        stderr = stdout if same else _open_output(plan, "stderr", own["stderr"])
     for target, source in enumerate((stdin, stdout, stderr)):
         os.dup2(source, target, inheritable=True)
     for source in {stdin, stdout, stderr}:
@@ -107,20 +108,20 @@ def _made(tmpdir: str) -> str:
     return ""
 
 
-def _open_output(role: str, path: str, flags: int) -> int:
+def _open_output(plan: dict[str, Any], role: str, path: str) -> int:
     """Folders that are missing are made, as by slurmd from 23.02 on."""
     try:
-        return _open(role, path, flags)
+        return _open(plan, role, path, writing(plan))
     except SetupError as error:
         if not isinstance(error.__cause__, FileNotFoundError):
             raise
-    make_folder_of(path)
-    return _open(role, path, flags)
+    make_folder_of(outside(plan, path))
+    return _open(plan, role, path, writing(plan))
 
 
-def _open(role: str, path: str, flags: int) -> int:
+def _open(plan: dict[str, Any], role: str, path: str, flags: int) -> int:
     try:
-        return os.open(path, flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
+        return os.open(outside(plan, path), flags | os.O_CLOEXEC | os.O_NOCTTY, 0o666)
     except (OSError, ValueError) as error:
         message = f"Could not open {role} file {path}: {getattr(error, 'strerror', None) or error}"
         raise SetupError("io", message, wait_status=ESLURMD_IO_ERROR) from error

@@ -89,8 +89,7 @@ class Host:
     def _initialise(self) -> bool:
         """Nothing of that is for the user's eyes."""
         plan, stack, environment = self._plan, self._stack, self._scene.environment
-        if plan.get("private"):
-            private_dirs.enter(plan.pop("private"))
+        private_dirs.enter_as_planned(plan)
         if not (stack.load(plan["spank"]["plugins"], plan["programs"]["slurm_conf"]) and stack.call("init")):
             return self._fail("init", 0 if stack.blames_the_job() else SLURM_PLUGIN_NAME_INVALID)
         inherited = {name: value for name, value in environment.items() if name.startswith(OPTION_PREFIX)}

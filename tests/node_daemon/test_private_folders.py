@@ -1,0 +1,46 @@
+"""Jobs on a node that gives each of them folders of its own."""
+
+import os
+
+import pytest
+
+from protocol.constants import MessageType
+from tests.application.controllers import until
+from tests.node_daemon.conftest import USER
+from tests.thorough import thorough_only
+
+pytestmark = [thorough_only, pytest.mark.skipif(os.getuid() != 0, reason="only root mounts")]
+
+
+@pytest.fixture
+def scratch(site):
+    """The folder that jobs have for themselves; theirs are kept in `base` beside it."""
+    folder = site.place / "scratch"
+    folder.mkdir()
+    os.chown(folder, USER.pw_uid, USER.pw_gid)
+    (site.place / "base").mkdir()
+    (site.place / "job_container.conf").write_text(f"BasePath={site.place}/base\nDirs={folder}\n")
+    site.sets("JobContainerType=job_container/tmpfs", "PrologFlags=Contain")
+    site.start()
+    return folder
+
+
+def test_input_and_output_are_the_files_that_their_user_sees(site, scratch):
+    (scratch / "in").write_text("read\n")
+    site.launch(7, f"cat; ls {scratch}", std_in=f"{scratch}/in", std_out=f"{scratch}/logs/out")
+    assert site.ended(7).job_rc == 0
+    assert (scratch / "logs/out").read_text() == "read\n"
+
+
+def test_and_so_is_that_which_tells_of_a_failed_prolog(site, scratch):
+    site.program("prolog", "false")
+    site.launch(7, "true", std_out=f"{scratch}/out")
+    until(lambda: (scratch / "out").exists() and "prolog failed" in (scratch / "out").read_text())
+
+
+@pytest.mark.parametrize("gone", ["scratch", "base"])
+def test_a_node_that_lacks_a_folder_takes_no_job_and_names_it(site, scratch, gone):
+    (site.place / gone).rmdir()
+    assert site.launch(7, "true") != 0
+    reason = site.controller.wait_for(MessageType.REQUEST_UPDATE_NODE).record.reason
+    assert reason == f"job_container.conf: {site.place / gone}: No such file or directory"
