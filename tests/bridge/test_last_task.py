@@ -4,7 +4,9 @@ import pytest
 from msgspec.structs import replace
 
 from flurm.client.scontrol.update import empty_job_change
+from flurm.config.records import Config
 from flurm.core import commands as c
+from flurm.core.apply import apply
 from flurm.core.jobs.arrays import records_named
 from flurm.core.records.steps import StepSpec
 from protocol import messages as wire
@@ -72,3 +74,26 @@ def test_an_old_slurmd_whose_prolog_has_failed_is_given_no_cause_to_cancel_the_a
     record = wire.RequeueJob(job_id=ARRAY, flags=int(JobStateFlag.LAUNCH_FAILED | JobStateFlag.REQUEUE_HOLD))
     world.do(ask(MessageType.REQUEST_JOB_REQUEUE, record, context(world.cluster, Version.V22_05, uid=ROOT)).command)
     assert [job.array.task_id for job in world.cluster.jobs.values() if job.state.is_finished] == [3]
+
+
+@pytest.mark.parametrize(
+    ("asked", "uid", "holds", "ended"),
+    [
+        ({"job_id": ARRAY}, ROOT, False, [3]),
+        ({"job_id": ARRAY}, ROOT, True, []),
+        ({"job_id": ARRAY}, ALICE, False, []),
+        ({"job_id_str": "1_3"}, ROOT, False, []),
+        ({"job_id": ARRAY + 1}, ROOT, False, []),
+    ],
+)
+def test_nor_where_the_site_holds_no_job_for_its_prolog_and_slurmd_names_no_cause(asked, uid, holds, ended):
+    world = World(nodes=3)
+    world.submit(array="1-3", requeue=False)
+    while world.schedule():
+        pass
+    for name, node in world.cluster.nodes.items():
+        old = node.with_(facts=node.facts.with_(protocol_version=Version.V22_05, is_flurm=False))
+        world.cluster = world.cluster.with_(nodes=world.cluster.nodes.set(name, old))
+    asker = context(world.cluster, Version.V22_05, uid, Config(nohold_on_prolog_fail=not holds))
+    after = apply(world.cluster, ask(MessageType.REQUEST_JOB_REQUEUE, wire.RequeueJob(**asked), asker).command).cluster
+    assert [job.array.task_id for job in after.jobs.values() if job.state.is_finished] == ended

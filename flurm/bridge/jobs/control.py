@@ -22,7 +22,7 @@ from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
-from flurm.core.outcome import is_operator, may_touch
+from flurm.core.outcome import is_operator, is_super_user, may_touch
 from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -346,8 +346,8 @@ def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
     special = bool(record.flags & JobStateFlag.SPECIAL_EXIT)
     hold = special or bool(record.flags & JobStateFlag.REQUEUE_HOLD)
     failed = bool(record.flags & JobStateFlag.LAUNCH_FAILED) and is_operator(context.cluster, context.uid)
-    job = _first(target, context) if failed and context.version < Version.V24_11 else None
-    if job is not None and job.array is not None and not job.may_begin_anew:
+    job = _first(target, context) if context.version < Version.V24_11 else None
+    if job and job.array and not job.may_begin_anew and (failed or _fails_unsaid(record, job, context)):
         # Refused, an older slurmd would cancel the job by its number, which for the last task is the whole array's.
         return for_jobs(KillJob(now_s=context.now_s, user_id=context.uid, target=target))
     # A slurmd of 22.05 says so itself, a newer one leaves it to us.
@@ -358,6 +358,17 @@ def requeue(record: wire.RequeueJob, context: Context) -> Mapped:
             launch_failed=failed, incomplete=bool(record.flags & INCOMPLETE),
         )
     )  # fmt: skip
+
+
+def _fails_unsaid(record: wire.RequeueJob, job: Job, context: Context) -> bool:
+    """Whether an older slurmd says that it could not start an array's last task. Where the site holds no such job it
+    sets no flag, and differs from scontrol only in giving a number for a text."""
+    if record.job_id_str or record.flags or not context.config.nohold_on_prolog_fail:
+        return False
+    nodes = (context.cluster.nodes[name].facts for name in job.node_names if name in context.cluster.nodes)
+    has_such_node = any(each and not each.is_flurm and each.protocol_version == context.version for each in nodes)
+    is_last = job.array is not None and job.array.job_id == job.id
+    return is_last and has_such_node and job.state is JobState.RUNNING and is_super_user(context.cluster, context.uid)
 
 
 def suspend(record: wire.SuspendJob, context: Context) -> Mapped:
