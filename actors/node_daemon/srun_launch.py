@@ -15,6 +15,7 @@ from actors.node_daemon import displays
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
+from actors.node_daemon.steps import ANSWERS_WITHIN_S
 from flurm.node import from_wire, srun_from_wire
 from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
@@ -33,9 +34,6 @@ from protocol.messages.replies import ReturnCodeText
 
 __all__ = ["holder", "host_of", "launch_tasks"]
 
-PROLOG_PATIENCE_S = 3600.0
-"""So long an answer waits for a prolog; srun gives up long before."""
-
 log = structlog.get_logger(__name__)
 
 
@@ -46,7 +44,7 @@ def holder(exchange: Exchange, system: NodeSystem) -> int | None:
 
 
 def launch_tasks(exchange: Exchange, system: NodeSystem) -> Response | Later:
-    """Start the tasks that a step has on this node. srun wants to hear by the answer what becomes of the prolog."""
+    """Start the tasks that a step has on this node. The answer tells srun what becomes of a short prolog."""
     credential = _proven(exchange, system)
     if system.env.settings.programs.prolog or (credential is not None and credential.job_x11):
         return Later(lambda: _launch(exchange, system, waits=True), lambda: _launch(exchange, system))
@@ -100,7 +98,7 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)
-    answer: int = system.call(m.STEPS, request, PROLOG_PATIENCE_S if waits else CALL_TIMEOUT_S)
+    answer: int = system.call(m.STEPS, request, CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0))
     return answer
 
 

@@ -124,7 +124,9 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
             status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (ended, 0)
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
                 state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
-            state.untold.answer(key, rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED))
+            if key.is_sruns:  # its srun hears that now, or later where it has had its answer
+                rc = rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED)
+                state.untold.answer(key, rc)
             stage = PROLOG_STAGE if ran.is_the_nodes_fault else "plugins"
             refused = state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc, stage=stage)
             step_ends.ended(steps, refused, state)

@@ -48,6 +48,9 @@ from flurm.portable.machine import boot_id
 from protocol.constants import Signal
 
 SWEEP_S = 600.0
+ANSWERS_WITHIN_S = 2.0
+"""So long the answer to a launch waits to say what became of the prolog. Then it says yes, and srun hears of a failure
+as of any other: it would give up on a late answer, and on a line that breaks with this daemon."""
 
 log = structlog.get_logger(__name__)
 
@@ -85,6 +88,7 @@ class Steps(GenServer[NodeEnvironment]):
                 if rc or not (request.waits and request.spec.key in state.jobs[request.spec.job_id].waiting):
                     return Reply(rc, state)
                 state.untold.wait(request.spec.key, sender)
+                self.send_after(ANSWERS_WITHIN_S, ("answer", request.spec.key))
                 return NoReply(state)
             case m.Prepare():
                 return Reply(step_starts.prepare(self, request, state), state)
@@ -148,6 +152,8 @@ class Steps(GenServer[NodeEnvironment]):
                 step_starts.prolog_ran(self, message, state)
             case EpilogRan():
                 step_ends.epilog_ran(self, message, state)
+            case ("answer", key):
+                state.untold.answer(key, 0)
             case ("release", key):
                 state.untold.release(key)
             case "sweep":

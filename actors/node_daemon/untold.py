@@ -46,7 +46,7 @@ class Untold:
         return {task: pid for each in told for task, pid in zip(each.ids, each.pids, strict=False) if task not in ended}
 
     def wait(self, key: StepKey, sender: Sender) -> None:
-        """This launch is answered once the prolog of its job is over."""
+        """This launch is answered once the prolog of its job is over, or has proved to be a long one."""
         self._waiting[key] = sender
 
     def answer(self, key: StepKey, rc: int) -> None:

@@ -149,6 +149,43 @@ def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
 
 
 @thorough_only
+def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(site):
+    site.says("prolog", "$$", "exec sleep 600")
+    site.start()
+    srun = Srun(site.signer, step_of(7))
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(srun), ThreadPoolExecutor() as beside:
+        answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("touch", f"{site.work}/ran"))
+        first = int(site.said("prolog"))
+        try:
+            assert answer.result().body.return_code == 0
+        finally:
+            site.stop(signal.SIGKILL)
+            os.kill(first, signal.SIGKILL)
+        site.program("prolog", "true")
+        site.start()
+        until((site.work / "ran").exists)
+
+
+@thorough_only
+@pytest.mark.parametrize(
+    ("is_cancelled", "told"), [(False, Errno.ESLURMD_PROLOG_FAILED), (True, Errno.ESLURMD_CREDENTIAL_REVOKED)]
+)
+def test_and_hears_later_why_its_step_does_not_begin(site, is_cancelled, told):
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said; exit {int(not is_cancelled)}")
+    site.start()
+    srun = Srun(site.signer, step_of(7))
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(srun):
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+        assert site.said("prolog") == "begun"
+        if is_cancelled:
+            site.terminate(7)
+        (site.place / "prolog.said").write_text("go\n")
+        assert srun.launched().return_code == told
+
+
+@thorough_only
 @pytest.mark.parametrize("left", ["a note", "a script that runs"])
 def test_a_new_daemon_runs_no_prolog_under_a_job_that_has_had_it(site, left):
     site.program("prolog", f"echo ran >> {site.place}/runs")
