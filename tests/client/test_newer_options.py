@@ -112,6 +112,11 @@ def test_flags_of_cards_are_a_list_without_contradictions():
         submitted("--gres-flags=enforce-binding,disable-binding", "--wrap=true")
 
 
+def test_the_nodes_of_a_step_are_told_what_to_profile():
+    job, made = submitted("--profile=task", "--wrap=true"), StepCreateResponse(step_layout=StepLayout())
+    assert launch_request(StepId(), made, job, {}).profile == job.profile == 4
+
+
 def test_a_job_asks_for_its_part_of_the_topology_alone():
     job = submitted("--exclusive=topo", "--wrap=true")
     assert (job.shared, _first_for(job)) == (JobShared.TOPO, Version.V24_11)

@@ -40,6 +40,7 @@ _AS_THE_JOBS = (
     "mem_bind_type",
     "open_mode",
     "acctg_freq",
+    "profile",
     "threads_per_core",
     "cpu_freq_min",
     "cpu_freq_max",
