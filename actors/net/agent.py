@@ -7,6 +7,7 @@ daemons take every task twice without harm.
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 from typing import Any
 
@@ -35,7 +36,7 @@ from flurm.threads import pool
 from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
-from protocol.messages import PingResponse, ReturnCode, ShutdownRequest
+from protocol.messages import AcctGatherNodeResponse, PingResponse, ReturnCode, ShutdownRequest
 from protocol.versions import OLDEST, Version
 
 __all__ = [
@@ -312,6 +313,11 @@ def _ping(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundi
         return (yield from _register(task, attempt, cluster, node, env))
     said = (yield from _order(node, MessageType.REQUEST_PING, None, env)).body
     load = Load(said.cpu_load, said.free_mem) if isinstance(said, PingResponse) else None
+    if load is not None and env.config.acct_gather_node_freq and not node.facts.is_flurm:
+        with contextlib.suppress(rpc.Unreachable, ProtocolError):  # a sensor that hangs makes no node silent
+            drawn = (yield from _call(node, MessageType.REQUEST_ACCT_GATHER_UPDATE, None, env)).body
+            if isinstance(drawn, AcctGatherNodeResponse) and drawn.e:
+                load = load._replace(watts=drawn.e[0].current_watts, mean_watts=drawn.e[0].ave_watts)
     return Sent(task, attempt, reached=True, done=True, load=load)
 
 

@@ -31,6 +31,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     tmp_fs: str = "/tmp"  # noqa: S108 as Slurm has it
     track_wckey: bool = False
     job_acct_gather_frequency: str = "30"
+    acct_gather_node_freq: int = 0
     job_comp_type: str | None = None
     job_comp_loc: str = ""
     most_nodes: int | None = None

@@ -24,7 +24,7 @@ from flurm.core.records.nodes import Node
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import BILLING, CPU, NODE
 from protocol.constants import NO_VAL, NO_VAL64, SELECT_CONS_TRES, NodeStateFlag, ShowFlag
-from protocol.messages import ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
+from protocol.messages import AcctGatherEnergy, ExtSensorsData, NodeInfo, NodeInfoResponse, SelectNodeInfo
 from protocol.versions import Version
 from protocol.wire import Bits
 
@@ -41,10 +41,12 @@ __all__ = [
 
 
 class Load(NamedTuple):
-    """What a node last said about its load: hundredths of the load average, and free memory."""
+    """What a node last said about its load: hundredths of the load average, free memory, and the power it draws."""
 
     cpu_load: int
     free_memory_mib: int
+    watts: int = 0
+    mean_watts: int = 0
 
 
 Loads = Callable[[str], Load | None]
@@ -205,6 +207,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         mem_spec_limit=node.system_memory_mib,
         cpu_load=load.cpu_load,
         free_mem=load.free_memory_mib,
+        energy=AcctGatherEnergy(current_watts=load.watts, ave_watts=load.mean_watts),
         weight=node.weight,
         reason=node.reason,
         reason_uid=node.reason_uid,

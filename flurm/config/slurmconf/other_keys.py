@@ -138,6 +138,10 @@ DIFFERING = (
             same=("acct_gather_profile/none",), short="acct_gather_profile/none"),
     ),
     *block(
+        State.ACTS, "unless it is 0 a real slurmd is asked for its watts with each heartbeat; flurmd tells none",
+        Key("AcctGatherNodeFreq", U16, "acct_gather_node_freq", 0, sets="acct_gather_node_freq"),
+    ),
+    *block(
         State.DIFFERS, "Slurm's commands go by it, FLURM's own do not",
         Key("BcastParameters", TEXT, "bcast_parameters"),
         Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
@@ -161,7 +165,6 @@ DIFFERING = (
 TAKEN = (
     *block(
         State.ACCEPTED, "of the node daemon: real slurmd reads it from its own file",
-        Key("AcctGatherNodeFreq", U16, "acct_gather_node_freq", 0),
         Key("CoreSpecPlugin", TEXT, "core_spec_plugin", was("core_spec/none")),
         Key("EpilogMsgTime", U32, "epilog_msg_time", 2000),
         Key("ExtSensorsFreq", U16, "ext_sensors_freq", 0),
