@@ -44,7 +44,7 @@ class _View:
         self.tres = dict(enumerate(STANDARD_TRES, 1)) | dict(sorted((e.id, e.name) for e in listed(self.registry.tres)))
         self._tally = Tally(context.cluster, context.now_s)
         self._bills = {"association": self.shares.bills, "qos": dict(cluster.qos_usage)}
-        self._submitted = +submitted(context.cluster)
+        self._submitted = submitted(context.cluster)
 
     @cached_property
     def factors(self) -> dict[int, float]:
@@ -83,7 +83,7 @@ class _View:
 
     def counts(self, kind: str, number: int) -> tuple[int, int]:
         """Its jobs that run, and those with the ones that wait."""
-        return self._tally.sums((kind, number, None), WALL)[0], self._submitted[kind, number, None]
+        return self._tally.sums((kind, number, None), WALL)[0], self._submitted.get((kind, number, None), 0)
 
     def seen(self, request: Any, *private: PrivateData) -> Iterator[Association]:
         """Those that are asked for; where they are private, the client's own and those that he looks after."""

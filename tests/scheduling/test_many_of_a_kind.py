@@ -57,7 +57,7 @@ def test_a_submission_under_a_limit_on_submissions_among_many_users():
         assert len(site.cluster.pending) == users + 2 and site.submit().name == "ACCOUNTING_POLICY"
         return made
 
-    assert calls(40) < calls(4) + 20
+    assert calls(60) < 1.3 * calls(4)
 
 
 def test_a_job_on_a_named_node():

@@ -5,6 +5,7 @@ from collections.abc import Container
 from functools import cached_property
 
 import msgspec
+from immutables import Map
 
 from flurm.core.policy import tres, usage
 from flurm.core.policy.holders import Holders
@@ -12,15 +13,16 @@ from flurm.core.policy.limits import Bound, Group, Measure
 from flurm.core.policy.running import Run, Running, running
 from flurm.core.policy.terms import USAGE_FACTOR_SAFE, Terms, groups_in, terms_of
 from flurm.core.policy.tres import WALL, Amounts
+from flurm.core.records.changes import changed_payers
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, JobSpec
 from flurm.core.records.memo import Memo
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY, NODE
-from flurm.core.records.scheduling import Payer
+from flurm.core.records.scheduling import Payer, Queued
 
 _TIMED = Measure.MINUTES, Measure.MINUTES_LEFT, Measure.MINUTES_SPENT
-_SUBMITTED = Memo[None, tuple[object, frozenset[tuple[Payer, int]], Counter[Group]]]("registry partitions accounting")
+_SUBMITTED = Memo[None, tuple[Map[Payer, Queued], Map[Group, int]]]("registry partitions accounting")
 
 
 class Need(msgspec.Struct, frozen=True, gc=False):
@@ -232,17 +234,17 @@ def longest(cluster: Cluster, spec: JobSpec, partition: str) -> int:
 def too_many(cluster: Cluster, terms: Terms, more: int, counted: Container[Group] = ()) -> Bound | None:
     """The first limit that leaves no room for so many more jobs in the queue, which some groups have `counted`."""
     bounds = (each for each in terms.bounds if each.limit.measure is Measure.SUBMITTED and each.group not in counted)
-    return next((each for each in bounds if submitted(cluster)[each.group] + more > each.most), None)
+    return next((each for each in bounds if submitted(cluster).get(each.group, 0) + more > each.most), None)
 
 
-def submitted(cluster: Cluster) -> Counter[Group]:
+def submitted(cluster: Cluster) -> Map[Group, int]:
     """How many jobs and tasks of each group wait or run: the last answer, corrected by the payers that have changed."""
-    known = _SUBMITTED.of(cluster)
-    table, before, counts = known.get(None) or (None, frozenset(), Counter())
-    if table is not cluster.submitted:
-        now, counts = frozenset(cluster.submitted.items()), counts.copy()
-        for sign, changed in ((-1, before - now), (1, now - before)):
-            for payer, count in changed:
-                counts.update(dict.fromkeys(groups_in(cluster, payer, payer.partition.split(",")), sign * count))
-        known[None] = cluster.submitted, now, counts
+    known, now = _SUBMITTED.of(cluster), cluster.submitted
+    before, counts = known.get(None) or (Map(), Map())
+    for payer in changed_payers(before, now):
+        more = (now[payer].count if payer in now else 0) - (before[payer].count if payer in before else 0)
+        for group in groups_in(cluster, payer, payer.partition.split(",")) if more else ():
+            count = counts.get(group, 0) + more
+            counts = counts.set(group, count) if count else counts.delete(group)
+    known[None] = now, counts
     return counts

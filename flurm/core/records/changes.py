@@ -12,11 +12,14 @@ from operator import is_not
 from typing import Any, TypeVar
 from weakref import ref
 
+from immutables import Map
+
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
+from flurm.core.records.scheduling import Payer, Queued
 
-__all__ = ["changed_jobs", "changed_nodes"]
+__all__ = ["changed_jobs", "changed_nodes", "changed_payers"]
 
 R = TypeVar("R")
 _AT_A_TIME = 64
@@ -39,6 +42,11 @@ def changed_nodes(before: Cluster, after: Cluster) -> list[str]:
     """Likewise, by name."""
     names = {node.name for node in _apart(before.nodes, after.nodes, Node)}
     return [each for each in sorted(names) if before.nodes.get(each) is not after.nodes.get(each)]
+
+
+def changed_payers(before: Map[Payer, Queued], after: Map[Payer, Queued]) -> set[Payer]:
+    """Those whose numbers differ in two tables of `Cluster.submitted`, and maybe a few more."""
+    return {each.payer for each in _apart(before, after, Queued)}
 
 
 def _apart(one: object, other: object, kind: type[R]) -> Iterator[R]:

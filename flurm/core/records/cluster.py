@@ -24,7 +24,7 @@ from flurm.core.records.power import Begun, PowerSaving
 from flurm.core.records.record import Index, Record
 from flurm.core.records.registry import FIRST, Registry
 from flurm.core.records.reservations import Reservation
-from flurm.core.records.scheduling import Payer, Ranking, Scheduling
+from flurm.core.records.scheduling import Payer, Queued, Ranking, Scheduling
 from flurm.core.records.steps import JobSteps
 from flurm.core.records.ties import Membership
 from flurm.core.records.triggers import Trigger, TriggerEvents
@@ -236,8 +236,8 @@ class Cluster(Record, frozen=True):
     usage: Map[int, dict[int, float]] = Map()
     qos_usage: Map[int, dict[int, float]] = Map()
     """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
-    submitted: Index[Map[Payer, int]] = Map()
-    """How many jobs and tasks wait or run, several partitions with commas; only where limits hold."""
+    submitted: Index[Map[Payer, Queued]] = Map()
+    """Several partitions with commas; only where limits hold."""
     scheduling: Scheduling = Scheduling()
     ranking: Ranking = Ranking()
     reservations: Map[str, Reservation] = Map()

@@ -85,6 +85,13 @@ class Payer(NamedTuple):
     partition: str
 
 
+class Queued(Record, frozen=True):
+    """How many jobs and tasks of a payer wait or run."""
+
+    payer: Payer
+    count: int
+
+
 def payer_of(spec: JobSpec, partition: str) -> Payer:
     """Of a job in a partition."""
     return Payer(spec.user_id, spec.user_name, spec.account, spec.qos, partition)

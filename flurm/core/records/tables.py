@@ -20,10 +20,10 @@ from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job, ProgramRun
 from flurm.core.records.members import NO_MEMBERS, Members
 from flurm.core.records.nodes import Node
-from flurm.core.records.scheduling import Payer, payer_of
+from flurm.core.records.scheduling import Queued, payer_of
 from flurm.core.records.ties import ID_BITS
 
-K = TypeVar("K", int, str, Payer)
+K = TypeVar("K", int, str)
 V = TypeVar("V")
 _NEVER_S = 1 << 62
 _RUNNING, _SUSPENDED = _HOLDING = (JobState.RUNNING, JobState.SUSPENDED)
@@ -155,7 +155,8 @@ def _counted_in(cluster: Cluster, jobs: Iterable[tuple[Job | None, int]]) -> Clu
     for job, sign in jobs if cluster.accounting.has_limits else ():
         if job is not None and not job.state.is_finished:
             payer = payer_of(job.spec, ",".join(job.possible_partitions))
-            index = _member(index, payer, index.get(payer, 0) + sign * (1 + _tasks_without_record(job)) or None)
+            count = (index[payer].count if payer in index else 0) + sign * (1 + _tasks_without_record(job))
+            index = index.set(payer, Queued(payer, count)) if count else index.delete(payer)
     return cluster.with_(submitted=index)
 
 
