@@ -16,10 +16,11 @@ __all__ = ["add", "add_coordinators", "add_everywhere", "get", "modify", "remove
 
 
 def _chosen(cond: wire.DbAccountCond, draft: Draft) -> list[Account]:
+    names = set(words(cond.assoc_cond.acct_list))
     return [
         row
         for row in listed(draft.registry.accounts, cond.with_deleted or cond.flags & AccountFlag.DELETED)
-        if among(row.name, cond.assoc_cond.acct_list)
+        if (not names or row.name in names)
         and among(row.description, cond.description_list)
         and among(row.organization, cond.organization_list)
     ]
@@ -36,8 +37,9 @@ def get(cond: wire.DbAccountCond, draft: Draft) -> wire.DbdAccounts:
         for each in choosing.seen(cond.assoc_cond, draft):
             places.setdefault(each.acct, []).append(each)
     if cond.with_coords or cond.flags & AccountFlag.WCOORD:
+        shown = Shown(draft.registry)
         for user in listed(draft.registry.users):
-            for account in Shown(draft.registry).coordinated(user):
+            for account in shown.coordinated(user):
                 coordinators.setdefault(account.name, []).append(wire.DbCoord(user.name, account.direct))
     return wire.DbdAccounts(
         [

@@ -5,6 +5,7 @@ from __future__ import annotations
 from functools import cached_property
 
 from flurm.accounting.registry import limits
+from flurm.core.records.memo import Memo
 from flurm.core.records.registry import (
     ROOT,
     Association,
@@ -23,6 +24,8 @@ from protocol.dbd_constants import ResourceType
 from protocol.wire import Bits
 
 __all__ = ["Shown", "resource", "tres"]
+
+_SPANS = Memo[None, dict[str, list[int]]]("associations")
 
 
 class Shown:
@@ -44,6 +47,12 @@ class Shown:
     @cached_property
     def spans(self) -> dict[str, list[int]]:
         """Two numbers for each association, between which lie those of all below it: the tree as 22.05 knows it."""
+        known = _SPANS.of(self._registry)
+        if None not in known:
+            known[None] = self._numbered()
+        return known[None]
+
+    def _numbered(self) -> dict[str, list[int]]:
         spans: dict[str, list[int]] = {}
         for number, row in enumerate(sorted(self._registry.associations.values(), key=self.place)):
             lineage = list(self._registry.lineage(row))
@@ -51,6 +60,15 @@ class Shown:
             for height, each in enumerate(lineage, 1):
                 spans.setdefault(each.key, [left, 0])[1] = left + height
         return spans
+
+    @cached_property
+    def _below(self) -> dict[str, set[str]]:
+        """For each account itself and those below it, on any cluster."""
+        below: dict[str, set[str]] = {}
+        for row in self._registry.associations.values():
+            for above in () if row.user or row.deleted else self._registry.lineage(row):
+                below.setdefault(above.account, set()).add(row.account)
+        return below
 
     def association(self, row: Association, *, inherits: bool = True, raw_qos: bool = False) -> wire.DbAssocMembers:
         """With what it inherits, unless that is not wanted."""
@@ -103,10 +121,8 @@ class Shown:
 
     def coordinated(self, user: User) -> list[wire.DbCoord]:
         """The accounts that a user looks after, those below them too."""
-        registry = self._registry
-        accounts = (each for each in registry.associations.values() if not each.user) if user.coordinates else ()
-        below = {each.account for each in accounts if registry.coordinates(user, each.cluster, each.account)}
-        return [wire.DbCoord(name, int(name in user.coordinates)) for name in sorted(below | {*user.coordinates})]
+        names = {name for each in user.coordinates for name in (each, *self._below.get(each, ()))}
+        return [wire.DbCoord(name, int(name in user.coordinates)) for name in sorted(names)]
 
     def user(self, row: User, cluster: str = "") -> wire.DbUser:
         """With his defaults on a cluster, if one is named."""

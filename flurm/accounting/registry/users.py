@@ -122,11 +122,18 @@ def _no_such_default() -> TurnedDown:
 def _choose_defaults(name: str, record: wire.DbUser, clusters: list[str], draft: Draft) -> bool:
     """On these clusters or all, wherever he has what the record names; False where that is nowhere."""
     user, (account, key) = draft.registry.users[name], words([record.default_acct, record.default_wckey])
-    places = wire.DbAssocCond([account], [*clusters], user_list=[name])
-    accounts = {each.cluster: account for each in choosing.chosen(draft.registry, places)} if account else {}
+    accounts = {each: account for each in clusters or draft.registry.sites if _is_in(name, account, each, draft)}
     keys = {each: key for each in clusters or draft.registry.sites if draft.registry.has(WcKey(each, name, key))}
     draft.put(user.with_(default_accounts=user.default_accounts | accounts, default_wckeys=user.default_wckeys | keys))
     return bool(accounts or not account) and bool(keys or not key)
+
+
+def _is_in(name: str, account: str, cluster: str, draft: Draft) -> bool:
+    """Whether he has an association with it there, if only for a partition."""
+    if draft.registry.association(cluster, account) is None:
+        return False
+    plain = draft.registry.association(cluster, account, name)
+    return bool(plain or choosing.chosen(draft.registry, wire.DbAssocCond([account], [cluster], user_list=[name])))
 
 
 def modify(request: wire.DbdModifyUsers, draft: Draft) -> wire.DbdLines:
