@@ -144,10 +144,10 @@ def place(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec)
     except BadGres as bad:
         return bad.refusal
     free = [
-        room._replace(asks=asks)
-        for room in _rooms(cluster, job, running, spec)[spec.first_node :]
-        if room.node not in wish.excluded and matches(spec.features, features_of(cluster.nodes[room.node]))
+        room for room in _rooms(cluster, job, running, spec, asks)[spec.first_node :] if room.node not in wish.excluded
     ]
+    if spec.features:
+        free = [room for room in free if matches(spec.features, features_of(cluster.nodes[room.node]))]
     if not required <= {room.node for room in free} or len(free) < max(spec.min_nodes, 1):
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     if spec.overlap and _has_no_memory(free, required, spec):
@@ -201,7 +201,7 @@ def _without_memory(spec: StepSpec) -> StepSpec:
     return spec.with_(memory_per_node_mib=None, memory_per_cpu_mib=None, mem_per_tres=None)
 
 
-def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec) -> list[Room]:
+def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec, asks: tuple[Ask, ...]) -> list[Room]:
     """What each of the job's nodes has for the step, in their order."""
     assert job.allocation is not None
     taken: dict[str, int] = {}
@@ -215,7 +215,7 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
                 taken[share.node] = taken.get(share.node, 0) | share.cores
                 memory[share.node] = memory.get(share.node, 0) + kept_memory_mib(step.spec, share)
                 granted[share.node] = granted.get(share.node, ()) + share.gres
-    rooms = []
+    rooms, sockets = [], dict[tuple[int, int], tuple[int, ...]]()
     for held in job.allocation.shares:
         node = cluster.node_at(held.node)
         cores = held.cores if spec.overlap else held.cores & ~taken.get(node.name, 0)
@@ -223,12 +223,14 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
         all_mib, others = held.held.memory_mib, steps.get(node.name, 0)
         threads = min(node.cpus_per_core, spec.threads_per_core or node.cpus_per_core)
         own = tuple(Device(e.name, e.index, e.type, e.count or UNLIMITED, is_consumed=e.count > 0) for e in held.gres)
-        gone = held.cores & -1 << node.cores  # the job has started when the node had more
+        if (build := (node.cores, node.sockets)) not in sockets:
+            sockets[build] = tuple(sockets_of(node))
+        gone = held.cores & -1 << build[0]  # the job has started when the node had more
         rooms.append(
             Room(
                 node.name, threads, node.cpus_per_core, cores, held.cores, all_mib - used, all_mib, others,
                 own if spec.overlap or not own else devices.left(own, granted.get(node.name, ())), own,
-                sockets=(*sockets_of(node), gone) if gone else tuple(sockets_of(node)),
+                asks, (*sockets[build], gone) if gone else sockets[build],
             )
         )  # fmt: skip
     return rooms
@@ -248,11 +250,12 @@ def _has_no_memory(rooms: list[Room], required: set[str], spec: StepSpec) -> boo
 def _chosen(rooms: list[Room], required: set[str], spec: StepSpec, *, spreads: bool = True) -> list[Room]:
     """As many idle nodes as it may have, and as few others as make room for all tasks, in the job's order. As in Slurm,
     a step that is packed on nodes of one size `spreads` over none that it does not need."""
-    able = [room for room in rooms if room.tasks(spec)]
+    tasks = {room.node: room.tasks(spec) for room in rooms if room.cores}
+    able = [room for room in rooms if tasks.get(room.node)]
     if not required <= {room.node for room in able}:
         return []
     able.sort(key=lambda room: (room.node not in required, spec.first_node is None and room.steps > 0))
-    by_size = sorted(able, key=lambda room: (room.node not in required, -room.tasks(spec)))
+    by_size = sorted(able, key=lambda room: (room.node not in required, -tasks[room.node]))
     by_devices = sorted(able, key=lambda room: (room.node not in required, -sum(map(room.most, room.asks))))
     fewest = max(1, len(required), min(spec.min_nodes, spec.num_tasks))
     most = min(max(fewest, spec.max_nodes), spec.num_tasks, len(able))
