@@ -72,7 +72,7 @@ alice: cat after
 
 ## later_and_not_for_long [thorough]
 alice: srun --begin=now+2 echo begun
-alice: srun -n2 --wait=1 sh -c '[ $SLURM_PROCID = 0 ] || exec sleep 60' 2>&1 | grep -v 'CANCELLED\|aborted' | sort
+alice: srun -n2 --wait=1 sh -c '[ $SLURM_PROCID = 0 ] || exec sleep 60' 2>&1 | grep -v 'CANCELLED\|aborted\|Force' | sort
 
 ## a_step_whose_time_is_up [thorough]
 A = alice: sbatch -n2 -t 5 -o out --wrap 'srun -n1 -t 1 sleep 200; echo "is $?"; srun -n1 echo the job goes on'
