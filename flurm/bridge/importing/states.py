@@ -18,7 +18,7 @@ from flurm.core.nodes.power.states import powered_down
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState, Sleep
 from flurm.core.records.gres import declared
-from flurm.core.records.nodes import CREATED, Node, NodeFacts, Partition, Reboot
+from flurm.core.records.nodes import CREATED, UNTOLD, Node, NodeFacts, Partition, Reboot
 from flurm.core.records.record import UNLIMITED
 from protocol.constants import (
     INFINITE16,
@@ -187,8 +187,8 @@ def is_dynamic(info: NodeInfo) -> bool:
 
 
 def joined(info: NodeInfo, index: int) -> Node:
-    """A node that slurm.conf does not name. The line that it has joined with is not told, so it counts as created: it
-    stays what it is where its daemon says nothing else."""
+    """A node that slurm.conf does not name. Whether it was created is not told, so it counts as that; nor is the line
+    that it has joined with, if it has had a daemon."""
     name = info.name or ""
     node = Node(
         name=name,
@@ -207,13 +207,13 @@ def joined(info: NodeInfo, index: int) -> Node:
         features=_words(info.features),
         gres=info.gres or None,
         flags=NodeFlag.DYNAMIC_NORM | NodeFlag(info.node_state & NodeFlag.CLOUD),
-        declared=CREATED,
+        declared=f"{CREATED} {UNTOLD}" if info.version else CREATED,
         system_memory_mib=info.mem_spec_limit,
     )
     counted = with_system_cores(node, info.core_spec_cnt, None)
     listed = with_system_cores(node, None, info.cpu_spec_list) if info.cpu_spec_list else counted
     # Of a created node only the number of these cores outlasts its daemon's line, which may have listed them.
-    return listed.with_(declared=f"NodeName={name}") if info.version and listed != counted else listed
+    return listed.with_(declared=UNTOLD) if info.version and listed != counted else listed
 
 
 Convert = Callable[[PartitionInfo], object]

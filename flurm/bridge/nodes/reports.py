@@ -16,10 +16,11 @@ from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, Reg
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs import step_tree
 from flurm.core.jobs.targets import Target
+from flurm.core.nodes import dynamic
 from flurm.core.outcome import is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import NodeFlag, NodeState, Refusal
-from flurm.core.records.nodes import CREATED, Node, NodeFacts
+from flurm.core.records.nodes import CREATED, UNTOLD, Node, NodeFacts
 from flurm.core.records.steps import INTERACTIVE, NO_STEPS, means
 from flurm.core.records.used import NOTHING_USED
 from protocol import messages as wire
@@ -142,12 +143,14 @@ def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node |
     """The node that a daemon wants to be (`slurmd -Z`): what its line says, on the hardware that it registers.
 
     One that was created keeps what the line does not name. It is reached where it came from.
+    An imported one is what its line and administrators have made of it already.
     Of a line that makes no sense nothing is taken: the node is its hardware.
     """
     if record.dynamic_type != DynamicNode.NORM:
         return None
     line = record.dynamic_conf or f"NodeName={name}"
-    given = _created_with(context.cluster.nodes.get(name))
+    known = context.cluster.nodes.get(name)
+    given = _created_with(known)
     site = {} if given else joining_defaults(context.config.node_defaults)
     usual = {**given, "real_memory_mib": record.real_memory}
     try:
@@ -155,6 +158,8 @@ def _joins(name: str, record: wire.NodeRegistration, context: Context) -> Node |
     except (ConfigError, ValueError):
         found = node_line("NodeName=unnamed", context.config.slurmd_port, site, **usual)
     node = node_of(found[0], 0, context.now_s)
+    if known is not None and known.declared in (UNTOLD, f"{CREATED} {UNTOLD}"):
+        node = node.with_(**{field: getattr(known, field) for field in dynamic.OF_ITS_LINE})
     return node.with_(
         name=name,
         declared=f"{CREATED} {line}" if given else line,

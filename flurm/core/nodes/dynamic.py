@@ -20,7 +20,8 @@ _HARDWARE = (
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib",
     "system_cores", "system_memory_mib",
 )  # fmt: skip
-_DECLARED = ("declared", "weight", "features", "active_features", "gres")
+OF_ITS_LINE = ("weight", "features", "active_features", "gres")
+"""What a node has from the line that it joins with, and administrators may change."""
 
 
 def has_room(cluster: Cluster, more: int = 1) -> bool:
@@ -62,7 +63,7 @@ def _adapted(known: Node, joins: Node) -> Node:
     if _fits(known, joins):
         fields += _HARDWARE
     if known.declared != joins.declared:
-        fields += _DECLARED
+        fields += ("declared", *OF_ITS_LINE)
     changed = known.with_(**{name: getattr(joins, name) for name in fields})
     state = NodeState.UNKNOWN if known.state is NodeState.FUTURE else known.state
     return changed.with_(state=state, flags=known.flags & ~NodeFlag.POWERED_DOWN)

@@ -10,6 +10,8 @@ NOBODY = 0xFFFFFFFE
 """In the place of the user who has given a reason."""
 CREATED = "created"
 """How `Node.declared` begins where an administrator has created the node."""
+UNTOLD = "untold"
+"""Stands there for the line with which an imported node has joined slurmctld, until its daemon says it."""
 TAKEN_OUT = NodeFlag.DRAIN | NodeFlag.FAIL
 """What keeps new jobs from a node, whether it answers or not."""
 _AWAY = NodeFlag.NO_RESPOND | NodeFlag.FAIL | NodeFlag.POWERED_DOWN | NodeFlag.POWERING_DOWN | NodeFlag.POWERING_UP
