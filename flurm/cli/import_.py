@@ -19,7 +19,7 @@ from click.core import ParameterSource
 
 from flurm.bridge import configure, users
 from flurm.bridge.importing import saved
-from flurm.bridge.importing.answers import Answers, Note
+from flurm.bridge.importing.answers import Answers, Note, backlog
 from flurm.bridge.importing.cluster import Imported, cluster_of
 from flurm.cli.common import DIRECTORY, alone
 from flurm.cli.daemons.daemon import keep_files_from_others
@@ -101,8 +101,10 @@ def command(
             founding.check_free(directory, force)
         asking = Asking(_address(source, config), own_signer(config))
         kept_in = spool_dir or _own_spool(config)
+        if (unreported := asking.unreported()) and shutdown:
+            raise CannotImport(f"{backlog(unreported)}. To go without them, leave --shutdown out")
         ids = of_the_accounts(config, asking.signer)
-        answers = msgspec.structs.replace(asking.all(kept_in), **ids)
+        answers = msgspec.structs.replace(asking.all(kept_in), unreported=unreported, **ids)
         _check_cluster(answers, config, source)
     # Once slurmctld has ended the site has no controller, and a second try nobody to ask.
     with uninterrupted() if shutdown else contextlib.nullcontext():

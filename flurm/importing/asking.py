@@ -37,6 +37,7 @@ __all__ = ["Asking", "CannotImport", "of_the_accounts"]
 _R = TypeVar("_R", bound=Record)
 _ALL = int(ShowFlag.ALL | ShowFlag.DETAIL)
 _ASSOCIATIONS_AND_QOS = 1 | 4
+_GET = 1
 _ROUNDS = 5
 _LIMIT = (1 << 32) - 1
 
@@ -96,6 +97,15 @@ class Asking:
             environments=dict(self._environments),
             kept=_kept(build) if self.version >= Version.V23_02 else None,
         )
+
+    def unreported(self, patience_s: float = 5.0) -> int:
+        """How many records it has for slurmdbd that do not get there in this time; nobody sends them after its end."""
+        give_up_s = time.monotonic() + patience_s
+        while True:
+            stats = self._fetch(wire.StatsResponse, MessageType.REQUEST_STATS_INFO, wire.StatsRequest(command_id=_GET))
+            if not stats.dbd_agent_queue_size or time.monotonic() >= give_up_s:
+                return stats.dbd_agent_queue_size
+            time.sleep(0.1)
 
     def shut_down(self, patience_s: float = 60.0) -> None:
         """End slurmctld, and nothing else (`scontrol shutdown slurmctld`), and wait until it is gone."""

@@ -47,3 +47,8 @@ def test_a_reservation_goes_on_in_its_last_row_of_the_history():
     cluster = taken(reservations=[ReservationInfo(name="r", node_list="n1", **times)], reserved=rows).cluster
     known = cluster.reservations["r"]
     assert (known.id, known.changed_s, cluster.next_reservation) == (7, NOW_S - 50, FIRST_ID + 1)
+
+
+def test_records_that_slurmctld_has_not_delivered_are_told_as_lost():
+    (note,) = taken(unreported=16).left
+    assert "16 records that slurmdbd has not got" in note.text

@@ -120,7 +120,7 @@ def test_a_missing_slurm_conf_is_named(conf, capsys, tmp_path):
 def slurmctld(monkeypatch):
     """One whose answers come to an empty cluster."""
     asking = mock.Mock()
-    asking.all.return_value = mock.Mock(cluster_name="site")
+    asking.all.return_value, asking.unreported.return_value = mock.Mock(cluster_name="site"), 0
     monkeypatch.setattr(import_, "Asking", lambda *_: asking)
     monkeypatch.setattr(import_, "msgspec", mock.Mock(**{"structs.replace": lambda answers, **_: answers}))
     monkeypatch.setattr(import_, "_translated", lambda *_: mock.Mock(Imported, cluster=Cluster(), blobs={}))
@@ -139,3 +139,10 @@ def test_a_failure_after_the_end_of_slurmctld_says_to_start_that_again(conf, slu
     slurmctld.shut_down = (tmp_path / "state").touch
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
     assert "slurmctld has ended, and nothing is imported: start it again" in capsys.readouterr().err
+
+
+def test_slurmctld_is_not_ended_while_it_has_records_that_slurmdbd_lacks(conf, slurmctld, capsys):
+    slurmctld.unreported.return_value = 16
+    assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
+    assert "16 records that slurmdbd has not got" in capsys.readouterr().err
+    slurmctld.shut_down.assert_not_called()

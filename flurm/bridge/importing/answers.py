@@ -22,7 +22,7 @@ from protocol.messages import (
 )
 from protocol.schema import Record
 
-__all__ = ["Answers", "Note"]
+__all__ = ["Answers", "Note", "backlog"]
 
 
 class Note(NamedTuple):
@@ -34,6 +34,14 @@ class Note(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.about}: {self.text}"
+
+
+def backlog(unreported: int) -> str:
+    """What becomes of records that slurmctld has for the accounting daemon, and what to do."""
+    return (
+        f"slurmctld has {unreported} records that slurmdbd has not got, and sacct would lack those jobs: "
+        "have slurmdbd run until `sdiag` gives 0 as DBD Agent queue size"
+    )
 
 
 class Answers(msgspec.Struct, frozen=True):
@@ -59,6 +67,8 @@ class Answers(msgspec.Struct, frozen=True):
     crontabs: Mapping[int, CrontabResponse] = {}
     """By uid."""
     usage: AssocMgrInfoResponse | None = None
+    unreported: int = 0
+    """How many records it still had to send to the accounting daemon."""
     tres_ids: Mapping[str, int] = {}
     """By name, as the accounting daemon has them."""
     reserved: tuple[DbReservation, ...] = ()

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from flurm.bridge.importing import saved, states, terms
-from flurm.bridge.importing.answers import Answers, Note
+from flurm.bridge.importing.answers import Answers, Note, backlog
 from flurm.bridge.importing.arrays import array_of, array_tasks, asked_tasks, with_forgotten_failures
 from flurm.bridge.importing.buffers import with_buffer
 from flurm.bridge.importing.holdings import allocation_of, names_of, node_names
@@ -110,6 +110,8 @@ def cluster_of(
     build.cluster = build.cluster.with_(next_priority=_next_priority(build.cluster))
     build.cluster, notes = with_reasons(build.cluster, answers.jobs, answers.asked_s)
     build.differs += [*notes, *unsupported(build.cluster, answers)]
+    if answers.unreported:
+        build.left.append(Note("accounting", backlog(answers.unreported)))
     cluster = with_triggers(build.cluster, answers).with_(
         next_job_id=answers.next_job_id or max(build.cluster.jobs, default=build.cluster.next_job_id - 1) + 1,
         imported_s=max([answers.asked_s, *(job.submit_s for job in build.cluster.jobs.values())]),
