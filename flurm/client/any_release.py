@@ -7,8 +7,10 @@ not understood then, it may be made again.
 
 from __future__ import annotations
 
+import contextlib
 import copy
 import re
+import time
 from collections.abc import Sequence
 from typing import cast
 
@@ -31,6 +33,9 @@ from protocol.messages import (
     Reroute,
     ReservationUpdate,
     ReturnCode,
+    StepCreateRequest,
+    StepInfoRequest,
+    StepInfoResponse,
 )
 from protocol.schema import Record
 from protocol.versions import Version
@@ -72,15 +77,44 @@ class AnyRelease(Controller):
         address: tuple[str, int] | None = None,
         version: int = VERSION,
     ) -> Record:
-        """As `Controller.ask`; what is the matter of another cluster of the federation is asked there."""
+        """As `Controller.ask`; what is the matter of another cluster of the federation is asked there, and so is the
+        node that manages the steps of a job."""
         asked: AnyRelease = self
         for _ in range(_MOST_DETOURS):
             answer = asked._ask(msg_type, record, address if asked is self else None, version)
+            if isinstance(answer, Reroute) and answer.stepmgr:
+                return asked._ask_manager(answer.stepmgr, msg_type, record, version)
+            if isinstance(answer, StepInfoResponse) and isinstance(record, StepInfoRequest):
+                return asked._with_managed_steps(answer, record, version)
             if not (isinstance(answer, Reroute) and answer.has_working_cluster_rec):
                 return answer
             asked = copy.copy(self)
             asked.turn_to(answer.working_cluster_rec)
         raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
+
+    def _ask_manager(self, node: str, msg_type: MessageType, record: Record | None, version: int) -> Record:
+        from flurm.client.nodes import address_of
+
+        spoken, until_s = max(version, self.version or VERSION), time.monotonic() + self.timeout_s
+        while True:
+            try:
+                return super().ask(msg_type, record, address=address_of(self, node), version=spoken)
+            except Refused as error:  # the job is told as ready a moment before its manager is
+                is_early = error.number == Errno.ESLURM_INVALID_JOB_ID and isinstance(record, StepCreateRequest)
+                if not is_early or time.monotonic() > until_s:
+                    raise
+            time.sleep(0.1)
+
+    def _with_managed_steps(self, told: StepInfoResponse, asked: StepInfoRequest, version: int) -> StepInfoResponse:
+        """As with Slurm's commands, only where a job is named: else each job's node would be asked."""
+        for job in told.stepmgr_jobs or () if asked.step_id.job_id != NO_VAL else ():
+            own = msgspec.structs.replace(asked.step_id, job_id=job.job_id or job.step_id.job_id)
+            request = msgspec.structs.replace(asked, step_id=own)
+            with contextlib.suppress(Refused):  # it may have ended
+                more = self._ask_manager(job.stepmgr or "", MessageType.REQUEST_JOB_STEP_INFO, request, version)
+                steps = more.job_steps if isinstance(more, StepInfoResponse) else []  # all of them, with 24.11
+                told.job_steps += [each for each in steps if own.step_id in (NO_VAL, each.step_id.step_id)]
+        return told
 
     def turn_to(self, record: DbCluster) -> None:
         """It may be of another release."""

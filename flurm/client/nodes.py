@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from flurm.bridge.states import with_use
 from flurm.client.connection import Controller
+from flurm.client.errors import Refused
 from protocol.constants import MessageType, ShowFlag
-from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse
+from protocol.errno import Errno
+from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
 
-__all__ = ["load_nodes"]
+__all__ = ["address_of", "load_nodes", "told_of"]
 
 
 def load_nodes(controller: Controller, flags: int = int(ShowFlag.ALL)) -> list[NodeInfo]:
@@ -18,3 +20,21 @@ def load_nodes(controller: Controller, flags: int = int(ShowFlag.ALL)) -> list[N
     for node in nodes:
         node.node_state = with_use(node.node_state, node.select_nodeinfo.alloc_cpus, node.cpus_efctv or node.cpus)
     return nodes
+
+
+def address_of(controller: Controller, name: str) -> tuple[str, int]:
+    """Where a node's daemon listens. Raises Refused."""
+    node = None if controller.is_remote else controller.config.node(name)
+    if node is not None and node.state.upper() != "CLOUD":
+        return node.address or node.hostname or name, node.port
+    told = told_of(controller, name)
+    return told.node_addr or told.node_hostname or name, told.port
+
+
+def told_of(controller: Controller, name: str) -> NodeInfo:
+    """One node. Raises Refused."""
+    asked = NodeInfoSingleRequest(name, int(ShowFlag.ALL))
+    found = controller.fetch(NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, asked).node_array
+    if not found or found[0] is None:
+        raise Refused(Errno.ESLURM_INVALID_NODE_NAME)
+    return found[0]

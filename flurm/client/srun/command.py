@@ -178,7 +178,7 @@ class _Srun:
             made.append(step.create(wanted, version, self._controller, self._inbox, self._voice, self._patience_s))
             own = step_id(wanted.step_id.job_id, made[-1].job_step_id, wanted.step_id.step_het_comp)
             requests.append(request := launch.launch_request(own, made[-1], job, part.options))
-            request.argv = list(program)
+            request.argv, request.stepmgr = list(program), made[-1].stepmgr
             request.cred_version, request.mpi_plugin_id = version, mpi.plugin_id(self._mpi, version)
             if "jobid" in self._options:
                 self._heir.leave(*(each.step_id for each in requests))

@@ -10,12 +10,10 @@ from functools import cached_property
 
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
-from flurm.client.nodes import load_nodes
+from flurm.client.nodes import address_of, load_nodes, told_of
 from flurm.net import rpc
 from flurm.threads import pool
-from protocol import messages as wire
 from protocol import versions
-from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.schema import Record
@@ -42,7 +40,11 @@ class Nodes:
         """The oldest release among them: a slurmd speaks no newer one, and but few older ones."""
         with contextlib.suppress(Refused):
             names = set(self.names)
-            nodes = map(self._told_of, names) if len(names) <= FEW else load_nodes(self._controller)
+            nodes = (
+                (told_of(self._controller, name) for name in names)
+                if len(names) <= FEW
+                else load_nodes(self._controller)
+            )
             told = {node.version or "" for node in nodes if node.name in names}
             spoken = (each for each in Version if any(text.startswith(versions.name(each)) for text in told))
             return min(min(spoken, default=VERSION), NEWEST)
@@ -52,7 +54,7 @@ class Nodes:
     def first_host(self) -> str:
         """The short host name of the first, which is what `%N` means in the name of a file."""
         with contextlib.suppress(Refused):
-            return (self._told_of(self.names[0]).node_hostname or self.names[0]).partition(".")[0]
+            return (told_of(self._controller, self.names[0]).node_hostname or self.names[0]).partition(".")[0]
         return self.names[0]
 
     def among(self, names: Sequence[str]) -> Nodes:
@@ -68,7 +70,7 @@ class Nodes:
         while True:
             try:
                 body = rpc.call(
-                    self._address(name), msg_type, record, version=self.version, signer=controller.signer,
+                    address_of(controller, name), msg_type, record, version=self.version, signer=controller.signer,
                     timeout_s=timeout_s, connect_s=controller.timeout_s,
                 ).body  # fmt: skip
             except (rpc.Unreachable, ProtocolError, Refused):
@@ -83,17 +85,3 @@ class Nodes:
         with pool("asks nodes", AT_ONCE) as asking:
             answers = asking.map(lambda name: self.ask(name, msg_type, record, timeout_s), self.names)
             return dict(zip(self.names, answers, strict=True))
-
-    def _address(self, name: str) -> tuple[str, int]:
-        node = None if self._controller.is_remote else self._controller.config.node(name)
-        if node is not None and node.state.upper() != "CLOUD":
-            return node.address or node.hostname or name, node.port
-        told = self._told_of(name)
-        return told.node_addr or told.node_hostname or name, told.port
-
-    def _told_of(self, name: str) -> wire.NodeInfo:
-        asked = wire.NodeInfoSingleRequest(name, int(ShowFlag.ALL))
-        found = self._controller.fetch(wire.NodeInfoResponse, MessageType.REQUEST_NODE_INFO_SINGLE, asked).node_array
-        if not found or found[0] is None:
-            raise Refused(Errno.ESLURM_INVALID_NODE_NAME)
-        return found[0]
