@@ -28,6 +28,7 @@ from actors.net.exchange import Exchange, Framer, Refusal, Reply
 from actors.net.forwarding import Answer, Forwarded, Forwarder, NobodyInCharge, TooLong
 from actors.net.handler_pool import HandlerPool
 from actors.net.job_submit import Chain
+from actors.net.step_managers import ask_manager
 from actors.surroundings import Surroundings
 from flurm.accounting.chronicle.deeds import ACTIONS
 from flurm.bridge import calls, replies
@@ -37,6 +38,7 @@ from flurm.bridge.federation.reroutes import rerouted
 from flurm.bridge.jobs import allocations, steps
 from flurm.bridge.jobs.hooked import has_parts, in_one, to_look_at
 from flurm.bridge.jobs.hooks import Verdict
+from flurm.bridge.jobs.managed import passed_to, sent_on
 from flurm.bridge.orders import Notify, Order, ReadAccounts
 from flurm.bridge.readable import make_readable
 from flurm.bridge.replies import Form, errno_of_unavailable
@@ -245,13 +247,19 @@ class Service:
         return (yield from self._have_carried_out(call, exchange, context, system))
 
     def _objection(self, exchange: Exchange, context: Context, system: SystemPort) -> calls.Answer | Rejected | None:
-        """What comes of a request that its sender may not make, that is another cluster's, or that job submit plugins
-        refuse."""
+        """What comes of a request that its sender may not make, that is another cluster's or a node's, or that job
+        submit plugins refuse."""
         msg_type = exchange.frame.msg_type
         if (refused := refusal(msg_type, context)) is not None:
             return refused
         if context.cluster.federation and (elsewhere := rerouted(msg_type, exchange.record, context)):
             return elsewhere
+        if elsewhere := sent_on(msg_type, exchange.record, context):
+            return elsewhere
+        if (manager := passed_to(msg_type, exchange.record, context)) is not None:
+            step_aside()
+            with self.pool.waiting(system):
+                return ask_manager(manager, msg_type, exchange.record, context.version, self.env)
         verdict = self._asked_hooks(exchange, context, system)
         if verdict.code:
             text = ReturnCodeText(return_code=verdict.code & 0xFFFFFFFF, err_msg=verdict.message)

@@ -18,7 +18,7 @@ from flurm.bridge.importing.jobs import job_id_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.resources import Resources
 from flurm.core.records.steps import INTERACTIVE, JobSteps, Srun, Step, StepShare, StepSpec
-from protocol.constants import INFINITE, NO_VAL, NO_VAL64, StepFlag
+from protocol.constants import INFINITE, NO_VAL, NO_VAL64, JobFlag, JobStateFlag, StepFlag
 from protocol.messages import JobInfo, StepId, StepInfo
 from protocol.messages.stepmgr import LoadStepState
 
@@ -44,7 +44,9 @@ def steps_of(cluster: Cluster, answers: Answers) -> Map[int, JobSteps]:
         running = tuple(_step(cluster, info, step, details.get(step_ids.from_wire(step.step_id))) for step in there)
         following = (step.step_id.step_id + 1 for step in by_job[job.id] if step.step_id.step_id < INTERACTIVE)
         next_id = max([kept.next_step_id if kept else 0, *following])
-        if next_id or running:
+        if info.bitflags & JobFlag.STEPMGR_ENABLED and not info.job_state & JobStateFlag.CONFIGURING:
+            found[job.id] = JobSteps(next_id, running, manager=job.node_names[0], sluid=info.step_id.sluid)
+        elif next_id or running:
             found[job.id] = JobSteps(next_id, running)
     return Map(found)
 

@@ -45,6 +45,7 @@ from protocol.messages import (
     StepInfo,
     StepInfoResponse,
     StepLayout,
+    StepmgrJobInfo,
 )
 from protocol.versions import Version, spoken_by
 from protocol.wire import Bits
@@ -77,13 +78,16 @@ def steps_response(
     """The steps of those of the jobs that run; `only`: those that this id means. `contained`: every job has its extern
     step, to which its nodes count what it runs beside the others."""
     steps: list[StepInfo] = []
+    managed = []
     for job in jobs:
+        if manager := cluster.steps.get(job.id, NO_STEPS).manager:
+            managed.append(StepmgrJobInfo(job.id, StepId(0, job.id, NO_VAL, NO_VAL), manager))
         if _holds_nodes(job):
             steps += [_extern_step(cluster, job, version, now_s)] if contained else []
             steps += _steps_of(cluster, job, version, now_s)
     if only is not None:
         steps = [step for step in steps if means(only, step_ids.from_wire(step.step_id))]
-    return StepInfoResponse(job_step_count=len(steps), last_update=now_s, job_steps=steps)
+    return StepInfoResponse(job_step_count=len(steps), last_update=now_s, job_steps=steps, stepmgr_jobs=managed or None)
 
 
 def _steps_of(cluster: Cluster, job: Job, version: int, now_s: int) -> Iterator[StepInfo]:
@@ -258,7 +262,12 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         uid=spec.user_id,
         user_name=spec.user_name or names.user(spec.user_id),
         job_id=job.id,
-        step_id=StepId(sluid_of(job, version or spec.protocol_version or 0), job.id, NO_VAL, NO_VAL),
+        step_id=StepId(
+            cluster.steps.get(job.id, NO_STEPS).sluid or sluid_of(job, version or spec.protocol_version or 0),
+            job.id,
+            NO_VAL,
+            NO_VAL,
+        ),
         node_cnt=len(job.node_names),
         node_list=fold(cluster.names_by_share(job)),
         ntasks_per_board=spec.ntasks_per_board or 0,
