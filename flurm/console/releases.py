@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import re
 import shutil
 import time
 from pathlib import Path
@@ -27,6 +28,9 @@ DIRECTORY = "releases"
 RESHAPED = ".reshaped"
 """In that directory: copies of releases that came in the other shape."""
 PLAN_S = 35.0
+_INSTALLED = Path(flurm.__spec__.origin or "")
+"""Unlike `__file__` it stays through upgrades."""
+_VERSION = re.compile(r'^__version__ = "(.+)"$', re.M)
 
 log = structlog.get_logger(__name__)
 
@@ -42,17 +46,19 @@ class Releases:
 
     def versions(self) -> list[dict[str, Any]]:
         """The release that runs, the one before, and those that lie ready in the state directory."""
+        installed = _installed()
+        at_the_start = "as installed; a restart of the daemon runs this"
         rows = [
             {
                 "version": each.version,
                 "state": "runs" if number == 0 else "before",
                 "since": time.strftime("%Y-%m-%dT%H:%M:%S", time.localtime(each.since_s)),
-                "from": str(each.directory or "as installed; a restart of the daemon runs this"),
+                "from": str(each.directory or (at_the_start if each.version == installed else "as it was installed")),
             }
             for number, each in enumerate(self._upgrader.generations)
         ]
         known = {row["version"] for row in rows}
-        if (installed := self._upgrader.installed) not in known:
+        if installed is not None and installed not in known:
             rows.append(
                 {"version": installed, "state": "installed", "since": "", "from": "a restart of the daemon runs this"}
             )
@@ -143,3 +149,12 @@ class Releases:
                 return path.absolute()
         looked_in = ", nor in ".join(map(str, reversed(places)))
         raise UpgradeFailed(f"there is no release in {looked_in}; `flurm release make` makes one")
+
+
+def _installed() -> str | None:
+    """The version that lies now where this process has started from; None where none does."""
+    try:
+        found = _VERSION.search(_INSTALLED.read_text(encoding="utf-8"))
+    except OSError:
+        return None
+    return found[1] if found else None

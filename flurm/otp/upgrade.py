@@ -120,8 +120,6 @@ class Upgrader:
         self._busy = threading.Lock()
         loader.remember()
         system.observers.append(self._observe)
-        self.installed = version
-        """The version that this process has started with."""
         self.generations = [Generation(version, None, now_s())]
         """Newest first; the first is the one that runs."""
 

@@ -53,3 +53,12 @@ def test_what_a_restart_would_run_is_told_after_any_number_of_upgrades(controlle
     monkeypatch.setattr(releases, "__version__", "9.0", raising=False)  # as an upgrade rebinds it
     rows = releases.Releases(controller.system).versions()
     assert [row["version"] for row in rows if "a restart" in row["from"]] == [__version__]
+
+
+def test_a_restart_runs_what_has_been_installed_since_the_start(controller, tmp_path, monkeypatch):
+    (tmp_path / "__init__.py").write_text('__version__ = "7.1"\n')
+    monkeypatch.setattr(releases, "_INSTALLED", tmp_path / "__init__.py", raising=False)
+    rows = releases.Releases(controller.system).versions()
+    assert [(row["version"], row["state"]) for row in rows if "a restart" in row["from"]] == [("7.1", "installed")]
+    (tmp_path / "__init__.py").unlink()
+    assert not any("a restart" in row["from"] for row in releases.Releases(controller.system).versions())
