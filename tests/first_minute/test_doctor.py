@@ -154,6 +154,24 @@ def test_a_node_that_lists_the_controllers_as_they_do_is_not_taken_for_one(docto
     assert "slurmd_port" in (said := doctor("ports", "ok")) and "raft_port" not in said
 
 
+def test_a_login_host_that_no_controller_serves_is_not_taken_for_one(doctor):
+    key_at("key")
+    listed = ", ".join(f'{{name = "c{port}", host = "127.0.0.1", port = {port}}}' for port in free_ports(2))
+    Path("flurm.toml").write_text(f'[flurm]\nstate_dir = "state"\nmunge_key = "key"\ncontrollers = [{listed}]\n')
+    assert not doctor("keys", "failure")
+    assert "this host is none of the controllers" in doctor("keys", "note")
+
+
+def test_a_node_at_the_loopback_of_one_of_several_controllers(doctor, monkeypatch):
+    monkeypatch.setattr(place.Place, "answers", [])
+    Path("flurm.toml").write_text(
+        '[flurm]\nstate_dir = "state"\ncontroller_name = "a"\n'
+        'controllers = [{name = "a", host = "192.0.2.1"}, {name = "b", host = "192.0.2.2"}]\n'
+        '[[flurm.nodes]]\nname = "node1"\naddress = "localhost"\ncpus = 1\n'
+    )
+    assert "the address of node1 is the loopback" in doctor("names", "failure")
+
+
 def test_a_slip_in_cgroup_conf_is_a_failure(doctor):
     port = load("flurm.toml").slurmctld_port
     Path("slurm.conf").write_text(

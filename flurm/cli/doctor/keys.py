@@ -7,7 +7,7 @@ import time
 from collections.abc import Iterator
 from pathlib import Path
 
-from flurm.cli.doctor.findings import Finding, failure, ok, warning
+from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
 from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, SYSTEM_SOCKET, is_key_withheld, read_key
@@ -36,7 +36,12 @@ def check(place: Place) -> Iterator[Finding]:
         )
     if config.jwt_key:
         yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
-    if not place.is_node_alone:
+    if place.is_node_alone:
+        return
+    if len(config.controllers) > 1 and config.own_address is None and not os.access(config.raft_certificate, os.F_OK):
+        advice = f"where it is to be one, give it an entry in `controllers` as {config.controller_name}"
+        yield note("this host is none of the controllers, and needs no certificate", advice)
+    else:
         yield from _certificates(config)
 
 

@@ -39,6 +39,14 @@ def check(place: Place) -> Iterator[Finding]:
                 f"the controller's name, {host}, means {addresses[0]} here, which {some(afar)} cannot reach",
                 "set slurmctld_host to an address on the cluster's network, or mend /etc/hosts",
             )
+    at_loopback = [
+        each.name for each in place.meant.nodes if each.address == "localhost" or is_loopback(each.address or "")
+    ]
+    if at_loopback and len({*controllers} & {*afar}) > 1:
+        yield failure(
+            f"the address of {some(at_loopback)} is the loopback, which is another host for each controller",
+            "give an address on the cluster's network, in the files of all controllers",
+        )
 
 
 def _resolved(hosts: Sequence[str]) -> dict[str, list[str]]:
