@@ -8,7 +8,7 @@ from enum import Enum, auto
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
 from flurm.bridge.step_ids import selected
-from flurm.core.effects import CrontabSet, Done, Rejected, Reply, Reserved, Result, Results, Submitted
+from flurm.core.effects import CrontabSet, Done, NodeTaken, Rejected, Reply, Reserved, Result, Results, Submitted
 from flurm.core.jobs.targets import describe, parse_target
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
@@ -93,6 +93,8 @@ def to_wire(form: Form, reply: Reply, context: Context) -> Answer:
             return _code(form, _common_code(results), None, context)
         case Results(results):
             return MessageType.RESPONSE_JOB_ARRAY_ERRORS, _array_errors(results)
+        case NodeTaken(name):
+            return MessageType.RESPONSE_NODE_REGISTRATION, _registered(context, name)
         case Done() if form is Form.RESOURCES:
             return MessageType.RESPONSE_NODE_REGISTRATION, _registered(context)
     return _code(form, 0, None, context)
@@ -154,9 +156,9 @@ def _killed(results: tuple[Result, ...]) -> wire.KillJobsResponse:
     return wire.KillJobsResponse(jobs=jobs)
 
 
-def _registered(context: Context) -> wire.NodeRegistrationResponse:
+def _registered(context: Context, name: str | None = None) -> wire.NodeRegistrationResponse:
     """What node daemons are told at their start: which resources are tracked, by Slurm's fixed numbers."""
-    return wire.NodeRegistrationResponse(tres_list=_tracked(context.cluster))
+    return wire.NodeRegistrationResponse(tres_list=_tracked(context.cluster), node_name=name)
 
 
 def _tracked(cluster: Cluster) -> list[wire.DbTresNoalloc]:

@@ -25,7 +25,7 @@ def load_nodes(controller: Controller, flags: int = int(ShowFlag.ALL)) -> list[N
 def address_of(controller: Controller, name: str) -> tuple[str, int]:
     """Where a node's daemon listens. Raises Refused."""
     node = None if controller.is_remote else controller.config.node(name)
-    if node is not None and node.state.upper() != "CLOUD":
+    if node is not None and node.state.upper() not in ("CLOUD", "FUTURE"):
         return node.address or node.hostname or name, node.port
     told = told_of(controller, name)
     return told.node_addr or told.node_hostname or name, told.port

@@ -40,7 +40,7 @@ from flurm.core.jobs import (
     updates,
 )
 from flurm.core.nodes import dynamic as dynamic_nodes
-from flurm.core.nodes import join_tokens, partitions, reboots
+from flurm.core.nodes import future, join_tokens, partitions, reboots
 from flurm.core.nodes import registration as nodes
 from flurm.core.nodes import updates as node_updates
 from flurm.core.nodes.power import rounds as power
@@ -105,6 +105,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.UpdateNode: node_updates.update,
     c.CreateNodes: dynamic_nodes.create,
     c.DeleteNodes: dynamic_nodes.delete,
+    c.TakeFutureNode: future.take,
     c.CreatePartition: partitions.create,
     c.UpdatePartition: partitions.update,
     c.DeletePartition: partitions.delete,

@@ -463,6 +463,15 @@ class RegisterNode(Command, frozen=True):
     """The address that such a registration comes from. Nor this."""
 
 
+class TakeFutureNode(Command, frozen=True):
+    """A daemon asks which node it is to be (`slurmd -F`). Reply: NodeTaken or Rejected."""
+
+    hostname: str
+    address: str
+    facts: NodeFacts
+    feature: str | None = None
+
+
 class NodesResponded(Command, frozen=True):
     """These nodes answer again. Reply: Done."""
 
@@ -760,7 +769,7 @@ AnyCommand = (
     | CreateStep | StepEnded | KillStep | UpdateStep | ExpireSteps | ChangeRegistry | Ordered | Reported
     | Reckon | Rank | SetUsage | SuspendJob | TakeTurns | PauseTold | Reserve | Unreserve | TendReservations
     | LookAtBuffers | BufferCallDone
-    | SetCrontab | Recur | Hear | Delivered | TendFederation
+    | TakeFutureNode | SetCrontab | Recur | Hear | Delivered | TendFederation
 )  # fmt: skip
 
 _encoder = encoding.encoder()

@@ -20,7 +20,7 @@ from flurm.core.outcome import Outcome, rejected
 from flurm.core.places.names import expand
 from flurm.core.policy.priority import lined_up, measured
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeFlag, Reason, Refusal
+from flurm.core.records.enums import JobState, NodeFlag, NodeState, Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.registry import with_site, with_tres
@@ -169,6 +169,9 @@ def _put_configured(cluster: Cluster, node: Node, index: int, changed: bool) -> 
     if changed:
         # Where a CLOUD node is, its daemon or ResumeProgram may have said.
         stays = node.flags & NodeFlag.CLOUD and (known.has_told_address or node.address == node.name)
+        if node.state is not NodeState.FUTURE:
+            known = known.with_(flags=known.flags & ~NodeFlag.DYNAMIC_FUTURE)
+        stays = stays or known.flags & NodeFlag.DYNAMIC_FUTURE
         known = known.with_(**{name: getattr(node, name) for name in _CONFIGURED + (() if stays else _PLACE)})
     cluster = cluster.with_(nodes=cluster.nodes.set(node.name, known))
     return redeclared.with_cores_renumbered(cluster, node.name, threads) if cluster.machine_version >= 2 else cluster

@@ -220,6 +220,12 @@ class Reserved(Record, frozen=True, tag=True):
     name: str
 
 
+class NodeTaken(Record, frozen=True, tag=True):
+    """The daemon is to register as this node."""
+
+    name: str
+
+
 class CrontabSet(Record, frozen=True, tag=True):
     """The jobs of a crontab; or why nothing has changed, and which lines are to blame."""
 
@@ -228,4 +234,4 @@ class CrontabSet(Record, frozen=True, tag=True):
     lines: tuple[int, int] | None = None
 
 
-Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results
+Reply = Done | Submitted | Reserved | CrontabSet | StepCreated | Rejected | Results | NodeTaken

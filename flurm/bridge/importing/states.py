@@ -39,7 +39,7 @@ __all__ = ["changed_partition", "is_dynamic", "joined", "node_of", "uncarried_fl
 _BASE = 0xF
 _CARRIED = (
     NodeFlag.DRAIN | NodeFlag.FAIL | NodeFlag.NO_RESPOND | NodeFlag.INVALID_REG | NodeFlag.DYNAMIC_NORM
-    | NodeFlag.POWERED_DOWN | NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED
+    | NodeFlag.POWERED_DOWN | NodeFlag.REBOOT_REQUESTED | NodeFlag.REBOOT_ISSUED | NodeFlag.DYNAMIC_FUTURE
 )  # fmt: skip
 _OF_POWER = (
     NodeFlag.POWERING_UP | NodeFlag.POWERING_DOWN | NodeFlag.POWER_UP | NodeFlag.POWER_DOWN | NodeFlag.POWER_DRAIN

@@ -12,7 +12,16 @@ from flurm.config import ConfigError
 from flurm.config.dynamic_node import joining_defaults
 from flurm.config.from_slurm import node_line
 from flurm.config.nodes import MOST_MEMORY_MIB
-from flurm.core.commands import BatchEnded, EpilogDone, KillJob, PrologDone, RegisterNode, StepEnded, UpdateNode
+from flurm.core.commands import (
+    BatchEnded,
+    EpilogDone,
+    KillJob,
+    PrologDone,
+    RegisterNode,
+    StepEnded,
+    TakeFutureNode,
+    UpdateNode,
+)
 from flurm.core.effects import Done, Rejected
 from flurm.core.jobs import step_tree
 from flurm.core.jobs.targets import Target
@@ -75,6 +84,10 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
     if record.dynamic_type == DynamicNode.NORM and not _can_be(record):
         return Rejected(Refusal.INVALID_ARGUMENT)
     name = record.node_name or record.hostname or ""
+    cluster, host = context.cluster, record.hostname or name
+    if record.dynamic_type == DynamicNode.FUTURE and name not in cluster.nodes and cluster.machine_version >= 2:
+        facts, address = _facts(name, record, context), context.peer[0] or host
+        return for_jobs(TakeFutureNode(host, address, facts, record.dynamic_feature, now_s=context.now_s))
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
     said_s = min(record.timestamp or context.now_s, context.now_s)
     is_unheard = bool(record.flags & OF_FLURM and record.flags & UNHEARD)

@@ -10,7 +10,7 @@ from flurm.core.effects import (
     Reply,
     ScheduleSoon,
 )
-from flurm.core.nodes import reboots
+from flurm.core.nodes import future, reboots
 from flurm.core.nodes.numbering import with_members
 from flurm.core.nodes.power import states as power
 from flurm.core.nodes.power.ceiling import Ceiling
@@ -119,6 +119,7 @@ def _set_state(cluster: Cluster, node: Node, command: UpdateNode) -> tuple[Clust
         case "future":
             if node.jobs or node.completing_jobs:
                 return Refusal.NODES_BUSY
+            node = future.given_back(node)
             return put_node(cluster, _resumed(reboots.dropped(node)).with_(state=NodeState.FUTURE, reason=None)), ()
         case "no_respond":
             node = node.with_(flags=node.flags | NodeFlag.NO_RESPOND)
