@@ -19,7 +19,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import Refused
 from flurm.client.login import NoToken, lifespan_s, login_token
 from flurm.client.texts import span
-from flurm.config.addresses import is_loopback
+from flurm.config.addresses import is_loopback, named_to_others
 from flurm.config.nearby import USERS_SOCKET
 from flurm.config.records import Config, bracketed
 from protocol.constants import MessageType
@@ -45,14 +45,15 @@ def command(config_path: Path | None, minutes: int | None, url: str | None) -> N
             raise click.ClickException(f"no token: {error}") from error
     click.echo(f"{page.rstrip('/')}/login#{token}")
     everyday.say(f"open this in a browser; whoever has it acts in your name for {span(seconds)}")
-    host = controller.addresses[0][0]
+    host = named_to_others(controller.addresses[0][0], config)
     if config.http_port and not (url or config.http_host or host == "localhost" or is_loopback(host)):
         port = config.http_port
         everyday.say(f"the page is served to its own host; from another: ssh -L {port}:localhost:{port} {host}")
 
 
 def _page_of(controller: Controller) -> str:
-    config, own = controller.config, controller.addresses[0][0]
+    config = controller.config
+    own = named_to_others(controller.addresses[0][0], config)
     known = {"": "localhost", "127.0.0.1": "localhost", "0.0.0.0": own, "::": own}  # noqa: S104 a key
     return f"http://{bracketed(known.get(config.http_host, config.http_host))}:{config.http_port}"
 

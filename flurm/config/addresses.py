@@ -7,7 +7,7 @@ from pathlib import Path
 
 from flurm.config.records import Config
 
-__all__ = ["every_address", "is_loopback", "known_to_all", "uses_ipv6"]
+__all__ = ["every_address", "is_loopback", "known_to_all", "named_to_others", "uses_ipv6"]
 
 _IPV6_INTERFACES = Path("/proc/net/if_inet6")
 
@@ -32,6 +32,11 @@ def known_to_all(host: str, config: Config) -> str:
         return host
     is_shared = own.host == "localhost" or is_loopback(own.host) or all(each.host == own.host for each in every)
     return host if is_shared else own.host
+
+
+def named_to_others(host: str, config: Config) -> str:
+    """A controller's host as other hosts are told it: one that listens at every address goes by its name."""
+    return config.controller_name if host in ("", "0.0.0.0", "::") else host  # noqa: S104
 
 
 def is_loopback(host: str) -> bool:

@@ -12,6 +12,7 @@ from actors.environment import ControllerSystem
 from actors.names import JOB_MANAGER
 from actors.net.joining import tokens
 from actors.net.joining.door import JoinDoor
+from flurm.config.addresses import named_to_others
 from flurm.console.refused import Refused
 from flurm.core import commands as c
 from flurm.core.effects import Rejected
@@ -42,13 +43,14 @@ class JoinTokens:
         made = c.CreateJoinToken(
             now_s=now_s, user_id=0, id=secrets.token_hex(8), expires_s=now_s + int(ttl_s), uses=int(uses)
         )
+        places = [(named_to_others(each.host, config), each.port) for each in config.all_controllers]
         claims = tokens.Claims(
             cluster=config.cluster_name,
             id=made.id,
             expires_s=made.expires_s,
             authorities=tokens.authorities_of(door.files.ca),
-            doors=tuple(f"{each.host}:{config.join_port}" for each in config.all_controllers),
-            controllers=tuple(f"{each.host}:{each.port}" for each in config.all_controllers),
+            doors=tuple(f"{host}:{config.join_port}" for host, _ in places),
+            controllers=tuple(f"{host}:{port}" for host, port in places),
             controller_uid=os.geteuid(),
         )
         self._carry_out(made)

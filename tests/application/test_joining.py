@@ -13,6 +13,7 @@ import sys
 import threading
 import time
 from pathlib import Path
+from unittest import mock
 
 import msgspec
 import pytest
@@ -162,6 +163,18 @@ class Impostor:
     def close(self):
         self.thread.join(20)
         self.socket.close()
+
+
+def test_a_token_names_a_controller_that_listens_everywhere_as_clients_do(controller, monkeypatch):
+    config = msgspec.structs.replace(
+        controller.config, slurmctld_host="0.0.0.0", controller_name="head", controllers=()
+    )
+    tokens, env = JoinTokens(controller.system), controller.system.env
+    monkeypatch.setattr(tokens, "_system", mock.Mock(env=mock.Mock(wraps=env, config=config)))
+    monkeypatch.setattr(tokens, "_door", JoinTokens(controller.system)._door)
+    monkeypatch.setattr(tokens, "_carry_out", lambda _: None)
+    claims = read(tokens.create())
+    assert (claims.doors, claims.controllers) == ((f"head:{config.join_port}",), (f"head:{config.slurmctld_port}",))
 
 
 def test_a_node_says_once_why_it_waits_for_the_key(controller, monkeypatch):
