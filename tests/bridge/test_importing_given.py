@@ -3,6 +3,7 @@
 import pytest
 from msgspec.structs import replace
 
+from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
 from flurm.core.records.nodes import CREATED
@@ -16,7 +17,8 @@ from protocol.constants import (
     NodeStateFlag,
     PartitionFlag,
 )
-from protocol.messages import JobDefaults, MultiCoreData
+from protocol.messages import JobDefaults, MultiCoreData, StepId
+from protocol.versions import Version
 from tests.bridge import importing
 from tests.bridge.importing import running, site, taken, waiting
 from tests.bridge.test_importing_living import kept
@@ -117,3 +119,8 @@ def test_a_daemon_that_has_listed_the_systems_cores_goes_on_deciding_them():
     info = replace(node_info(site().node_at(0), None), name="d1", node_state=int(NodeStateFlag.DYNAMIC_NORM))
     node = taken(nodes=(replace(info, version="26.05.5", core_spec_cnt=1, cpu_spec_list="0"),)).cluster.nodes["d1"]
     assert (node.system_cores, node.declared.startswith(CREATED)) == (0b01, False)
+
+
+def test_a_run_keeps_the_unique_id_under_which_its_nodes_have_seen_its_prolog():
+    job = taken([running(70000, step_id=StepId(4711, 70000))]).cluster.jobs[70000]
+    assert (sluid_of(job, Version.V26_05), sluid_of(job, Version.V24_11)) == (4711, 0)

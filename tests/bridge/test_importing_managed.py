@@ -9,7 +9,7 @@ from protocol.constants import NO_VAL, JobFlag, JobStateFlag, MessageType
 from tests.bridge.importing import NOW_S, running, taken
 from tests.bridge.sent import ALICE, ask, context
 
-MANAGED = {"bitflags": int(JobFlag.STEPMGR_ENABLED), "step_id": wire.StepId(4711, 70000, NO_VAL, NO_VAL)}
+MANAGED = {"bitflags": int(JobFlag.STEPMGR_ENABLED)}
 FOUND = taken([running(70000, "n2", **MANAGED), running(70001)])
 STEP = wire.StepId(0, 70000, 0, NO_VAL)
 
@@ -44,11 +44,6 @@ def test_the_owners_signal_for_a_step_is_passed_on_and_that_for_the_job_is_not()
 def test_who_lists_steps_is_told_whom_else_to_ask():
     _, told = ask(MessageType.REQUEST_JOB_STEP_INFO, wire.StepInfoRequest(step_id=STEP), of())
     assert [(each.job_id, each.stepmgr) for each in told.stepmgr_jobs] == [(70000, "n2")]
-
-
-def test_srun_is_told_the_unique_id_that_the_steps_will_have():
-    _, told = ask(MessageType.REQUEST_JOB_ALLOCATION_INFO, wire.AllocationInfoRequest(70000), of())
-    assert told.step_id.sluid == 4711
 
 
 def test_the_steps_of_its_next_run_are_the_controllers():

@@ -63,6 +63,7 @@ def allocation_of(info: JobInfo, cluster: Cluster) -> Allocation | None:
         whole_nodes=held.whole_node == 1 and not is_open,
         shared_in=info.partition if shares_cores else None,
         owner=info.user_id if info.shared == JobShared.USER else None,
+        sluid=info.step_id.sluid,
     )
 
 

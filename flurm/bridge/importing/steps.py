@@ -45,7 +45,7 @@ def steps_of(cluster: Cluster, answers: Answers) -> Map[int, JobSteps]:
         following = (step.step_id.step_id + 1 for step in by_job[job.id] if step.step_id.step_id < INTERACTIVE)
         next_id = max([kept.next_step_id if kept else 0, *following])
         if info.bitflags & JobFlag.STEPMGR_ENABLED and not info.job_state & JobStateFlag.CONFIGURING:
-            found[job.id] = JobSteps(next_id, running, manager=job.node_names[0], sluid=info.step_id.sluid)
+            found[job.id] = JobSteps(next_id, running, manager=job.node_names[0])
         elif next_id or running:
             found[job.id] = JobSteps(next_id, running)
     return Map(found)

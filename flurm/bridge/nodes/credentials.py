@@ -131,7 +131,9 @@ def tasks_on_nodes(job: Job, cluster: Cluster) -> str:
 
 def sluid_of(job: Job | None, version: int) -> int:
     """The unique id that the newest releases give a job beside its number; older ones leave it 0."""
-    return (job.submit_s << 32) | job.id if job is not None and version >= Version.V25_11 else 0
+    if job is None or version < Version.V25_11:
+        return 0
+    return (job.allocation.sluid if job.allocation else 0) or (job.submit_s << 32) | job.id
 
 
 def _sockets(node: Node, held: int) -> int:

@@ -262,12 +262,7 @@ def allocation(cluster: Cluster, job: Job, names: Names, version: int = 0) -> Al
         uid=spec.user_id,
         user_name=spec.user_name or names.user(spec.user_id),
         job_id=job.id,
-        step_id=StepId(
-            cluster.steps.get(job.id, NO_STEPS).sluid or sluid_of(job, version or spec.protocol_version or 0),
-            job.id,
-            NO_VAL,
-            NO_VAL,
-        ),
+        step_id=StepId(sluid_of(job, version or spec.protocol_version or 0), job.id, NO_VAL, NO_VAL),
         node_cnt=len(job.node_names),
         node_list=fold(cluster.names_by_share(job)),
         ntasks_per_board=spec.ntasks_per_board or 0,

@@ -263,6 +263,8 @@ class Allocation(Record, frozen=True):
     """Its job is suspended, and others may have its cores meanwhile."""
     gone: tuple[NodeShare, ...] = ()
     """What it had of nodes that were deleted after its end; their numbers mean nothing."""
+    sluid: int = 0
+    """The unique id that slurmctld gave an imported run: nodes launch no step under another than the prolog's."""
 
     @property
     def in_use(self) -> "Allocation":

@@ -202,8 +202,6 @@ class JobSteps(Record, frozen=True):
     """When and how the step has ended for which srun had asked for the job (`flurm.core.jobs.allocators`)."""
     manager: str | None = None
     """The node to which slurmctld had left the steps of an imported job (`flurm.bridge.jobs.managed`)."""
-    sluid: int = 0
-    """The job's unique id as slurmctld gave it, which that node gives its steps."""
 
     @property
     def are_drained(self) -> bool:
