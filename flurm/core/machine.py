@@ -104,6 +104,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job loses a node that has come back without its steps (`flurm.core.nodes.registration`);
 - a node that registers for the first time loses the reason that it was declared with (the same);
 - a FUTURE node is neither marked nor set down for its silence (the same);
+- a daemon may ask for a FUTURE node (`flurm.core.nodes.future`);
 - a node takes a new state from its line, and its jobs follow a change of its threads (`flurm.core.nodes.redeclared`);
 - jobs that run hold their memory once that is counted (the same);
 - an ended job remembers what it had of nodes that are deleted (`flurm.core.nodes.numbering`);

@@ -1,10 +1,12 @@
 """`slurmd -F`: a daemon asks which of the FUTURE nodes it is."""
 
+from types import SimpleNamespace
+
 import pytest
 from msgspec.structs import replace
 
 from flurm.bridge.replies import Form, to_wire
-from flurm.bridge.shown.nodes import node_info
+from flurm.bridge.shown.nodes import aliases, node_info
 from flurm.core import commands as c
 from flurm.core.apply import apply
 from flurm.core.effects import Rejected
@@ -61,6 +63,11 @@ def test_it_stays_at_its_machine_through_a_new_configuration_until_it_is_given_b
     assert (state.nodes["n2"].weight, state.nodes["n2"].hostname, state.nodes["n2"].address) == (5, "a", "127.0.0.1")
     state = apply(state, c.UpdateNode(ROOT, "n2", state="future", now_s=NOW_S)).cluster
     assert (state.nodes["n2"].hostname, state.nodes["n2"].flags) == ("n2", NodeFlag.NONE)
+
+
+def test_clients_of_22_05_are_told_where_it_is(state):
+    state = apply(state, asking(state, "a")).cluster
+    assert aliases(state, SimpleNamespace(node_names=("n1", "n2"), awaits_nodes=False)) == "n2:[127.0.0.1]:a"
 
 
 def test_an_imported_one_stays_taken():

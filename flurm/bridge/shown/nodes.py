@@ -52,7 +52,7 @@ class Load(NamedTuple):
 Loads = Callable[[str], Load | None]
 
 NEXT_STATES: dict[str | None, int] = {"down": int(NodeState.DOWN), "resume": int(NodeStateFlag.RESUME)}
-_MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.CLOUD
+_MOVABLE = NodeFlag.DYNAMIC_NORM | NodeFlag.DYNAMIC_FUTURE | NodeFlag.CLOUD
 _SHOWN_FLAGS = ~int(NodeFlag.POWER_DRAIN)
 _NO_CLUSTER = Cluster()
 _NO_SENSORS = ExtSensorsData(consumed_energy=NO_VAL64, temperature=NO_VAL)
