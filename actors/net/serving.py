@@ -239,7 +239,8 @@ class Service:
                 call[1].job_submit_user_msg = exchange.message or call[1].job_submit_user_msg
             return self._framer.reply(frame, *call)
         if isinstance(record, NodeRegistration):
-            self.published.loads[record.node_name or ""] = Load(record.cpu_load, record.free_mem)
+            watts = record.energy.current_watts, record.energy.ave_watts
+            self.published.loads[record.node_name or ""] = Load(record.cpu_load, record.free_mem, *watts)
         if isinstance(call, Order):
             step_aside()
             self._leave_trace(call, context, system)
