@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from typing import Any
 from flurm.node import task_programs
 from flurm.node.cgroups import StepGroup
 from flurm.node.identity import become_user, enter_job, fork, let_go
+from flurm.node.loop import with_input
 from flurm.node.task import speaker_of
 from flurm.node.task_files import complain
 
@@ -77,7 +77,7 @@ def say(plan: dict[str, Any], stderr: int, data: bytes) -> bool:
                 os._exit(0)
     finally:
         os.close(writer)
-        ended = select.select([reader], [], [], _SAY_PATIENCE_S)[0]
+        ended = with_input([reader], _SAY_PATIENCE_S)
         os.close(reader)
     if not ended:
         os.kill(pid, signal.SIGKILL)

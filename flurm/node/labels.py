@@ -8,10 +8,10 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 
 from flurm.node.identity import let_go
+from flurm.node.loop import with_input
 from flurm.portable.waiting import own_end
 
 __all__ = ["label_files"]
@@ -50,9 +50,9 @@ def _copy(label: bytes, files: dict[int, int], task: int) -> None:
     """From each pipe to its file, until the task has ended."""
     begun = dict.fromkeys(files, b"")
     while begun:
-        ready = select.select([task, *begun], [], [])[0]
+        ready = with_input([task, *begun])
         for pipe in [each for each in begun if each in ready or task in ready]:
-            data = os.read(pipe, AT_ONCE) if select.select([pipe], [], [], 0)[0] else b""
+            data = os.read(pipe, AT_ONCE) if with_input([pipe], 0) else b""
             is_over = not data or task in ready
             *lines, rest = (begun.pop(pipe) + data).split(b"\n")
             if rest and (is_over or len(rest) > AT_ONCE):

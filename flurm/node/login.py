@@ -10,12 +10,13 @@ from __future__ import annotations
 
 import contextlib
 import os
-import select
 import signal
 import subprocess
 import time
 from pathlib import Path
 from typing import Any
+
+from flurm.node.loop import with_input
 
 __all__ = ["LOGIN_PATIENCE_S", "NoLoginError", "login_environment"]
 
@@ -69,7 +70,7 @@ def _read(handle: int, patience_s: float) -> bytes:
     """What a login shell prints up to the end of its environment."""
     printed, end, deadline_s = bytearray(), f"\0{_END}".encode(), time.monotonic() + patience_s
     while True:
-        if not select.select([handle], [], [], max(0.0, deadline_s - time.monotonic()))[0]:
+        if not with_input([handle], deadline_s - time.monotonic()):
             raise NoLoginError(f"the profile was not through after {patience_s:g} s")
         piece = os.read(handle, 65536)
         if not piece:

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import select
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 
-__all__ = ["Loop"]
+__all__ = ["Loop", "with_input"]
 
 Handler = Callable[[int], None]
 """Is given the events that have come (select.poll)."""
@@ -37,3 +37,12 @@ class Loop:
             handler = self._handlers.get(handle)
             if handler is not None:
                 handler(events)
+
+
+def with_input(handles: Iterable[int], timeout_s: float | None = None) -> list[int]:
+    """Those that have something to read or have ended, once one has or the time is over. Unlike select(2) it takes
+    any number: a step has three open files for each task."""
+    waiter = select.poll()
+    for handle in handles:
+        waiter.register(handle, select.POLLIN)
+    return [handle for handle, _ in waiter.poll(None if timeout_s is None else max(0.0, timeout_s) * 1000)]

@@ -33,7 +33,7 @@ from flurm.node.control import Control
 from flurm.node.course import Course
 from flurm.node.ending import Ending
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
-from flurm.node.loop import Loop
+from flurm.node.loop import Loop, with_input
 from flurm.node.meter import Meter, Reading
 from flurm.node.step_socket import StepSocket
 from flurm.node.successor import questions_of_slurmd
@@ -135,7 +135,7 @@ class StepManager:
         self._spawn(child)
         self._record_started()
         child.let_go()
-        while child.channel and select.select([child.channel], [], [], max(0.0, until_s - time.monotonic()))[0]:
+        while child.channel and with_input([child.channel.fileno()], until_s - time.monotonic()):
             self._hear(child)
 
     def _start_anew(self, declined: Child) -> None:

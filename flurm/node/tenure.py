@@ -21,12 +21,12 @@ import gc
 import json
 import os
 import resource
-import select
 import socket
 from pathlib import Path
 
 from flurm.node import identity, spool
 from flurm.node.extern_step import ExternStep
+from flurm.node.loop import with_input
 from flurm.node.srun_step import SrunStep
 from flurm.node.stepd import StepManager
 from flurm.portable import files, kernel
@@ -55,7 +55,7 @@ def manage_steps(spool_dir: Path, name: str, daemon: socket.socket) -> None:
         rests = bool(left) and is_clean and _belongings() == at_first and _offer(daemon)
         if outlives_power:
             if rests:
-                select.select([daemon], [], [], REPORTED_S)
+                with_input([daemon.fileno()], REPORTED_S)
             with contextlib.suppress(FileNotFoundError):  # a controller knows
                 spool.make_durable(directory, spool.STATUS)
         if not (rests and (name := _next_step(daemon))):

@@ -3,13 +3,13 @@
 import errno
 import os
 import re
-import select
 import signal
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from flurm.node.loop import with_input
 from flurm.portable import files, newer_calls, waiting
 from flurm.portable.processes import linux
 
@@ -28,9 +28,9 @@ def _without_them(monkeypatch):
 def test_a_process_is_signalled_and_its_end_is_seen():
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(waiting.end_of(child.pid)) as end:
         assert not os.get_inheritable(end.fileno())
-        assert select.select([end], [], [], 0)[0] == []
+        assert with_input([end], 0) == []
         assert linux.signal_one(child.pid, signal.SIGKILL, lambda: True)
-        assert select.select([end], [], [], 100)[0] == [end]
+        assert with_input([end], 100)
     assert child.returncode == -signal.SIGKILL
     with pytest.raises(ProcessLookupError):
         waiting.end_of(1 << 30)
@@ -55,4 +55,4 @@ def test_a_kernel_without_handles_on_processes_signals_and_waits_all_the_same(mo
     monkeypatch.setattr(newer_calls, "has_pidfd", newer_calls.has_pidfd.__wrapped__)
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child, open(waiting.end_of(child.pid)) as end:
         assert linux.signal_one(child.pid, signal.SIGKILL, lambda: True)
-        assert select.select([end], [], [], 100)[0] == [end]
+        assert with_input([end], 100)

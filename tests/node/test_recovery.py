@@ -3,7 +3,6 @@
 import contextlib
 import json
 import os
-import select
 import shutil
 import signal
 import subprocess
@@ -15,6 +14,7 @@ import pytest
 import flurm
 from flurm.node import ends, processes, spool
 from flurm.node.daemon import SpoolLock
+from flurm.node.loop import with_input
 from flurm.node.plan import make_plan
 from flurm.node.spec import FinishedStep, RunningStep, StepEnded, StepFailedToStart, StepKey, StepStarted, WaitingStep
 from flurm.portable.machine import boot_id
@@ -215,7 +215,7 @@ def test_a_copy_of_a_spool_kills_no_job_of_the_daemon_that_serves_the_original(n
         lock.take()
     try:
         assert ends.story(copy, spec.key, None).lost
-        assert bool(select.select([handle], [], [], 0.1 if is_served else PATIENCE_S)[0]) != is_served
+        assert bool(with_input([handle], 0.1 if is_served else PATIENCE_S)) != is_served
     finally:
         lock.release()
         with contextlib.suppress(ProcessLookupError):
@@ -332,7 +332,7 @@ def test_other_entries_of_the_spool_are_none_of_ours(name):
 
 def ended_in_time(pidfd: int) -> bool:
     try:
-        return bool(select.select([pidfd], [], [], PATIENCE_S)[0])
+        return bool(with_input([pidfd], PATIENCE_S))
     finally:
         os.close(pidfd)
 

@@ -6,6 +6,7 @@ from pathlib import Path
 import pytest
 
 from tests.node_daemon.flurm_nodes import RELEASES, flurm_nodes, needs_slurmctld
+from tests.thorough import thorough_only
 
 pytestmark = needs_slurmctld
 
@@ -204,3 +205,14 @@ def test_srun_hears_of_its_tasks_though_the_node_daemon_was_killed_meanwhile(slu
     slurm.await_text("/mnt/alice/survivor", "Exited with exit code 6\n6\n")
     told = slurm.client("grep -oP 'n1: \\K.*(?=: Exited with exit code 6)' /mnt/alice/survivor | sort").stdout
     assert told in ("tasks 0-1\n", "task 0\ntask 1\n"), "they may end a look apart"
+
+
+@thorough_only
+def test_a_step_with_more_open_files_than_select_knows_is_labelled_and_cancelled(slurm):
+    step = "srun -O -N1 -n512 -l -o wide%t sh -c 'echo hi; exec sleep 100'; echo $?"
+    begun = "for n in $(seq 140); do [ $(cat wide* | grep -c hi) = 512 ] && break; sleep 0.5; done"
+    cancel = "scancel $(squeue -h -s -o %i | grep '[.]0')"
+    slurm.await_idle()
+    line = f"touch wide0; ({step}) & {begun}; {cancel}; wait; grep -c CANCELLED wide0; rm wide*"
+    done = slurm.client(line, user="alice", timeout_s=100)
+    assert done.stdout == "137\n1\n" and "tasks 0-511: Killed" in done.stderr

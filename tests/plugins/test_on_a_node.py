@@ -1,7 +1,6 @@
 """Batch scripts with the tests' own plugin, on a launcher: what reaches them, and plugins that misbehave."""
 
 import os
-import select
 import shutil
 import signal
 import subprocess
@@ -10,6 +9,7 @@ import pytest
 
 from flurm.config import ConfigError
 from flurm.node import spool
+from flurm.node.loop import with_input
 from flurm.node.plan import StepPrograms
 from flurm.node.spank import library
 from flurm.node.spank.around import Broken, Resident, run_hook
@@ -148,7 +148,7 @@ def test_plugins_that_hang_do_not_outlive_their_manager(node, stack_of, notes):
         host = os.pidfd_open(int(children.read()))
     os.kill(manager, signal.SIGKILL)
     assert node.wait_for(StepEnded, job).lost
-    assert select.select([host], [], [], 20)[0]
+    assert with_input([host], 20)
 
 
 @thorough_only

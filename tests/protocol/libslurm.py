@@ -8,7 +8,6 @@ needs root. A message that kills the process, or holds it up, is that message's 
 from __future__ import annotations
 
 import atexit
-import select
 import shutil
 import subprocess
 from functools import cache
@@ -17,6 +16,7 @@ from struct import Struct
 from tempfile import mkdtemp
 from typing import NamedTuple
 
+from flurm.node.loop import with_input
 from protocol import versions
 from protocol.constants import DbdMessageType
 from tests.slurm.roots import SID, TRIXIE
@@ -95,7 +95,7 @@ class Library:
             process.stdin.flush()
         except BrokenPipeError:
             return self._died()
-        if not select.select([process.stdout], [], [], _PATIENCE_S)[0]:
+        if not with_input([process.stdout.fileno()], _PATIENCE_S):
             self._end()
             return Outcome(-1, 0, f"no answer within {_PATIENCE_S} s")
         answer = process.stdout.read(_ANSWER.size)
