@@ -230,3 +230,14 @@ def test_what_fails_in_a_running_controller_is_told(doctor, served, monkeypatch)
     monkeypatch.setattr(place.Place, "status", property(lambda self: asked(self) | troubles))
     said = doctor("cluster", "warning", "--config", served)
     assert all(each in said for each in ("accounting: no daemon answers", "slurm_user", "`flurm resume`"))
+
+
+def test_root_is_told_of_an_install_that_others_cannot_enter(tmp_path, monkeypatch):
+    installed = tmp_path / "pipx" / "flurm"
+    installed.mkdir(parents=True)
+    modes = {installed.parent: 0o40750}
+    monkeypatch.setattr(Path, "stat", lambda path, **_: os.stat_result((modes.get(path, 0o40755), *[0] * 9)))
+    (found,) = machine.closed_to_users(installed / "python")
+    assert (found.level, found.text.split()[-1]) == ("warning", str(installed.parent))
+    modes.clear()
+    assert not list(machine.closed_to_users(installed / "python"))

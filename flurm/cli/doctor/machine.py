@@ -6,6 +6,8 @@ import os
 import platform
 import resource
 import shutil
+import stat
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -34,6 +36,8 @@ def check(place: Place) -> Iterator[Finding]:
         yield note("this is not Linux: jobs are not bound, and there is one controller", "see docs/install.md")
     if not it.is_root:
         yield note(f"a cluster that {it.user} starts runs the jobs of {it.user} alone", "start one for all as root")
+    else:
+        yield from closed_to_users(Path(sys.executable), Path(__file__))
     yield from _size(config, it)
     if 0 <= (most := resource.getrlimit(resource.RLIMIT_NOFILE)[1]) < FEW_FILES:
         yield warning(f"a process may have but {most} files open", "raise `ulimit -Hn`, or LimitNOFILE of the service")
@@ -44,6 +48,19 @@ def check(place: Place) -> Iterator[Finding]:
             yield _directory(key, Path(path))
     if config.embedded_node or place.is_node_alone:
         yield from _spool(config)
+
+
+def closed_to_users(*files: Path) -> Iterator[Finding]:
+    """The first directory on the way to FLURM's files that only root may enter, as umask 027 makes them."""
+    for directory in (each for file in files for each in reversed(file.resolve().parents)):
+        seen = directory.stat()
+        if not seen.st_mode & stat.S_IXOTH and not (seen.st_gid and seen.st_mode & stat.S_IXGRP):
+            say = note if directory == Path.home() else warning
+            yield say(
+                f"other users cannot run this FLURM: they may not enter {directory}",
+                "install it for everybody, in a directory that they may enter and under `umask 022`: docs/install.md",
+            )
+            return
 
 
 def _spool(config: Config) -> Iterator[Finding]:
