@@ -26,7 +26,7 @@ from flurm.net import rpc
 from flurm.net.persistent import TurnedDown, connect
 from protocol import messages as wire
 from protocol.auth import FrameSigner
-from protocol.constants import NO_VAL, DbdMessageType, JobFlag, MessageType, ShowFlag, ShutdownOp
+from protocol.constants import NO_VAL, DbdMessageType, JobFlag, MessageType, PrologFlag, ShowFlag, ShutdownOp
 from protocol.errno import Errno, errno_text
 from protocol.errors import ProtocolError
 from protocol.schema import Record
@@ -96,6 +96,7 @@ class Asking:
             scripts=dict(self._scripts),
             environments=dict(self._environments),
             kept=_kept(build) if self.version >= Version.V23_02 else None,
+            defers_scripts=bool(build.prolog_flags & PrologFlag.DEFER_BATCH),
         )
 
     def unreported(self, patience_s: float = 5.0) -> int:

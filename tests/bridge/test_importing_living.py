@@ -21,7 +21,7 @@ from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.records.registry import BILLING, CPU
 from protocol import messages as wire
-from protocol.constants import NO_VAL, WARN_SENT, JobFlag, JobStateFlag, PartitionFlag
+from protocol.constants import NO_VAL, WARN_SENT, JobFlag, JobReason, JobStateFlag, PartitionFlag
 from protocol.messages.stepmgr import AcctPolicyLimit
 from protocol.wire import Bits
 from tests.bridge import importing
@@ -307,3 +307,10 @@ def test_a_partition_that_was_given_a_node_set_takes_in_nodes_that_join_with_its
     answers = Answers(0x2D00, NOW_S, "testc", "26.05.5", 1, partitions=(told,))
     imported = cluster_of(answers, importing.configured(site), {}.get, {"bigs": "big", "rack": None})
     assert imported.cluster.partitions["long"].dynamic_features == ("big",)
+
+
+@pytest.mark.parametrize(("defers", "launch"), [(True, "wanted"), (False, "sent")])
+def test_a_script_that_slurmctld_kept_back_for_a_prolog_is_sent(defers, launch):
+    found = taken([running(70000, state_reason=int(JobReason.PROLOG)), running(70001, "n2")], defers_scripts=defers)
+    assert [found.cluster.jobs[job_id].launch for job_id in (70000, 70001)] == [launch, "sent"]
+    assert [note.about for note in found.differs] == ["job 70000"]

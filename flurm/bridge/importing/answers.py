@@ -80,6 +80,8 @@ class Answers(msgspec.Struct, frozen=True):
     """What slurmctld keeps of jobs that no request tells."""
     kept: Kept | None = None
     """SuspendExcNodes and its kin, of a release in which they can be changed at run time."""
+    defers_scripts: bool = False
+    """PrologFlags=DeferBatch: it sends a job's script when the Prolog of each node is over."""
 
     def records(self) -> Iterator[Record]:
         """All that are in it."""

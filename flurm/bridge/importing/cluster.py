@@ -47,7 +47,7 @@ from flurm.core.records.occupancy import mark_completing, occupy
 from flurm.core.records.power import KEPT_KEYS
 from flurm.core.records.tables import put, put_node
 from flurm.core.reservations.access import names_in
-from protocol.constants import INFINITE16, JobStateFlag
+from protocol.constants import INFINITE16, JobReason, JobStateFlag
 from protocol.constants import JobFlag as BitFlag
 from protocol.messages import JobInfo
 from protocol.messages.stepmgr import JobRecord
@@ -298,6 +298,8 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
     job = _with_one_qos(build, answers, job if kept is None else _with_kept(job, kept, build.cluster))
     job = _with_threads(_with_default_memory(job, build.cluster), info, build.cluster)
     job = _with_blobs(build, answers, job, info)
+    if info.state_reason == JobReason.PROLOG and job.launch == "sent":
+        job = _with_prolog(build, answers, job)
     job = job.with_(has_fixed_priority=bool(kept and kept.direct_set_prio and info.priority))
     if job.is_pending and any(name not in build.cluster.reservations for name in names_in(job.spec)):
         build.differs.append(Note(about, f"asks for reservation {job.spec.reservation}, which there is not: held"))
@@ -318,6 +320,15 @@ def _take_job(build: _Building, answers: Answers, info: JobInfo, tasks: int, use
 def _with_kept(job: Job, kept: JobRecord, cluster: Cluster) -> Job:
     job = terms.with_waivers(saved.with_course(job, kept, cluster.partitions), kept)
     return terms.with_open_time(job, kept, cluster.partitions.get(job.spec.partitions[0]))
+
+
+def _with_prolog(build: _Building, answers: Answers, job: Job) -> Job:
+    """A batch job that waits for the Prolog of a node. Under DeferBatch nobody has sent its script yet."""
+    text = "its Prolog still runs: if that outlasts BatchStartTimeout on its first node, the job is taken for lost"
+    if answers.defers_scripts:
+        job, text = job.with_(launch="wanted"), f"{text}; its script waits for the Prolog of no other node"
+    build.differs.append(Note(f"job {job.id}", text))
+    return job
 
 
 def _with_one_qos(build: _Building, answers: Answers, job: Job) -> Job:
