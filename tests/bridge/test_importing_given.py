@@ -6,7 +6,7 @@ from msgspec.structs import replace
 from flurm.bridge.nodes.credentials import sluid_of
 from flurm.bridge.shown.nodes import node_info
 from flurm.bridge.shown.partitions import partition_info
-from flurm.core.records.nodes import CREATED
+from flurm.core.records.nodes import CREATED, Switch
 from protocol.constants import (
     INFINITE16,
     MEM_PER_CPU,
@@ -92,6 +92,26 @@ def test_what_flurm_would_have_refused_is_told():
         "partition debug: FLURM does not support ExclusiveTopo",
         "job 70000: FLURM does not support --resv-ports",
         "job 70001: FLURM does not support --mem-update, --reboot",
+    ]
+
+
+def test_a_segment_that_only_job_state_has_is_told(monkeypatch):
+    plain = site()
+    blocks = plain.settings.with_(switches=(Switch("b1", nodes="n[1-4]", block_size=4),))
+    monkeypatch.setattr(importing, "site", lambda: plain.with_(settings=blocks))
+    told = unsupported(jobs=[waiting(70000), waiting(70001)], saved=kept({"details_segment_size": 2}))
+    assert told == ["job 70000: FLURM does not support --segment"]
+
+
+def test_jobs_are_named_that_would_wait_for_a_license_that_is_not_there(monkeypatch):
+    plain = site()
+    monkeypatch.setattr(importing, "site", lambda: plain.with_(settings=plain.settings.with_(licenses="cad:2")))
+    jobs = [waiting(70000, licenses="power:3,cad"), running(70001, licenses="power:3")]
+    others = [waiting(70002, licenses="cad:2,matlab@server"), running(70003, licenses="power", job_state=3)]
+    lacking = "slurm.conf has no license power, and resources.yaml is not read"
+    assert [(note.about, *note.text.split(": ")[:2]) for note in taken([*jobs, *others]).differs] == [
+        ("job 70000", lacking, "it waits until Licenses names that"),
+        ("job 70001", lacking, "were it requeued, it would wait until Licenses names that"),
     ]
 
 

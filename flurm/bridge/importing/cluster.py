@@ -38,6 +38,7 @@ from flurm.core.nodes.numbering import with_members
 from flurm.core.nodes.power.idle import kept_list
 from flurm.core.nodes.power.jobs import await_nodes
 from flurm.core.outcome import Outcome
+from flurm.core.places import licenses
 from flurm.core.places.memory import UNSAID, default_memory, usual_memory
 from flurm.core.records.buffers import Stage
 from flurm.core.records.cluster import Cluster
@@ -459,8 +460,24 @@ def _differences(job: Job, info: JobInfo, cluster: Cluster) -> list[str]:
     runs = not job.state.is_finished and job.allocation is not None
     if job.is_pending and (gone := [name for name in job.spec.partitions if name not in cluster.partitions]):
         notes.append(f"partition {','.join(gone)} is in neither slurm.conf nor slurmctld")
+    if not job.state.is_finished and (lacking := _lacking_licenses(job, cluster)):
+        waits = "it waits" if job.is_pending else "were it requeued, it would wait"
+        notes.append(
+            f"slurm.conf has no license {lacking}, and resources.yaml is not read: {waits} until Licenses names that"
+        )
     if runs and not info.batch_flag and not job.is_awaited:
         notes.append("an allocation of salloc or srun: they are not told when another ends it")
     elif runs and runs_script(info) and job.script.digest is None:
         notes.append("slurmctld does not give its script: it runs on, and is not requeued")
     return notes
+
+
+def _lacking_licenses(job: Job, cluster: Cluster) -> str:
+    """Those that it needs, whatever it chooses, and that will not come from the accounting daemon as `name@server`."""
+    there = licenses.parse(cluster.settings.licenses)
+    lacking = [
+        [name for name, _ in licenses.wanted(text).counts if name not in there and "@" not in name]
+        for text in licenses.alternatives(job.spec.licenses)
+    ]
+    fewest = min(lacking, key=len)
+    return ",".join(fewest)

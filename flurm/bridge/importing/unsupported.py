@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from flurm.bridge.importing import saved
 from flurm.bridge.importing.answers import Answers, Note
 from flurm.bridge.importing.jobs import job_id_of
@@ -37,5 +39,7 @@ def _asked(cluster: Cluster, answers: Answers) -> Iterator[tuple[str, list[str]]
     for info in answers.jobs:
         job = cluster.jobs.get(job_id_of(info))
         if job is not None and not job.state.is_finished:
-            records = filter(None, (info, saved.find(answers.saved, job.id, info)))
+            kept = saved.find(answers.saved, job.id, info)
+            segment_size = info.segment_size or (kept.job_details.details_segment_size if kept else 0)
+            records = filter(None, (replace(info, segment_size=segment_size), kept))
             yield f"job {job.id}", [each for record in records for each in asked_for(JobDescription, record, settings)]
