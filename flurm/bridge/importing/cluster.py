@@ -120,7 +120,7 @@ def cluster_of(
         jobs_changed_s=configure.now_s,
         nodes_changed_s=configure.now_s,
     )
-    text = "its first node goes on managing its steps: sacct gets no later one, and no usage of those that run"
+    text = "its first node goes on managing its steps: sacct gets no later one, nor usage or exit code of any"
     build.differs += [Note(f"job {job_id}", text) for job_id, steps in sorted(cluster.steps.items()) if steps.manager]
     return Imported(
         cluster, build.blobs, tuple(build.taken), tuple(build.differs), tuple(build.left), build.told_in_part
