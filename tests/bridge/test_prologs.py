@@ -1,7 +1,11 @@
 """With PrologFlags a job is ready when each of its nodes has said that its Prolog is over."""
 
+import time
+from types import SimpleNamespace
+
 import pytest
 
+from actors.net import agent
 from actors.net.agent_tasks import Kind, is_wanted, tasks_of
 from flurm.bridge.configure import _settings
 from flurm.bridge.nodes import launch, orders, reports
@@ -42,6 +46,7 @@ def asked(effects, world):
     return [task.node for task in tasks if task.kind is Kind.PROLOG and is_wanted(task, world.cluster)]
 
 
+@pytest.mark.keys("PrologFlags.NoHold")
 @pytest.mark.parametrize(
     ("prolog", "flags", "awaits"),
     [("/p", "Alloc", True), ("/p", "Contain", True), ("/p", "Serial", False), ("/p", "Alloc,NoHold", False),
@@ -110,3 +115,15 @@ def test_prolog_and_epilog_of_a_part_are_told_whose_part_it_is():
     job, about = world.job(job_id).with_(parts=(9, job_id)), {"version": Version.V24_11, "now_s": 1}
     assert launch.prolog_launch(job, world.cluster, config=Config(), signer=None, **about).het_job_id == 9
     assert orders.termination(job_id, job, world.node("n1"), **about)[1].het_job_id == 9
+
+
+@pytest.mark.keys("PrologFlags.DeferBatch")
+@pytest.mark.parametrize(("flags", "waits"), [("Alloc", False), ("DeferBatch", True)])
+def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, waits, monkeypatch):
+    world, job = started()
+    tells(world, job, "n1")
+    monkeypatch.setattr(agent.owner, "doubt", lambda *_: None)
+    monkeypatch.setattr(agent.output_folder, "is_to_come", lambda *_: True)  # what is asked next
+    env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
+    agent.Course(agent.Task(Kind.LAUNCH, "n1", job), 0, world.cluster, env, (told := []).append).go_on()
+    assert told[0].error == ("a prolog still runs" if waits else "no folder for the output yet")
