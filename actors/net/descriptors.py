@@ -30,7 +30,7 @@ def make_room(connections: int) -> int:
 
 
 def room(connections: int) -> int:
-    """How many of so many idle connections there may be under the limit as it is: jobs inherit a node daemon's."""
+    """How many of so many idle connections there may be under the limit as it is."""
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     if soft == resource.RLIM_INFINITY:
         return connections

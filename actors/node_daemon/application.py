@@ -36,7 +36,7 @@ from flurm.config import Config, ConfigError, authority_of, munge_key_path
 from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_not_emptied
 from flurm.log_levels import LEVELS
-from flurm.node import predecessor
+from flurm.node import file_limit, predecessor
 from flurm.node.daemon import PROGRAMS_S, SpoolLock, check_scripts_run, port_refused
 from flurm.node.spank.around import Resident
 from flurm.os_errors import in_words, is_shortage
@@ -47,8 +47,7 @@ from protocol.messages import ConfigResponse
 
 HANDLERS = 4
 CONNECTIONS = 512
-"""Clients that may be silent at once: as many as leave enough descriptors for everything else under the usual limit of
-1024. It is not raised, as jobs would inherit that."""
+"""Clients that may be silent at once: fewer where that would leave too few descriptors for everything else."""
 PATIENCE_S = 5.0
 """How long the way down waits for requests that further nodes still work on."""
 POLL_S = 0.05
@@ -105,6 +104,7 @@ class NodeDaemon:
         check_scripts_run(config, Path(settings.spool_dir))
         self.lock = SpoolLock(settings.spool_dir)
         self.lock.take(replace=self._replace)
+        file_limit.lift()
         authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache())
         try:
             self.listener = Listener(

@@ -19,6 +19,7 @@ import sys
 import traceback
 from pathlib import Path
 
+from flurm.node import file_limit
 from flurm.node.errands import run_errand
 from flurm.node.tenure import manage_steps
 from flurm.portable.sockets import receive_message
@@ -27,8 +28,11 @@ REQUEST_BYTES = 1 << 16
 
 
 def main() -> int:
-    """`python -m flurm.node.zygote SPOOL FD`: serves requests on the socket FD until its other end is closed."""
+    """`python -m flurm.node.zygote SPOOL FD [FILES]`: serves requests on the socket FD until its other end is closed.
+    FILES is its soft limit of open files; a daemon that has run since before an upgrade names none."""
     spool, requests = Path(sys.argv[1]), socket.socket(fileno=int(sys.argv[2]))
+    if sys.argv[3:]:
+        file_limit.set_soft(int(sys.argv[3]))
     os.setsid()
     os.chdir("/")
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)

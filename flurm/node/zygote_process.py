@@ -13,6 +13,7 @@ from pathlib import Path
 
 import structlog
 
+from flurm.node import file_limit
 from flurm.portable.sockets import message_pair, send_message
 
 __all__ = ["ZygoteProcess"]
@@ -41,9 +42,10 @@ class ZygoteProcess:
         ours, theirs = message_pair()
         package_root = Path(__file__).resolve().parents[2]
         native = {"FLURM_NATIVE": os.environ.get("FLURM_NATIVE", "")}
+        arguments = (self._spool_dir.resolve(), theirs.fileno(), file_limit.as_given())
         with theirs:
             self._process = subprocess.Popen(
-                [sys.executable, "-P", "-m", self.module, str(self._spool_dir.resolve()), str(theirs.fileno())],
+                [sys.executable, "-P", "-m", self.module, *map(str, arguments)],
                 pass_fds=(theirs.fileno(),),
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,

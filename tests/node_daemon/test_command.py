@@ -128,3 +128,16 @@ def test_a_line_that_cannot_be_honoured_keeps_the_node_from_starting(stopped_clu
     argv = stopped_cluster.command("-Z", "--conf", "CPUs=8 Port=7")
     done = subprocess.run(argv, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert done.returncode == 2 and "--conf: Port: not allowed here" in done.stderr
+
+
+@thorough_only
+def test_a_daemon_takes_more_jobs_than_its_soft_limit_has_files_and_they_keep_that_limit(stopped_cluster):
+    cluster, most = stopped_cluster, 48
+    limited = ["sh", "-c", f'ulimit -Sn {most}; exec "$@"', "sh", *cluster.command()]
+    with cluster.log.open("ab") as log:
+        cluster.process = subprocess.Popen(limited, stdout=log, stderr=log)
+    cluster.await_ready()
+    assert [cluster.launch(job_id, "sleep 1000") for job_id in range(1, most + 1)] == [0] * most
+    assert cluster.launch(99, "ulimit -Sn") == 0
+    cluster.ended(99)
+    assert cluster.output(99) == f"{most}\n"
