@@ -74,8 +74,7 @@ class Untold:
         if key in self._answered:
             self._answered.discard(key)
         elif not known:
-            rc = event.slurm_rc or ESLURMD_FORK_FAILED
-            self.tell(TasksTold(key=key, number=0, ids=self._tasks_of(key), rc=rc))
+            self._tell_never_launched(event)
         elif isinstance(event, StepEnded) and event.lost:
             ended = {task for each in known if each.wait_status is not None for task in each.ids}
             if rest := tuple(task for task in self._tasks_of(key) if task not in ended):
@@ -97,6 +96,13 @@ class Untold:
     def forget(self, key: StepKey) -> None:
         """The srun of a step knows all."""
         self._told.pop(key, None)
+
+    def _tell_never_launched(self, event: StepEnded | StepFailedToStart) -> None:
+        """Slurm's srun takes its exit status from the ends of tasks alone, and leaves with 0 at the news that they were
+        not launched. So it hears first that they have ended, and then why."""
+        key, ids = event.key, self._tasks_of(event.key)
+        self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=event.wait_status or 1 << 8))
+        self.tell(TasksTold(key=key, number=1, ids=ids, rc=event.slurm_rc or ESLURMD_FORK_FAILED))
 
     def _tell_all(self, key: StepKey, *, is_over: bool) -> None:
         """Tell everything, whatever srun has heard of it; the end only where that is due."""

@@ -183,6 +183,7 @@ def test_and_hears_later_why_its_step_does_not_begin(site, is_cancelled, told):
             site.terminate(7)
         (site.place / "prolog.said").write_text("go\n")
         assert srun.launched().return_code == told
+        assert srun.ended().return_code == (signal.SIGTERM if is_cancelled else 1 << 8)  # or srun exits with 0
 
 
 @thorough_only
