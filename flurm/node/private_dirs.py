@@ -22,6 +22,7 @@ from flurm.os_errors import is_shortage
 __all__ = ["NEW_NAMESPACE", "NoPrivateDirs", "enter", "enter_as_planned", "give_up", "of_job", "outside", "remove"]
 
 NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
+_MOST_LINKS = 40
 _EMPTY = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
 
 
@@ -79,9 +80,24 @@ def outside(plan: dict[str, Any], path: str) -> str:
     """The way to the machine's file of this name where a private folder hides it, else the path itself."""
     if "machines_root" not in plan:
         return path
-    whole = Path(plan["work_dir"], path)
-    is_hidden = any(map(Path(os.path.normpath(whole)).is_relative_to, plan["private"]))
-    return f"/proc/self/fd/{plan['machines_root']}{whole}" if is_hidden else path
+    root = f"/proc/self/fd/{plan['machines_root']}"
+    whole = _without_links(root, Path(plan["work_dir"], path))
+    is_hidden = any(whole.is_relative_to(_without_links(root, Path(each))) for each in plan["private"])
+    return f"{root}{whole}" if is_hidden else path
+
+
+def _without_links(root: str, path: Path) -> Path:
+    """Where a path leads below another root. The kernel would follow a link that begins with / from this process's
+    own, back into the private folders. Those of /proc name open files, and are left alone."""
+    way, rest, links = Path("/"), list(path.parts), 0
+    while rest:
+        name = rest.pop(0)
+        way = way.parent if name == ".." else way / name
+        if way.name and links < _MOST_LINKS and not way.is_relative_to("/proc"):
+            with contextlib.suppress(OSError):  # no link, or not there yet
+                rest[:0] = Path(f"{root}{way}").readlink().parts
+                way, links = way.parent, links + 1
+    return way
 
 
 def _check(result: int) -> None:

@@ -32,6 +32,15 @@ def test_input_and_output_are_the_files_that_their_user_sees(site, scratch):
     assert (scratch / "logs/out").read_text() == "read\n"
 
 
+@pytest.mark.parametrize("way", ["work/link", "scratch/link", "work/link/../scratch"])
+def test_also_by_way_of_a_link(site, scratch, way):
+    for folder in (site.work, scratch):
+        (folder / "link").symlink_to(scratch)
+    site.launch(7, "echo kept", std_out=f"{site.place}/{way}/out")
+    assert site.ended(7).job_rc == 0
+    assert (scratch / "out").read_text() == "kept\n"
+
+
 def test_and_so_is_that_which_tells_of_a_failed_prolog(site, scratch):
     site.program("prolog", "false")
     site.launch(7, "true", std_out=f"{scratch}/out")
