@@ -34,6 +34,16 @@ def test_a_healthy_log_has_a_line_before_its_logger_goes_on(monkeypatch):
         assert place.lines[number:] == [str(number)]
 
 
+def test_lines_that_follow_each_other_need_no_new_thread(monkeypatch):
+    monkeypatch.setattr(log_relay, "PATIENCE_S", 30)
+    monkeypatch.setattr(log_relay, "STAYS_S", 5, raising=False)
+    writers = set()
+    relay = log_relay.Relay(lambda line: writers.add(threading.current_thread()))
+    for number in range(20):
+        relay.hand(str(number))
+    assert len(writers) == 1
+
+
 def test_a_log_that_hung_gets_the_first_lines_in_their_order_and_how_many_were_lost(monkeypatch):
     monkeypatch.setattr(log_relay, "MOST_CHARACTERS", 1000)
     place = Place(hangs=True)
