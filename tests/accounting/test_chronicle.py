@@ -3,6 +3,7 @@
 from typing import get_args
 
 import pytest
+from msgspec import structs
 
 from flurm.accounting.chronicle.deeds import ACTIONS
 from flurm.accounting.history.listings import deeds
@@ -42,6 +43,17 @@ def test_what_a_steps_nodes_have_used_adds_up_once_also_after_the_end_of_its_job
     stats = step.stats
     assert (stats.tres_usage_in_max, stats.tres_usage_in_max_nodeid, stats.tres_usage_in_ave) == ("2=30", "2=1", "2=20")
     assert (step.tot_cpu_sec, step.elapsed) == (2, 5)
+
+
+@pytest.mark.parametrize(("is_prolog_done", "steps"), [(False, []), (True, [JobState.CANCELLED])])
+def test_a_script_is_a_step_only_once_the_controllers_prolog_is_done(ledger, is_prolog_done, steps):
+    ledger.cluster = ledger.cluster.with_(settings=structs.replace(ledger.cluster.settings, prolog_slurmctld=("/p",)))
+    job = ledger.submit(user=ANN, digest="script")
+    ledger.schedule()
+    if is_prolog_done:
+        ledger.do(c.ProgramDone(now_s=ledger.now_s, id=min(ledger.cluster.programs), status=0))
+    ledger.kill(job, ANN)
+    assert [step.state for step in ledger.sacct()[0].steps or ()] == steps
 
 
 def test_a_step_is_told_with_who_has_cancelled_it(ledger):

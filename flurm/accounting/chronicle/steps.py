@@ -56,9 +56,14 @@ def _is_on(job: Job | None) -> bool:
     return job is not None and runs(job) and not job.awaits_nodes
 
 
+def _is_launched(job: Job | None) -> bool:
+    """Whether it runs, and its script waits for nothing: nodes, PrologSlurmctld or a burst buffer."""
+    return job is not None and runs(job) and job.launch != "prolog"
+
+
 def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     command, after, step = change.command, change.outcome.cluster, Step(BATCH_STEP, _BATCH, (), job.start_s)
-    if _is_on(job) and not _is_on(was) and job.allocation is not None:
+    if _is_launched(job) and not _is_launched(was) and job.allocation is not None:
         host = after.nodes[job.node_names[0]]
         shares = tuple(
             StepShare(host.name, s.cores, s.held, 1, s.gres) for s in job.allocation.shares if s.node == host.index
@@ -66,7 +71,7 @@ def _of_script(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
         yield _start(after, job, step.with_(shares=shares))
     elif isinstance(command, BatchEnded) and command.job_id == job.id and not command.slurm_rc:
         yield _end(job, step.with_(exit_status=command.exit_status, used=command.used), command.now_s, is_told=True)
-    elif _is_on(was) and not runs(job):
+    elif _is_launched(was) and not runs(job):
         yield _end(job, step, command.now_s, is_told=False)
 
 
