@@ -59,3 +59,27 @@ def test_the_tree_is_numbered_once_for_all_who_ask_until_it_changes(ledger, monk
         assert placed.call_count == 1
     grow(ledger, 3, 4)
     assert right_of_root() == before + 4
+
+
+def _of(account, user=""):
+    return w.DbAssocCond([account], ["cluster"], user_list=[user], partition_list=[""])
+
+
+ABOUT_ONE = {
+    "a limit": (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(_of("a1"), w.DbAssocMembers(max_jobs=5))),
+    "a user's QOS": (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(_of("a1", "u1"), w.DbAssocMembers(qos_list=["1"]))),
+    "an account's QOS": (Dbd.DBD_MODIFY_ASSOCS, w.DbdModifyAssocs(_of("a1"), w.DbAssocMembers(qos_list=["1"]))),
+    "an association": (Dbd.DBD_GET_ASSOCS, _of("a1", "u1")),
+    "a user": (Dbd.DBD_GET_USERS, named("u1")),
+    "coordinators": (Dbd.DBD_GET_ACCOUNTS, w.DbAccountCond(w.DbAssocCond(["a1"]), with_coords=1)),
+}
+
+
+@pytest.mark.parametrize("about", ABOUT_ONE)
+def test_one_of_a_series_of_requests_hardly_looks_at_the_other_rows(ledger, about):
+    def calls(first, last):
+        grow(ledger, first, last)
+        return calls_of(lambda: ledger.client()(*ABOUT_ONE[about]))
+
+    calls(0, 2)
+    assert calls(2, 50) + 250 > calls(50, 150)

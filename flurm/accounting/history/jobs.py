@@ -68,7 +68,7 @@ class _Search:
         self._cond, self._draft, self._connection = cond, draft, connection
         self._cuts = not cond.flags & (JobCondFlag.NO_TRUNC | JobCondFlag.RUNAWAY)
         self._texts = [(flag.name or "").lower() for flag in (JobCondFlag.SCRIPT, JobCondFlag.ENV) if cond.flags & flag]
-        self._shown = Shown(draft.registry)
+        self._shown = Shown(draft.registry, draft.version)
         self._associations = {(each.cluster, each.id): each for each in draft.registry.associations.values()}
         self._named: dict[tuple[int, int], list[wire.SelectedStep]] = defaultdict(list)
         """By job, and by task where just one is meant."""
@@ -127,7 +127,7 @@ class _Search:
             return {"lft": 0}
         return {
             "user": place.user or None,
-            "lft": self._shown.spans[place.key][0],
+            "lft": self._shown.span(place)[0],
             "lineage": self._shown.path(place),
             "wckeyid": named_by_a_job(self._draft.registry, cluster, place.user, wckey).id if wckey else 0,
         }

@@ -16,12 +16,11 @@ __all__ = ["add", "add_coordinators", "add_everywhere", "get", "modify", "remove
 
 
 def _chosen(cond: wire.DbAccountCond, draft: Draft) -> list[Account]:
-    names = set(words(cond.assoc_cond.acct_list))
+    with_deleted = cond.with_deleted or cond.flags & AccountFlag.DELETED
     return [
         row
-        for row in listed(draft.registry.accounts, cond.with_deleted or cond.flags & AccountFlag.DELETED)
-        if (not names or row.name in names)
-        and among(row.description, cond.description_list)
+        for row in listed(draft.registry.accounts, with_deleted, cond.assoc_cond.acct_list)
+        if among(row.description, cond.description_list)
         and among(row.organization, cond.organization_list)
     ]
 
@@ -38,7 +37,7 @@ def get(cond: wire.DbAccountCond, draft: Draft) -> wire.DbdAccounts:
             places.setdefault(each.acct, []).append(each)
     if cond.with_coords or cond.flags & AccountFlag.WCOORD:
         shown = Shown(draft.registry)
-        for user in listed(draft.registry.users):
+        for user in _coordinators(rows, draft):
             for account in shown.coordinated(user):
                 coordinators.setdefault(account.name, []).append(wire.DbCoord(user.name, account.direct))
     return wire.DbdAccounts(
@@ -49,6 +48,14 @@ def get(cond: wire.DbAccountCond, draft: Draft) -> wire.DbdAccounts:
             for r in rows
         ]
     )
+
+
+def _coordinators(rows: list[Account], draft: Draft) -> list[User]:
+    """Who looks after any of these, or one above them."""
+    registry = draft.registry
+    places = (registry.association(cluster, row.name) for cluster in registry.sites for row in rows)
+    names = {row.name for row in rows} | {each.account for place in places for each in registry.lineage(place)}
+    return listed({user.name: user for user in registry.users.values() for each in user.coordinates if each in names})
 
 
 def _update(action: int, row: Account, record: wire.DbAccount, draft: Draft) -> None:
@@ -123,8 +130,9 @@ def add_coordinators(request: wire.DbdAccountCoords, draft: Draft) -> None:
 
 def remove_coordinators(request: wire.DbdAccountCoords, draft: Draft) -> wire.DbdLines:
     """DBD_REMOVE_ACCOUNT_COORDS."""
-    users = [user for user in listed(draft.registry.users) if among(user.name, request.cond.assoc_cond.user_list)]
-    pairs = [(user.name, each) for user in users for each in user.coordinates if among(each, request.acct_list)]
+    users = listed(draft.registry.users, names=request.cond.assoc_cond.user_list)
+    accounts = set(words(request.acct_list))
+    pairs = [(user.name, each) for user in users for each in user.coordinates if not accounts or each in accounts]
     if not all(draft.looks_after(account) for _, account in pairs):
         raise denied()
     for name, account in pairs:

@@ -35,10 +35,17 @@ def wants_usage(cond: DbAssocCond) -> bool:
 
 def chosen(registry: Registry, cond: DbAssocCond) -> list[Association]:
     """In the order of the tree. A list of users that is there but empty means all users, and no accounts."""
-    flags = wishes(cond)
-    rows = [row for row in registry.associations.values() if Flag.WITH_DELETED in flags or not row.deleted]
+    flags, rows = wishes(cond), list(registry.associations.values())
+    if users := set(words(cond.user_list)):
+        rows = [row for row in rows if row.user in users]
+    if (accounts := set(words(cond.acct_list))) and Flag.SUB_ACCTS in flags:
+        rows = [row for row in rows if any(each.account in accounts for each in registry.lineage(row))]
+    elif accounts:
+        rows = [row for row in rows if row.account in accounts]
+    if Flag.WITH_DELETED not in flags:
+        rows = [row for row in rows if not row.deleted]
     lists = {
-        "user": cond.user_list, "cluster": cond.cluster_list, "id": cond.id_list, "partition": cond.partition_list,
+        "id": cond.id_list, "cluster": cond.cluster_list, "partition": cond.partition_list,
         "parent": cond.parent_acct_list,
     }  # fmt: skip
     for field, given in lists.items():
@@ -46,9 +53,6 @@ def chosen(registry: Registry, cond: DbAssocCond) -> list[Association]:
             rows = [row for row in rows if str(getattr(row, field)) in wanted]
     if cond.user_list == []:
         rows = [row for row in rows if row.user]
-    if accounts := set(words(cond.acct_list)):
-        reach = registry.lineage if Flag.SUB_ACCTS in flags else lambda row: [row]
-        rows = [row for row in rows if any(each.account in accounts for each in reach(row))]
     if Flag.ONLY_DEFS in flags:
         rows = [r for r in rows if r.user and registry.users[r.user].default_accounts.get(r.cluster) == r.account]
     if cond.def_qos_id_list:
@@ -60,15 +64,19 @@ def chosen(registry: Registry, cond: DbAssocCond) -> list[Association]:
 
 def below(registry: Registry, tops: Iterable[Association]) -> list[Association]:
     """These, and all that lie below them."""
-    keys = {each.key for each in tops}
-    rows = (row for row in registry.associations.values() if not row.deleted)
-    found = [row for row in rows if any(each.key in keys for each in registry.lineage(row))]
-    return sorted(found, key=Shown(registry).place)
+    rows = registry.associations
+    level, found = [rows[each.key] for each in tops], dict[str, Association]()
+    while level:
+        found |= {row.key: row for row in level if not row.deleted}
+        above = {(row.cluster, row.account) for row in level if not row.user}
+        level = [r for r in rows.values() if (r.cluster, r.account if r.user else r.parent) in above] if above else []
+        level = [row for row in level if not row.deleted and row.key not in found]
+    return sorted(found.values(), key=Shown(registry).place)
 
 
 def seen(cond: DbAssocCond, draft: Draft) -> list[DbAssocMembers]:
     """As the client is shown them: under PrivateData=users his own, and those that he looks after."""
-    rows, flags, shown = chosen(draft.registry, cond), wishes(cond), Shown(draft.registry)
+    rows, flags, shown = chosen(draft.registry, cond), wishes(cond), Shown(draft.registry, draft.version)
     if draft.hides("users"):
         rows = [row for row in rows if draft.is_he(row.user) or draft.looks_after(row.account, row.cluster)]
     inherits = not flags & (Flag.WOPL | Flag.WOPI)

@@ -111,9 +111,10 @@ def among(value: object, wanted: Words) -> bool:
     return not wanted or str(value).lower() in words(wanted)
 
 
-def listed(table: Mapping[str, R], with_deleted: object = False) -> list[R]:
-    """The rows of a table, by their keys."""
-    return [row for _, row in sorted(table.items()) if with_deleted or not row.deleted]
+def listed(table: Mapping[str, R], with_deleted: object = False, names: Words = None) -> list[R]:
+    """The rows of a table by their keys: those that a filter's list names, or all."""
+    keys = [name for name in set(words(names)) if name in table] if names else table
+    return [row for row in map(table.__getitem__, sorted(keys)) if with_deleted or not row.deleted]
 
 
 def name_of(given: str | None) -> str:

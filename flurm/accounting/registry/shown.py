@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
+from collections.abc import Iterator
 from functools import cached_property
 
 from flurm.accounting.registry import limits
@@ -21,6 +23,7 @@ from flurm.core.records.registry import (
 from protocol import messages as wire
 from protocol.constants import NO_VAL, SELECT_CONS_TRES
 from protocol.dbd_constants import ResourceType
+from protocol.versions import OLDEST, Version
 from protocol.wire import Bits
 
 __all__ = ["Shown", "resource", "tres"]
@@ -29,10 +32,10 @@ _SPANS = Memo[None, dict[str, list[int]]]("associations")
 
 
 class Shown:
-    """One registry; what many rows need is worked out once."""
+    """One registry, for a client of `version` where that is known; what many rows need is worked out once."""
 
-    def __init__(self, registry: Registry) -> None:
-        self._registry = registry
+    def __init__(self, registry: Registry, version: int = OLDEST) -> None:
+        self._registry, self._version = registry, version
 
     def path(self, row: Association) -> str:
         """From the root to an association, `/science/physics/0-alice/`: by it users sort before accounts."""
@@ -44,9 +47,13 @@ class Shown:
         """To sort by: each comes before all that are below it."""
         return row.cluster, self.path(row).split("/")
 
+    def span(self, row: Association) -> list[int]:
+        """Two numbers between which lie those of all below it: the tree as 22.05 knows it. Each change has all
+        numbered anew, which the releases are spared that are not sent them."""
+        return self._spans[row.key] if self._version <= Version.V23_02 else [NO_VAL, NO_VAL]
+
     @cached_property
-    def spans(self) -> dict[str, list[int]]:
-        """Two numbers for each association, between which lie those of all below it: the tree as 22.05 knows it."""
+    def _spans(self) -> dict[str, list[int]]:
         known = _SPANS.of(self._registry)
         if None not in known:
             known[None] = self._numbered()
@@ -62,20 +69,27 @@ class Shown:
         return spans
 
     @cached_property
-    def _below(self) -> dict[str, set[str]]:
-        """For each account itself and those below it, on any cluster."""
-        below: dict[str, set[str]] = {}
+    def _children(self) -> dict[tuple[str, str], list[str]]:
+        children = defaultdict(list)
         for row in self._registry.associations.values():
-            for above in () if row.user or row.deleted else self._registry.lineage(row):
-                below.setdefault(above.account, set()).add(row.account)
-        return below
+            if not (row.user or row.deleted):
+                children[row.cluster, row.parent].append(row.account)
+        return children
+
+    def _below(self, account: str) -> Iterator[str]:
+        """Itself and the accounts below it, on any cluster."""
+        yield account
+        for cluster in self._registry.sites:
+            level = [account]
+            while level := [child for each in level for child in self._children.get((cluster, each), ())]:
+                yield from level
 
     def association(self, row: Association, *, inherits: bool = True, raw_qos: bool = False) -> wire.DbAssocMembers:
         """With what it inherits, unless that is not wanted."""
         lineage, user = list(self._registry.lineage(row)), self._registry.users.get(row.user, User(""))
         holding = limits.inherited(each.limits for each in lineage) if inherits else row.limits
         qos = row.qos if raw_qos or not inherits else map(str, sorted(self._registry.qos_of(row)))
-        left, right = self.spans[row.key]
+        left, right = self.span(row)
         return wire.DbAssocMembers(
             acct=row.account,
             cluster=row.cluster,
@@ -121,7 +135,7 @@ class Shown:
 
     def coordinated(self, user: User) -> list[wire.DbCoord]:
         """The accounts that a user looks after, those below them too."""
-        names = {name for each in user.coordinates for name in (each, *self._below.get(each, ()))}
+        names = {name for each in user.coordinates for name in self._below(each)}
         return [wire.DbCoord(name, int(name in user.coordinates)) for name in sorted(names)]
 
     def user(self, row: User, cluster: str = "") -> wire.DbUser:

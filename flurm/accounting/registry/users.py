@@ -21,12 +21,10 @@ __all__ = ["add", "add_everywhere", "get", "modify", "remove"]
 
 
 def _chosen(cond: wire.DbUserCond, draft: Draft) -> list[User]:
-    names = set(words(cond.assoc_cond.user_list))
     return [
         row
-        for row in listed(draft.registry.users, cond.with_deleted)
-        if (not names or row.name in names)
-        and cond.admin_level in (0, row.admin_level)
+        for row in listed(draft.registry.users, cond.with_deleted, cond.assoc_cond.user_list)
+        if cond.admin_level in (0, row.admin_level)
         and any(among(each, cond.def_acct_list) for each in row.default_accounts.values() or [None])
         and any(among(each, cond.def_wckey_list) for each in row.default_wckeys.values() or [None])
     ]
