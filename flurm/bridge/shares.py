@@ -5,14 +5,14 @@ Usage is that of this very second; the fair share is that of the last reckoning,
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from functools import cached_property
 from typing import Any
 
 from msgspec.structs import replace
 
 from flurm.accounting import tres
-from flurm.accounting.registry.draft import among, listed
+from flurm.accounting.registry import limits
+from flurm.accounting.registry.draft import among, listed, words
 from flurm.accounting.registry.shown import Shown
 from flurm.bridge import rights
 from flurm.bridge.calls import Answer
@@ -39,17 +39,23 @@ class _View:
     def __init__(self, context: Context) -> None:
         cluster = up_to_date(context.cluster, context.now_s)
         self.context, self.registry = context, cluster.registry if cluster.accounting.is_named else Registry()
-        self.shown, self.shares = Shown(self.registry), ShareTree(cluster, context.config.fair_share_dampening_factor)
-        self.rows = sorted(self.shares.rows, key=self.shown.place) if cluster.accounting.is_named else []
+        self.shown = Shown(self.registry, context.version)
+        self.shares = ShareTree(cluster, context.config.fair_share_dampening_factor)
+        self.rows = self.shares.rows if cluster.accounting.is_named else []
         self.tres = dict(enumerate(STANDARD_TRES, 1)) | dict(sorted((e.id, e.name) for e in listed(self.registry.tres)))
         self._tally = Tally(context.cluster, context.now_s)
         self._bills = {"association": self.shares.bills, "qos": dict(cluster.qos_usage)}
         self._submitted = submitted(context.cluster)
 
+    def factor(self, row: Association) -> float:
+        """Its fair share; worked out only for one that has come since the last reckoning."""
+        if row.id in (reckoned := self.context.cluster.ranking.fair_shares):
+            return reckoned[row.id]
+        return self._factors.get(row.id, 0.0) if row.user or not self.shares.is_fair_tree else 0.0
+
     @cached_property
-    def factors(self) -> dict[int, float]:
-        """The fair shares, by association id."""
-        return self.shares.factors() | self.context.cluster.ranking.fair_shares
+    def _factors(self) -> dict[int, float]:
+        return self.shares.factors()
 
     def usage(self, kind: str, number: int) -> dict[str, Any]:
         """The fields that the usage of an association has in common with that of a QOS."""
@@ -64,6 +70,8 @@ class _View:
 
     def _held(self, group: Group) -> tuple[list[int], list[int]]:
         """By TRES: what its jobs have, a node counted once as limits do, and the seconds of that to come."""
+        if not self._tally.sums(group, WALL)[0]:
+            return [0] * len(self.tres), [0] * len(self.tres)
         sums = {each: self._tally.sums(group, each) for each in self.tres}
         held = [nodes.bit_count() if each == NODE else amount for each, (amount, nodes, _, _) in sums.items()]
         return [min(each, _MOST) for each in held], [min(round(60 * left), _MOST) for _, _, left, _ in sums.values()]
@@ -85,21 +93,23 @@ class _View:
         """Its jobs that run, and those with the ones that wait."""
         return self._tally.sums((kind, number, None), WALL)[0], self._submitted.get((kind, number, None), 0)
 
-    def seen(self, request: Any, *private: PrivateData) -> Iterator[Association]:
+    def seen(self, request: Any, *private: PrivateData) -> list[Association]:
         """Those that are asked for; where they are private, the client's own and those that he looks after."""
         he, hides = self.registry.user_with(self.context.uid), any(rights.hides(self.context, each) for each in private)
-        for row in self.rows:
-            is_his = he is not None and (row.user == he.name or self.registry.coordinates(he, row.cluster, row.account))
-            if (
-                among(row.account, request.acct_list)
-                and (not row.user or among(row.user, request.user_list))
-                and (is_his or not hides)
-            ):
-                yield row
+        rows = self.rows
+        if accounts := set(words(request.acct_list)):
+            rows = [row for row in rows if row.account in accounts]
+        if users := set(words(request.user_list)):
+            rows = [row for row in rows if not row.user or row.user in users]
+        if hides:
+            coordinates = self.registry.coordinates
+            rows = [row for row in rows if he and (row.user == he.name or coordinates(he, row.cluster, row.account))]
+        return sorted(rows, key=self.shown.place)
 
 
 def _by_id(view: _View, written: str | None) -> list[int]:
-    return [tres.amounts(written).get(each, INFINITE64) for each in view.tres]
+    amounts = tres.amounts(written)
+    return [amounts.get(each, INFINITE64) for each in view.tres]
 
 
 def share_info(request: wire.SharesRequest, context: Context) -> Answer:
@@ -118,12 +128,12 @@ def share_info(request: wire.SharesRequest, context: Context) -> Answer:
                 shares_norm=shares,
                 shares_raw=NO_VAL if is_root else shares_of(row),
                 tres_run_secs=used["grp_used_tres_run_secs"],
-                tres_grp_mins=_by_id(view, view.shown.association(row).grp_tres_mins),
+                tres_grp_mins=_by_id(view, limits.shown(row.limits, wire.DbAssocMembers)["grp_tres_mins"]),
                 usage_efctv=usage,
                 usage_norm=NO_VAL if is_root else view.shares.used(row) / view.shares.total,
                 usage_raw=min(int(view.shares.used(row)), _MOST),
                 usage_tres_raw=used["usage_tres_raw"],
-                fs_factor=view.factors.get(row.id, 0.0),
+                fs_factor=view.factor(row),
                 level_fs=NO_VAL if is_root else level,
                 user=int(bool(row.user)),
             )
@@ -139,7 +149,7 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
     for row in view.seen(request, PrivateData.USAGE, PrivateData.USERS) if request.flags & _ASSOCIATIONS else ():
         (shares, usage, level), (running, submitted) = view.shares.parts(row), view.counts("association", row.id)
         its = wire.DbAssocUsage(
-            fs_factor=view.factors.get(row.id, 0.0),
+            fs_factor=view.factor(row),
             level_fs=f"{level:f}",
             level_shares=view.shares.of_siblings(row),
             shares_norm=shares,
@@ -158,10 +168,8 @@ def assoc_mgr_info(request: wire.AssocMgrInfoRequest, context: Context) -> Answe
             fields = view.usage("qos", number) | view.within(number)
             used = wire.DbQosUsage(0, *view.counts("qos", number), **fields)
             answer.qos_list.append(_with_limits(view, wire.DbQosWithUsage, view.shown.qos(qos), used))
-    for user in listed(view.registry.users) if request.flags & _USERS else ():
-        if among(user.name, request.user_list) and (
-            user.uid == context.uid or not rights.hides(context, PrivateData.USERS)
-        ):
+    for user in listed(view.registry.users, names=request.user_list) if request.flags & _USERS else ():
+        if user.uid == context.uid or not rights.hides(context, PrivateData.USERS):
             answer.user_list.append(view.shown.user(user, here))
     return MessageType.RESPONSE_ASSOC_MGR_INFO, answer
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Iterator
-from itertools import groupby
+from itertools import groupby, islice
 from typing import NamedTuple
 
 from flurm.core.policy import usage
@@ -59,8 +59,11 @@ class ShareTree:
         return self.bills.get(row.id, {}).get(BILLING, 0.0)
 
     def _parent(self, row: Association) -> Association:
-        _, *above = self._registry.lineage(row)
-        return next((each for each in above if shares_of(each) != AS_PARENT), above[-1] if above else self._roots[0])
+        above = self._roots[0]
+        for above in islice(self._registry.lineage(row), 1, None):
+            if shares_of(above) != AS_PARENT:
+                break
+        return above
 
     def of_siblings(self, row: Association) -> int:
         """The shares that it and its siblings have together."""
