@@ -14,6 +14,7 @@ from protocol.errno import Errno
 __all__ = ["Failure", "Remark", "Scene"]
 
 MOST_REMARKS = 100
+_ONE_BY_ONE = 20
 
 
 class Remark(NamedTuple):
@@ -41,6 +42,7 @@ class Scene:
         self.listed = listed
         self.errors: list[Remark] = []
         self.warnings: list[Remark] = []
+        self._associations: dict[tuple[str, int], wire.DbAssocMembers | None] = {}
 
     def warn(self, description: str, source: str = "") -> None:
         """Tell of something that does not keep the request from being carried out."""
@@ -63,8 +65,12 @@ class Scene:
         cond = wire.DbQosCond(with_deleted=1, flags=QosCondFlag.WITH_DELETED)
         return {each.id: each.name for each in self.listed(Dbd.DBD_GET_QOS, cond)}
 
-    @cached_property
-    def associations(self) -> dict[tuple[str, int], wire.DbAssocMembers]:
-        """Those that the user may see, by cluster and id."""
-        cond = wire.DbAssocCond(with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
-        return {(each.cluster, each.id): each for each in self.listed(Dbd.DBD_GET_ASSOCS, cond)}
+    def association(self, cluster: str, number: int) -> wire.DbAssocMembers | None:
+        """One that the user may see. The first few are asked for one by one, then all: a site has thousands."""
+        if (cluster, number) not in self._associations and len(self._associations) <= _ONE_BY_ONE:
+            self._associations[cluster, number] = None
+            cond = wire.DbAssocCond(with_deleted=1, flags=AssocCondFlag.WITH_DELETED)
+            if len(self._associations) <= _ONE_BY_ONE:
+                cond.cluster_list, cond.id_list = [cluster], [str(number)]
+            self._associations |= {(each.cluster, each.id): each for each in self.listed(Dbd.DBD_GET_ASSOCS, cond)}
+        return self._associations.get((cluster, number))

@@ -127,7 +127,7 @@ _STEP = Shape(
 
 
 def _place(job: DbJob, scene: Scene) -> DbAssocMembers:
-    known = scene.associations.get((job.cluster or "", job.associd))
+    known = scene.association(job.cluster or "", job.associd)
     return known or DbAssocMembers(id=job.associd, cluster=job.cluster)
 
 
