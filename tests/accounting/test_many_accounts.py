@@ -4,12 +4,23 @@ asked of one does not go through the tree."""
 from unittest.mock import Mock
 
 import pytest
+import sqlalchemy as sa
 
+from flurm.accounting.history import listings
+from flurm.accounting.history import schema as t
+from flurm.accounting.registry.draft import Draft
 from flurm.accounting.registry.shown import Shown
+from flurm.bridge.context import Context
+from flurm.bridge.shares import share_info
 from flurm.core import commands as c
 from flurm.core.records.registry import Account, Association, User
+from flurm.core.records.scheduling import Ranking
+from flurm.rest.operations.accounts import JOBS
+from flurm.rest.scene import Scene
+from flurm.sched.shares import ShareTree
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
+from protocol.versions import NEWEST
 from tests.accounting.ledger import named
 from tests.core.test_many_jobs import calls_of
 
@@ -83,3 +94,73 @@ def test_one_of_a_series_of_requests_hardly_looks_at_the_other_rows(ledger, abou
 
     calls(0, 2)
     assert calls(2, 50) + 250 > calls(50, 150)
+
+
+def _context(ledger):
+    cluster = ledger.cluster.with_(accounting=ledger.cluster.accounting.with_(is_named=True))
+    return Context(cluster, NEWEST, 0, 0, ledger.now_s)
+
+
+def test_sshare_for_many_accounts_by_name(ledger):
+    def calls(first, last):
+        grow(ledger, first, last)
+        request = w.SharesRequest([f"a{n}" for n in range(last)], [f"u{n}" for n in range(last)])
+        return calls_of(lambda: share_info(request, _context(ledger)))
+
+    assert 2.1 * calls(0, 100) > calls(100, 200)
+
+
+def test_sshare_does_not_rank_the_users_whom_the_last_reckoning_has_ranked(ledger, monkeypatch):
+    grow(ledger, 0, 3)
+    ledger.cluster = ledger.cluster.with_(ranking=Ranking(fair_shares={103: 0.25}))
+    monkeypatch.setattr(ShareTree, "factors", factors := Mock(return_value={105: 0.5}))
+
+    def told(user):
+        _, answer = share_info(w.SharesRequest(None, [user]), _context(ledger))
+        return [each.fs_factor for each in answer.assoc_shares_list if each.user]
+
+    assert (told("u1"), factors.call_count) == ([0.25], 0)
+    assert told("u2") == [0.5]
+
+
+def test_a_job_of_the_history_is_told_in_json_without_all_associations(ledger):
+    grow(ledger, 0, 5)
+    ask, counts = ledger.client(), []
+
+    def listed(number, cond):
+        found = ask(number, cond)
+        counts.extend([len(found)] * (number == Dbd.DBD_GET_ASSOCS))
+        return found
+
+    jobs = [w.DbJob(cluster="cluster", associd=number) for number in (103, 103, 105)]
+    written = JOBS.rows[0].kind.write(jobs, Scene(44, listed))
+    assert [each["association"]["user"] for each in written] == ["u1", "u1", "u2"]
+    assert counts == [1, 1]
+    counts.clear()
+    JOBS.rows[0].kind.write([w.DbJob(cluster="cluster", associd=n) for n in range(1, 200)], Scene(44, listed))
+    assert len(counts) < 30
+
+
+def test_sacct_for_a_node_reads_no_job_of_other_nodes_whole(ledger):
+    def calls(count):
+        for _ in range(count):
+            ledger.run(required_nodes="n1")
+        ledger.sacct()
+        return calls_of(lambda: ledger.sacct(used_nodes="n2"))
+
+    calls(1)
+    assert calls(10) + 15 * 30 > calls(30)
+
+
+def test_the_jobs_of_all_reservations_are_found_in_one_search(ledger):
+    days = [{"id": 1, "start": 100, "end": 200}, {"id": 1, "start": 200, "end": 300}, {"id": 2, "start": 1, "end": 900}]
+    runs = [(1, 110, 120), (1, 190, 230), (2, 150, 151), (0, 100, 300), (1, 0, 150), (1, 300, 400)]
+    jobs = [{"jobid": n, "resvid": where, "start": start, "end": end} for n, (where, start, end) in enumerate(runs)]
+    searches = []
+    with ledger.books.current().writing() as connection:
+        connection.execute(t.reservations.insert().values(cluster="cluster", tres_str="1=4"), days)
+        connection.execute(t.jobs.insert().values(cluster="cluster", submit=1, tres_alloc_str="1=2"), jobs)
+        sa.event.listen(connection, "before_cursor_execute", lambda *told: searches.append("flurm_jobs" in told[2]))
+        found = listings.reservations(w.DbReservationCond(), Draft(ledger.registry(), now_s=1000), connection).items
+        assert sum(searches) == 1
+    assert [each.tres_list[0].alloc_secs for each in found] == [40, 60, 2]

@@ -74,20 +74,22 @@ class _Search:
         """By job, and by task where just one is meant."""
         for each in cond.step_list or ():
             self._named[t.signed(each.step_id.sluid) or each.step_id.job_id, task_named(each)].append(each)
-        nodes = set(hostlist.expand(cond.used_nodes))
+        nodes = self._nodes = set(hostlist.expand(cond.used_nodes))
         self._is_there = cache(lambda text: not nodes or not nodes.isdisjoint(hostlist.expand(text)))
         self._owner = cache(self._owner_of)
 
     def keys(self) -> list[tuple[int, int, str]]:
         """Of a job that was queued several times the last, unless all are wanted; each size that one has had."""
         job, last = t.jobs.c, {}
-        query = sa.select(job.jobid, job.submit, job.cluster, job.end_state).where(*conditions(self._cond, self._draft))
+        query = sa.select(job.jobid, job.submit, job.cluster, job.end_state, job.nodes if self._nodes else sa.null())
+        query = query.where(*conditions(self._cond, self._draft))
         wants_all = bool(self._cond.flags & (JobCondFlag.DUP | JobCondFlag.RUNAWAY))
-        for jobid, submit, cluster, state in sorted(map(tuple, self._connection.execute(query))):
+        for jobid, submit, cluster, state, nodes in sorted(map(tuple, self._connection.execute(query))):
             if state == JobStateFlag.REVOKED and not wants_all:  # another cluster of the federation has run it
                 continue
-            last[jobid, cluster, (wants_all or state == JobStateFlag.RESIZING) and submit] = jobid, submit, cluster
-        return list(last.values())
+            key = (jobid, submit, cluster) if self._is_there(nodes) else None
+            last[jobid, cluster, (wants_all or state == JobStateFlag.RESIZING) and submit] = key
+        return [key for key in last.values() if key]
 
     def _rows(self, table: sa.Table, keys: list[tuple[int, int, str]]) -> dict[tuple[Any, ...], list[Row]]:
         names, by_job = table.c.keys(), defaultdict(list)
@@ -102,7 +104,7 @@ class _Search:
         steps = self._rows(t.steps, [] if asks_who_waited or self._cond.flags & JobCondFlag.NO_STEP else keys)
         for key, row in ((each, one) for each in keys for one in jobs[each]):
             wanted = self._steps_named(row) if self._named else {NO_VAL}
-            if not (wanted and self._is_there(row["nodes"]) and self._may_read(row)):
+            if not (wanted and self._may_read(row)):
                 continue
             job = self._job(row, pauses[key])
             job.show_full = int(NO_VAL in wanted)

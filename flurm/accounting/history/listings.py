@@ -2,15 +2,14 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from typing import Any
 
 import sqlalchemy as sa
 
 from flurm.accounting import tres
 from flurm.accounting.history import schema as t
-from flurm.accounting.history.database import having
-from flurm.accounting.history.job_filter import numbers
+from flurm.accounting.history.job_filter import numbers, one_of
 from flurm.accounting.registry import shown
 from flurm.accounting.registry.draft import Draft, Words, among, words
 from flurm.accounting.reports import Deed
@@ -21,6 +20,9 @@ from protocol.constants import NODE_STATE_BASE
 from protocol.dbd_constants import EventCondFlag, EventType
 
 __all__ = ["deeds", "events", "reservations", "transactions"]
+
+_Run = tuple[int, int, str | None]
+"""A job's start, its end, and the TRES that it had."""
 
 
 def _during(table: sa.Table, start_s: int, end_s: int) -> Any:
@@ -59,27 +61,37 @@ def events(cond: wire.DbEventCond, draft: Draft, connection: sa.Connection) -> w
 
 def reservations(cond: wire.DbReservationCond, draft: Draft, connection: sa.Connection) -> wire.DbdReservations:
     """DBD_GET_RESVS."""
-    return wire.DbdReservations(
-        [
-            _reservation(row, draft, connection)
-            for row in connection.execute(_during(t.reservations, cond.time_start, cond.time_end)).all()
-            if row.start < row.end
-            and among(row.cluster, cond.cluster_list)
-            and among(row.id, cond.id_list)
-            and among(row.name, cond.name_list)
-            and (not cond.flags or cond.flags & row.flags)
-            and (not cond.nodes or hostlist.intersect(cond.nodes, row.nodes))
-        ]
-    )
+    rows = [
+        row
+        for row in connection.execute(_during(t.reservations, cond.time_start, cond.time_end))
+        if row.start < row.end
+        and among(row.cluster, cond.cluster_list)
+        and among(row.id, cond.id_list)
+        and among(row.name, cond.name_list)
+        and (not cond.flags or cond.flags & row.flags)
+        and (not cond.nodes or hostlist.intersect(cond.nodes, row.nodes))
+    ]
+    runs = _runs_in(rows, draft.now_s, connection) if rows else {}
+    return wire.DbdReservations([_reservation(row, runs[row.cluster, row.id], draft) for row in rows])
 
 
-def _reservation(row: Any, draft: Draft, connection: sa.Connection) -> wire.DbReservation:
-    job, held, until_s = t.jobs.c, tres.amounts(row.tres_str), min(row.end, draft.now_s)
-    inside = having(t.jobs, cluster=row.cluster, resvid=row.id), job.end > row.start, job.start.between(1, until_s)
+def _runs_in(rows: list[Any], now_s: int, connection: sa.Connection) -> dict[tuple[str, int], list[_Run]]:
+    """The jobs of these reservations, by cluster and id. No index leads to them: so one search is for all."""
+    job, found = t.jobs.c, defaultdict(list)
+    then = job.end > min(row.start for row in rows), job.start.between(1, min(max(row.end for row in rows), now_s))
+    query = sa.select(job.cluster, job.resvid, job.start, job.end, job.tres_alloc_str)
+    for cluster, number, *run in connection.execute(query.where(one_of(job.resvid, (r.id for r in rows)), *then)):
+        found[cluster, number].append(tuple(run))
+    return found
+
+
+def _reservation(row: Any, runs: list[_Run], draft: Draft) -> wire.DbReservation:
+    held, from_s, until_s = tres.amounts(row.tres_str), row.start, min(row.end, draft.now_s)
     used: Counter[int] = Counter()
-    for start_s, end_s, had in connection.execute(sa.select(job.start, job.end, job.tres_alloc_str).where(*inside)):
-        seconds = max(0, min(end_s, until_s) - max(start_s, row.start))
-        used.update({kind: seconds * max(amount, 0) for kind, amount in tres.amounts(had).items()})
+    for start_s, end_s, had in runs:
+        if start_s < until_s and end_s > from_s:
+            seconds = max(0, min(end_s, until_s) - max(start_s, from_s))
+            used.update({kind: seconds * max(amount, 0) for kind, amount in tres.amounts(had).items()})
     kinds = sorted((each for each in draft.registry.tres.values() if held.get(each.id, 0) > 0), key=lambda e: e.id)
     return wire.DbReservation(
         row.assocs and row.assocs.strip(","),

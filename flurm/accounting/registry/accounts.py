@@ -20,8 +20,7 @@ def _chosen(cond: wire.DbAccountCond, draft: Draft) -> list[Account]:
     return [
         row
         for row in listed(draft.registry.accounts, with_deleted, cond.assoc_cond.acct_list)
-        if among(row.description, cond.description_list)
-        and among(row.organization, cond.organization_list)
+        if among(row.description, cond.description_list) and among(row.organization, cond.organization_list)
     ]
 
 
