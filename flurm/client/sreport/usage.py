@@ -31,6 +31,7 @@ class Usage:
     def __init__(self, question: Question) -> None:
         self._question, self._asked, self._kinds = question, question.asked, question.kinds
         self._periods = cache(self._periods_of)
+        self._reported, self._size = cache(self._reported_of), cache(self._size_of)
 
     def utilization(self) -> list[Row]:
         """What has become of each cluster's time."""
@@ -157,11 +158,11 @@ class Usage:
         known = self._clusters.get(cluster)
         return [each for each in (known and known.accounting_list) or () if each.tres_rec.id == kind]
 
-    def _reported(self, cluster: str, kind: int) -> int:
+    def _reported_of(self, cluster: str, kind: int) -> int:
         """All seconds of a TRES that are accounted for."""
         return sum(getattr(each, f"{what}_secs") for each in self._periods(cluster, kind) for what in TIMES.values())
 
-    def _size(self, cluster: str, kind: int) -> int:
+    def _size_of(self, cluster: str, kind: int) -> int:
         """How much of a TRES the cluster has had, in the mean."""
         counts = [each.tres_rec.count for each in self._periods(cluster, kind)]
         return sum(counts) // max(len(counts), 1)
