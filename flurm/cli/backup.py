@@ -22,7 +22,8 @@ from flurm.storage import backup, trusted_paths
 from flurm.storage.errors import StorageError
 from flurm.storage.files import replacing
 
-CREATE_TIMEOUT_S = 600.0
+CREATE_TIMEOUT_S = 6 * 3600.0
+"""Each million jobs of the history takes minutes."""
 KNOCK_S = 2.0
 
 file_argument = click.argument("file", type=click.Path(dir_okay=False, path_type=Path))

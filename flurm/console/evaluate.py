@@ -27,7 +27,7 @@ from flurm.threads import helper
 __all__ = ["Evaluator", "Outcome"]
 
 DEFAULT_TIMEOUT_S = 10.0
-MAX_TIMEOUT_S = 600.0
+MAX_TIMEOUT_S = 24 * 3600.0
 STOP_S = 1.0
 MAX_LEFT_BEHIND = 4
 MAX_SESSIONS = 16

@@ -12,6 +12,10 @@ from flurm.accounting.registry.draft import Draft
 from flurm.accounting.registry.shown import Shown
 from flurm.bridge.context import Context
 from flurm.bridge.shares import share_info
+from flurm.cli.backup import CREATE_TIMEOUT_S
+from flurm.client.sreport.question import Question
+from flurm.client.sreport.usage import Usage
+from flurm.console import evaluate
 from flurm.core import commands as c
 from flurm.core.records.registry import Account, Association, User
 from flurm.core.records.scheduling import Ranking
@@ -164,3 +168,24 @@ def test_the_jobs_of_all_reservations_are_found_in_one_search(ledger):
         found = listings.reservations(w.DbReservationCond(), Draft(ledger.registry(), now_s=1000), connection).items
         assert sum(searches) == 1
     assert [each.tres_list[0].alloc_secs for each in found] == [40, 60, 2]
+
+
+def test_sreport_adds_up_the_clusters_hours_once_for_all_its_lines():
+    cpu = w.DbTresNoalloc(id=1, count=8)
+
+    def calls(lines, hours):
+        cluster = w.DbCluster(name="c", accounting_list=[w.DbClusterAccounting(tres_rec=cpu, idle_secs=1)] * hours)
+        places = [
+            w.DbAssocMembers(cluster="c", id=n + 1, accounting_list=[w.DbAccounting(5, cpu)]) for n in range(lines)
+        ]
+        told = {Dbd.DBD_GET_CLUSTERS: [cluster], Dbd.DBD_GET_ASSOCS: places}
+        asked = Mock(cluster="c", tres={1: "cpu"}, items=lambda number, _: told[number], id_of=lambda *_: 1)
+        return calls_of(Usage(Question(asked, {"unit": "percent"}, [], ["accounts"], None)).by_account)
+
+    assert calls(50, 200) < 1.5 * calls(1, 200) + calls(50, 1)
+
+
+def test_the_backup_of_a_long_history_has_hours(monkeypatch):
+    monkeypatch.setattr(evaluate._Run, "wait", waits := Mock(return_value=True))
+    evaluate.Evaluator(dict).evaluate("1", timeout_s=CREATE_TIMEOUT_S)
+    assert waits.call_args.args[0] >= 4 * 3600
