@@ -12,6 +12,7 @@ from flurm.accounting.registry.draft import Draft
 from flurm.accounting.registry.shown import Shown
 from flurm.bridge.context import Context
 from flurm.bridge.shares import share_info
+from flurm.bridge.shown.jobs import job_info
 from flurm.cli.backup import CREATE_TIMEOUT_S
 from flurm.client.sreport.question import Question
 from flurm.client.sreport.usage import Usage
@@ -189,3 +190,9 @@ def test_the_backup_of_a_long_history_has_hours(monkeypatch):
     monkeypatch.setattr(evaluate._Run, "wait", waits := Mock(return_value=True))
     evaluate.Evaluator(dict).evaluate("1", timeout_s=CREATE_TIMEOUT_S)
     assert waits.call_args.args[0] >= 4 * 3600
+
+
+def test_a_listing_asks_the_directory_for_nobody_whose_name_his_job_has(ledger):
+    number, directory = ledger.submit(user_name="ann"), Mock()
+    assert job_info(ledger.cluster, ledger.cluster.jobs[number], NEWEST, 0, directory).mail_user == "ann"
+    assert not directory.called

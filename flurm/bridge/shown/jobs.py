@@ -93,7 +93,7 @@ def job_info(
     info.step_id = StepId(job_id=job.id, step_id=NO_VAL, step_het_comp=NO_VAL)
     info.job_id = job.id
     info.bitflags = _bitflags(job)
-    info.mail_user = spec.mail_user or user_name(spec.user_id)
+    info.mail_user = spec.mail_user or spec.user_name or user_name(spec.user_id)
     info.priority = 0 if job.pause.by_hand else job.priority
     info.restart_cnt = min(job.restarts, 0xFFFF)
     own = *of_script(cluster, job, version), *of_place(cluster, job, version, show_flags)
