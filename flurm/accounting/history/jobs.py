@@ -80,7 +80,7 @@ class _Search:
 
     def keys(self) -> list[tuple[int, int, str]]:
         """Of a job that was queued several times the last, unless all are wanted; each size that one has had."""
-        job, last = t.jobs.c, {}
+        job, last = t.jobs.c, dict[object, Any]()
         query = sa.select(job.jobid, job.submit, job.cluster, job.end_state, job.nodes if self._nodes else sa.null())
         query = query.where(*conditions(self._cond, self._draft))
         wants_all = bool(self._cond.flags & (JobCondFlag.DUP | JobCondFlag.RUNAWAY))
