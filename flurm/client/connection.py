@@ -100,6 +100,7 @@ class Controller:
         """
         version = max(version, MESSAGE_BOUNDS.get(msg_type, (VERSION, VERSION))[0])
         request = unanswered = b""
+        is_late = False
         order = [address] if address else sorted(self.addresses, key=self.failed.__contains__)
         for each in order:
             try:
@@ -113,6 +114,7 @@ class Controller:
                 self._has_failed(each, error)
                 if not isinstance(error, NotConnected):
                     unanswered = request
+                    is_late |= isinstance(error.__cause__, TimeoutError)
                     if msg_type in _SUBMISSIONS and not isinstance(self.signer, Signer):
                         break
                 continue
@@ -130,7 +132,7 @@ class Controller:
             if answer.body is not None:
                 return answer.body
             raise Refused(Errno.SLURM_UNEXPECTED_MSG_ERROR)
-        silence = Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR)
+        silence = Refused(_SILENT, worded_as=_LATE if is_late else _SILENT)
         raise _in_doubt(silence, msg_type) if unanswered else silence
 
     def _has_failed(self, address: tuple[str, int], error: Exception) -> None:
@@ -166,6 +168,7 @@ _SUBMISSIONS = (
     MessageType.REQUEST_RESOURCE_ALLOCATION,
     MessageType.REQUEST_HET_JOB_ALLOCATION,
 )
+_SILENT, _LATE = Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR, Errno.SLURM_PROTOCOL_SOCKET_IMPL_TIMEOUT
 _MAY_BE_THERE = "a controller took the job and gave no answer: look for it before you submit it again"
 _PLAIN_ANSWERS = (MessageType.RESPONSE_SLURM_RC, MessageType.RESPONSE_SLURM_RC_MSG)
 

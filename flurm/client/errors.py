@@ -16,14 +16,17 @@ STANDBY = (Errno.ESLURM_IN_STANDBY_MODE, Errno.ESLURM_IN_STANDBY_USE_BACKUP)
 
 
 class Refused(Exception):
-    """The controller's answer is an error number; also used where there was no answer at all."""
+    """The controller's answer is an error number; also used where there was no answer at all.
 
-    def __init__(self, number: int, text: str | None = None) -> None:
+    To programs one that is late is one that is away; for people it is `worded_as` another number.
+    """
+
+    def __init__(self, number: int, text: str | None = None, *, worded_as: int = 0) -> None:
         self.number = number
         self.message = text
         self.may_be_done = False
         """Whether a controller took the request and gave no answer."""
-        super().__init__(errno_text(number))
+        super().__init__(errno_text(worded_as or number))
 
     @property
     def unreachable(self) -> bool:

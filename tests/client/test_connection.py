@@ -225,3 +225,13 @@ def test_srun_does_not_come_again_with_immediate_or_after_a_signal(monkeypatch):
     with pytest.raises(CommandError) as ended:
         allocated(controller, heard=signal.SIGINT)
     assert ended.value.status == 130
+
+
+def test_an_answer_that_is_late_is_not_told_as_a_failure_to_connect():
+    with socket.create_server(("127.0.0.1", 0)) as late:
+        asking = Controller([late.getsockname()], SIGNER, timeout_s=0.1)
+        with pytest.raises(Refused, match="Socket timed out") as refusal:
+            asking.ask(MessageType.REQUEST_PING)
+    assert refusal.value.unreachable
+    with pytest.raises(Refused, match="connect failure"):
+        asking.ask(MessageType.REQUEST_PING)
