@@ -248,6 +248,6 @@ def test_a_line_in_many_pieces_is_put_together_once(monkeypatch):
 def test_a_file_is_found_by_the_name_of_its_host_or_of_its_node(name, tmp_path, monkeypatch):
     (tmp_path / name).write_text("here")
     monkeypatch.setattr(Nodes, "ask", lambda *_: None)
-    monkeypatch.setattr(Nodes, "_told_of", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org"))
+    monkeypatch.setattr("flurm.client.steps.nodes.told_of", lambda *_: wire.NodeInfo(node_hostname="rack7.example.org"))
     job = wire.JobInfo(job_state=JobState.COMPLETE, batch_host="n1", work_dir=str(tmp_path), std_out="%N.log")
     assert list(Output(None).news(job, "stdout", must=True)) == [b"here"]
