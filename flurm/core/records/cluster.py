@@ -237,7 +237,7 @@ class Cluster(Record, frozen=True):
     qos_usage: Map[int, dict[int, float]] = Map()
     """Seconds by TRES that jobs have cost, by the id of their association and QOS (`flurm.core.policy.usage`)."""
     submitted: Index[Map[Payer, Queued]] = Map()
-    """Several partitions with commas; only where limits hold."""
+    """What waits or runs, by payer, with his partitions joined by commas; only where limits hold."""
     scheduling: Scheduling = Scheduling()
     ranking: Ranking = Ranking()
     reservations: Map[str, Reservation] = Map()
