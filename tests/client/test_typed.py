@@ -22,6 +22,7 @@ DIFFERENT = {
     "sbatch --priority=x": "and not left out",
     "sbatch --nodelist=n[1": "a list without its end is refused",
     "sbatch --partition=": "the default partition, as under 26.05",
+    "sbatch -w n[1-3] -N 2": "any two of them, as under 26.05",
     "sbatch --share": NEWER,
     "sbatch -N 2,4": NEWER,
     "sbatch --export=NIL": NEWER,
