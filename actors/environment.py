@@ -19,6 +19,7 @@ from actors.net.joining.door import JoinDoor
 from actors.net.munge_service import MungeService
 from actors.net.reception import Reception
 from actors.net.serving import Service
+from actors.programs.primary import PrimaryPrograms
 from actors.programs.runner import Keeper, Programs
 from actors.surroundings import Surroundings
 from actors.tracing.export import Export
@@ -59,6 +60,8 @@ class ControllerEnvironment(Surroundings):
     """Starts what runs the programs around jobs."""
     programs: Programs | None = None
     """Those programs; they outlive a change of the job manager's code, and its successor ends them."""
+    primary_programs: PrimaryPrograms | None = None
+    """Tells this host whether its controller leads; None in a simulation."""
     seed: int | None = None
     """What elections draw their delays from; None: chance."""
     log_level_set: bool = False

@@ -110,6 +110,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self._bring_blobs()
         self._take_charge_if_due(state)
         self.system.env.published.in_charge = state.in_charge  # its predecessor may have died before it heard otherwise
+        self._tell_host(state)
         self._follow_configuration(state)
         self._look_after_checkpoints()
         return Ok(state)
@@ -203,6 +204,7 @@ class StateManager(GenServer[ControllerEnvironment]):
         self.system.env.published.in_charge_s = int(self.now_s())
         self.system.env.published.in_charge = True
         log.info("in charge", term=state.term, index=state.index)
+        self._tell_host(state)
         for owner in (NODE_MANAGER, JOB_MANAGER, SCHEDULER):
             self.cast(owner, m.TookCharge())
         if state.cluster.federation is not None:
@@ -212,6 +214,13 @@ class StateManager(GenServer[ControllerEnvironment]):
         if state.in_charge:
             log.warning("no longer in charge", term=state.leading_term, index=state.index)
         state.in_charge = self.system.env.published.in_charge = False
+        self._tell_host(state)
+
+    def _tell_host(self, state: State) -> None:
+        """One that is alone is no backup while it takes charge."""
+        env = self.system.env
+        if env.primary_programs is not None and (state.in_charge or env.peers is not None):
+            env.primary_programs.tell(leads=state.in_charge)
 
     def _publish(self, state: State) -> None:
         """Let everybody see the state; neither a ghost nor a replay may put an old one in the place of a newer."""

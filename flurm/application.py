@@ -33,6 +33,7 @@ from actors.net.joining.door import JoinDoor
 from actors.net.members import Members
 from actors.net.munge_service import MungeService
 from actors.net.replays import SharedReplayCache
+from actors.programs.primary import PrimaryPrograms
 from flurm import __version__, client_conf, orders, preparing
 from flurm.bridge.orders import Order
 from flurm.bridge.users import ids_of
@@ -197,6 +198,7 @@ class Application:
             request_ids=RequestIds(self.config.member_name) if self.peering is not None else None,
         )
         env.reading, env.munge, env.checkpoints = reading, self.munge, Checkpoints(env)
+        env.primary_programs = PrimaryPrograms(lambda: env.config, env.failures)
         if (keeper := keeper_of(self.config)) != "nobody":
             env.accounts = Courier(system) if keeper == "daemon" else Embedded(system)
         env.scheduler_plugins = preparing.site_plugins(self.config)
@@ -287,6 +289,8 @@ class Application:
             if self.listener.is_open and self.system.whereis("flurm_sup") is not None:
                 leave(self.config, Members(self.system), self.listener)
             self.system.stop()
+            if self.system.env.primary_programs is not None:
+                self.system.env.primary_programs.close()
             if self.system.env.accounts is not None:
                 self.system.env.accounts.close()
             if self.system.env.export is not None:

@@ -22,6 +22,7 @@ from actors.tracing.export import Export
 from flurm.bridge import configure
 from flurm.config import Config, ConfigError, munge_key_path
 from flurm.config.addresses import uses_ipv6
+from flurm.config.drop_in import address_for_clients
 from flurm.config.munge_key import read_key
 from flurm.config.records import bracketed
 from flurm.extras import lacking
@@ -111,7 +112,7 @@ def listen(config: Config, turns: Turns) -> Reception:
     try:
         return Reception(
             turns,
-            config.slurmctld_host,
+            address_for_clients(config),
             config.slurmctld_port,
             ports=config.slurmctld_port_count,
             in_each_family=uses_ipv6(config),

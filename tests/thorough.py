@@ -51,7 +51,8 @@ PARTS = {
     "jobs": Part(
         "the rules of jobs, nodes and partitions, scheduling, programs around jobs",
         1,
-        "core sched job_submit programs slurm/test_hooks.py slurm/test_programs.py faults/test_programs.py",
+        "core sched job_submit programs slurm/test_hooks.py slurm/test_programs.py faults/test_programs.py"
+        " slurm/test_moving_address.py",
     ),
     "nodes": Part(
         "flurmd and slurmd: what they run, report and survive; nodes that come and go",

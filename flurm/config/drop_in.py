@@ -16,7 +16,7 @@ from flurm.config.debug_levels import INFO, nearest_level
 from flurm.config.load import find_file, load
 from flurm.config.records import Config
 
-__all__ = ["is_controller_here", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
+__all__ = ["address_for_clients", "is_controller_here", "load_drop_in", "log_path", "pid_path", "slurm_conf_path"]
 
 STANDARD_FILE = "/etc/slurm/slurm.conf"
 
@@ -42,6 +42,12 @@ def load_drop_in(
     if not _listens_as_told(config):
         config = msgspec.structs.replace(config, slurmctld_host=every_address(config))
     return config
+
+
+def address_for_clients(config: Config) -> str:
+    """Where a controller listens, however it was started: SlurmctldAddr comes and goes, so that takes every address."""
+    moves = config.slurmctld_addr and not _listens_as_told(config)
+    return every_address(config) if moves else config.slurmctld_host
 
 
 def is_controller_here(config: Config) -> bool:

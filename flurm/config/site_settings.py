@@ -43,6 +43,9 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     epilog: tuple[str, ...] = ()
     prolog_slurmctld: tuple[str, ...] = ()
     epilog_slurmctld: tuple[str, ...] = ()
+    slurmctld_addr: str | None = None
+    primary_on_prog: str | None = None
+    primary_off_prog: str | None = None
     task_prolog: str | None = None
     task_epilog: str | None = None
     prolog_flags: frozenset[str] = frozenset()

@@ -200,7 +200,7 @@ def test_check_config_tells_what_is_wrong_and_what_will_differ():
     told = done.output.replace(f"{folder}/", "")
     assert done.exit_code == 1
     assert "2 wrong:\n  slurm.conf:1: KilWait = '3': unknown key; did you mean KillWait?\n  cgroup.conf:1:" in told
-    assert "slurm.conf:2: PrEpPlugins = '/x.sh': no program is run at that moment yet" in told
+    assert "slurm.conf:2: PrEpPlugins = '/x.sh': prologs and epilogs are programs" in told
     assert "slurm.conf:5: PartitionName Topology = 't'" in told and "PrivateData" not in told
 
 

@@ -161,6 +161,12 @@ ACTED_ON = (
         Key("PrologSlurmctld", PROGRAMS, "prolog_slurmctld", sets="prolog_slurmctld", told=NEVER, repeated=True),
     ),
     *block(
+        State.ACTS, "see hooks.md, an address that follows the leader",
+        Key("SlurmctldAddr", TEXT, "slurmctld_addr", sets="slurmctld_addr", restart=True),
+        Key("SlurmctldPrimaryOffProg", PROGRAM, "slurmctld_primary_off_prog", sets="primary_off_prog"),
+        Key("SlurmctldPrimaryOnProg", PROGRAM, "slurmctld_primary_on_prog", sets="primary_on_prog"),
+    ),
+    *block(
         State.ACTS, "see power.md",
         Key("ReconfigFlags", RECONFIG_FLAGS, "reconfig_flags", ""),
         Key("ResumeFailProgram", PROGRAM, "resume_fail_program", sets="resume_fail_program"),

@@ -98,11 +98,9 @@ DIFFERING = (
         Key("PrioritySiteFactorPlugin", TEXT, same=("site_factor/none",), short="site_factor/none"),
     ),
     *block(
-        State.DIFFERS, "no program is run at that moment yet",
+        State.DIFFERS, "prologs and epilogs are programs, as under prep/script; no other plugin is loaded",
         Key("PrEpParameters", TEXT, "prep_params"),
-        Key("PrEpPlugins", TEXT, "prep_plugins", "prep/script"),
-        Key("SlurmctldPrimaryOffProg", TEXT, "slurmctld_primary_off_prog"),
-        Key("SlurmctldPrimaryOnProg", TEXT, "slurmctld_primary_on_prog"),
+        Key("PrEpPlugins", TEXT, "prep_plugins", "prep/script", same=("prep/script",)),
     ),
     *block(
         State.DIFFERS, "jobs share nodes as under select/cons_tres",
@@ -196,7 +194,6 @@ TAKEN = (
         Key("MetricsParameters", TEXT, "metrics_params", since="25.05"),
         Key("MetricsType", TEXT, "metrics_type", since="25.05"),
         Key("RoutePlugin", TEXT, "route_plugin", "route/default"),
-        Key("SlurmctldAddr", TEXT, "slurmctld_addr"),
         Key("SlurmctldHttpAuthParameters", TEXT, "slurmctld_http_auth_params", since="25.05"),
         Key("SlurmctldPlugstack", TEXT, "slurmctld_plugstack", until="23.11"),
         Key("SlurmctldTimeout", U16, "slurmctld_timeout", 120),
