@@ -43,6 +43,7 @@ from protocol.constants import (
     NO_VAL16,
     NO_VAL64,
     SHARED_FORCE,
+    CpuBind,
     NodeState,
     NodeStateFlag,
     PartitionFlag,
@@ -141,7 +142,7 @@ _NEXT_STATES: dict[int, str] = {int(NodeState.DOWN): "down", int(NodeStateFlag.R
 
 
 def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
-    changes: dict[str, object] = {}
+    changes = _binding_change(record.cpu_bind)
     for name in ("comment", "extra", "gres", "instance_id", "instance_type"):
         text = getattr(record, name)
         if text is not None:
@@ -158,6 +159,10 @@ def _node_changes(record: wire.NodeUpdate) -> dict[str, object]:
     if record.node_hostname:
         changes["hostname"] = record.node_hostname
     return changes
+
+
+def _binding_change(bits: int) -> dict[str, object]:
+    return {"cpu_bind": 0 if bits & CpuBind.OFF else bits} if bits else {}
 
 
 def _resumption(after_s: int, state: str | None, now_s: int) -> dict[str, object]:
@@ -293,7 +298,7 @@ def _refusal_of_partition(record: wire.PartitionUpdate, context: Context) -> Rej
 
 def _partition_changes(record: wire.PartitionUpdate, context: Context) -> dict[str, object]:
     """The Partition fields that the request gives a value for."""
-    changes: dict[str, object] = {}
+    changes = _binding_change(record.cpu_bind)
     for name, field in _PARTITION_TEXTS.items():
         text = getattr(record, name)
         if text is not None:

@@ -15,6 +15,7 @@ from flurm.bridge.nodes.programs import awaits_prologs
 from flurm.config import ConfigFiles, changed_s, config_files, in_force, shared_digest
 from flurm.config.accounting import accounting_of
 from flurm.config.burst_buffer import terms_of
+from flurm.config.cpu_binds import bits_of_binding
 from flurm.config.power import power_saving_of
 from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config, NodeConfig, PartitionConfig
@@ -28,6 +29,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import NodeFlag, NodeState, PartitionState
 from flurm.core.records.nodes import Node, Partition
 from flurm.core.records.record import UNLIMITED
+from protocol.constants import CpuBind
 from protocol.hostlist import fold
 from protocol.versions import Version
 
@@ -178,6 +180,7 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         real_memory_mib=node.real_memory_mib,
         tmp_disk_mib=node.tmp_disk_mib,
         weight=node.weight,
+        cpu_bind=_binding(node.cpu_bind),
         features=node.features,
         gres=node.gres,
         state=state,
@@ -194,6 +197,10 @@ def with_system_cores(node: Node, count: int | None, cpu_list: str | None) -> No
         return node.with_(system_cores=last_cores(node, count))
     listed = bits_of(parse_tasks(cpu_list or "", node.cpus) or 0)
     return node.with_(system_cores=sum({1 << cpu // node.cpus_per_core for cpu in listed}))
+
+
+def _binding(text: str | None) -> int:
+    return bits_of_binding(text) & ~int(CpuBind.OFF)
 
 
 def _node_state(text: str) -> tuple[NodeState, NodeFlag]:
@@ -238,6 +245,7 @@ def _partition(partition: PartitionConfig, config: Config) -> Partition:
         max_share=partition.max_share & 0x7FFF,
         requires_reservation=partition.req_resv,
         least_loaded=partition.lln,
+        cpu_bind=_binding(partition.cpu_bind),
         grace_time_s=partition.grace_time,
         over_time_limit_min=partition.over_time_limit,
         allow_accounts=_joined(partition.allow_accounts),

@@ -12,7 +12,7 @@ from flurm.core.effects import Rejected
 from flurm.core.records.cluster import Settings
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
-from protocol.constants import NO_VAL16, CpuBind, JobFlag, JobShared, PartitionFlag
+from protocol.constants import NO_VAL16, JobFlag, JobShared, PartitionFlag
 from protocol.field_constants import RebootFlag
 from protocol.schema import Record
 
@@ -44,7 +44,6 @@ def _is_set(number: int) -> bool:
     return number != NO_VAL16
 
 
-_CPU_BIND = Unbuilt("cpu_bind", "CpuBind", asks=lambda way: way != CpuBind.OFF)
 _POWER_ACTION = Unbuilt("power_action_name", "a power action")
 
 UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
@@ -64,7 +63,6 @@ UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
     ),
     wire.NodeUpdate: (
         Unbuilt("cert_token", "CertToken"),
-        _CPU_BIND,
         _POWER_ACTION,
         Unbuilt("topology_str", "Topology of a node"),
     ),
@@ -74,7 +72,6 @@ UNBUILT: dict[type[Record], tuple[Unbuilt, ...]] = {
         _POWER_ACTION,
     ),
     wire.PartitionUpdate: (
-        _CPU_BIND,
         Unbuilt("flags", "ExclusiveTopo", int(PartitionFlag.EXCLUSIVE_TOPO)),
         Unbuilt("topology_name", "Topology of a partition"),
     ),

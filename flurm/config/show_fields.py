@@ -68,6 +68,6 @@ LOG_FORMATS = Choice({
     "iso8601_ms": 0, "iso8601": 1, "rfc5424_ms": 2, "rfc5424": 3, "clock": 4, "short": 5, "thread_id": 6, "rfc3339": 7,
 })  # fmt: skip
 TASK_BITS = Bits({
-    "None": 0, "Threads": 2, "Cores": 4, "Sockets": 8, "SlurmdOffSpec": 0x40000, "OOMKillStep": 0x100000, "Verbose": 1,
+    "None": 32, "Threads": 2, "Cores": 4, "Sockets": 8, "SlurmdOffSpec": 0x40000, "OOMKillStep": 0x100000, "Verbose": 1,
     "Autobind=none": 0, "Autobind=threads": 0x4000, "Autobind=cores": 0x10000, "Autobind=sockets": 0x20000,
 })  # fmt: skip

@@ -160,6 +160,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     no_in_addr_any: bool = False
     nohold_on_prolog_fail: bool = False
     oom_kill_step: bool = False
+    task_binding: str | None = None
+    tells_task_binding: bool = False
     over_memory_kill: bool = False
     reboot_from_controller: bool = False
     requeue_delay: int | None = None

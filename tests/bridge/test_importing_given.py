@@ -82,13 +82,19 @@ def unsupported(**told):
     return [str(note) for note in taken(**told).differs if "does not support" in note.text]
 
 
+def test_a_binding_that_was_set_at_run_time_comes_along():
+    node = replace(node_info(site().node_at(0), None), cpu_bind=int(CpuBind.TO_CORES))
+    cluster = taken(nodes=[node], partitions=[debug(cpu_bind=int(CpuBind.NONE))]).cluster
+    assert (cluster.node_at(0).cpu_bind, cluster.partitions["debug"].cpu_bind) == (CpuBind.TO_CORES, CpuBind.NONE)
+
+
 def test_what_flurm_would_have_refused_is_told():
     jobs = [waiting(70000), waiting(70001, reboot=1, mem_update_margin=10, mem_update_delay=5)]
-    nodes = [replace(node_info(site().node_at(index), None), cpu_bind=int(CpuBind.TO_CORES)) for index in (0, 1)]
+    nodes = [replace(node_info(site().node_at(index), None), topology_str="a:b") for index in (0, 1)]
     partition = debug(flags=int(PartitionFlag.EXCLUSIVE_TOPO))
     ended = running(70002, job_state=3, reboot=1)
     assert unsupported(jobs=[*jobs, ended], nodes=nodes, partitions=[partition], saved=kept(resv_port_cnt=2)) == [
-        "node n[1-2]: FLURM does not support CpuBind",
+        "node n[1-2]: FLURM does not support Topology of a node",
         "partition debug: FLURM does not support ExclusiveTopo",
         "job 70000: FLURM does not support --resv-ports",
         "job 70001: FLURM does not support --mem-update, --reboot",

@@ -14,7 +14,7 @@ from flurm.core.places import asks
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Switch
 from protocol import messages as wire
-from protocol.constants import CpuBind, JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
+from protocol.constants import JobFlag, JobShared, PartitionFlag, PreemptMode, ReservationFlag, StepFlag
 from protocol.constants import MessageType as M
 from protocol.versions import NEWEST
 from tests.bridge.sent import description
@@ -121,11 +121,9 @@ JOB, NODE, PARTITION = M.REQUEST_SUBMIT_BATCH_JOB, M.REQUEST_UPDATE_NODE, M.REQU
         (JOB, description(bitflags=JobFlag.EXTERNAL_JOB, script=None), "--external"),
         (JOB, description(resv_port_cnt=2), "--resv-ports"),
         (M.REQUEST_UPDATE_JOB, wire.JobDescription(job_id=1, reboot=1), "--reboot"),
-        (NODE, wire.NodeUpdate(node_names="n1", cpu_bind=CpuBind.TO_CORES), "CpuBind"),
         (NODE, wire.NodeUpdate(node_names="n1", topology_str="a:b"), "Topology"),
         (M.REQUEST_REBOOT_NODES, wire.RebootRequest(node_list="n1", flags=2), "force"),
         (PARTITION, wire.PartitionUpdate(name="debug", flags=PartitionFlag.EXCLUSIVE_TOPO, max_share=0), "Topo"),
-        (M.REQUEST_CREATE_PARTITION, wire.PartitionUpdate(name="new", cpu_bind=CpuBind.TO_CORES), "CpuBind"),
     ],
 )
 def test_what_is_not_built_is_refused_by_its_name(message, record, option):

@@ -152,8 +152,8 @@ def differences(name: str, release: str, ours: Echo) -> dict[str, tuple[object, 
     }
 
 
-_NEVER = {("nodes", "reason_uid"), ("nodes", "cpu_bind"), ("nodes", "core_spec_cnt"),
-          ("nodes", "cpu_spec_list"), ("nodes", "mem_spec_limit"), ("partitions", "cpu_bind"),
+_NEVER = {("nodes", "reason_uid"), ("nodes", "core_spec_cnt"),
+          ("nodes", "cpu_spec_list"), ("nodes", "mem_spec_limit"),
           ("partitions", "job_defaults_list")}  # fmt: skip
 KNOWN = {
     "22.05": _NEVER | {("config", "priority_type"), ("config", "select_type"), ("config", "select_type_param"),

@@ -119,6 +119,8 @@ def _run_time_changes(info: NodeInfo, node: Node) -> dict[str, object]:
     changes: dict[str, object] = {}
     if info.weight != shown.weight:
         changes["weight"] = info.weight
+    if info.cpu_bind != shown.cpu_bind:
+        changes["cpu_bind"] = info.cpu_bind
     if _words(info.features) != _words(shown.features):
         changes["features"] = _words(info.features)
     if _words(info.features_act) != _words(info.features):
@@ -204,6 +206,7 @@ def joined(info: NodeInfo, index: int) -> Node:
         real_memory_mib=info.real_memory,
         tmp_disk_mib=info.tmp_disk,
         weight=info.weight,
+        cpu_bind=info.cpu_bind,
         features=_words(info.features),
         gres=info.gres or None,
         flags=NodeFlag.DYNAMIC_NORM | NodeFlag(info.node_state & NodeFlag.CLOUD),
@@ -299,6 +302,7 @@ _PARTITION_FIELDS: dict[str, dict[str, Convert]] = {
     "default_time": {"default_time_min": _unless("default_time", NO_VAL)},
     "max_nodes": {"max_nodes": _plain("max_nodes")},
     "min_nodes": {"min_nodes": _plain("min_nodes")},
+    "cpu_bind": {"cpu_bind": _plain("cpu_bind")},
     "grace_time": {"grace_time_s": _plain("grace_time")},
     "max_cpus_per_node": {"max_cpus_per_node": _plain("max_cpus_per_node")},
     "max_cpus_per_socket": {"max_cpus_per_socket": lambda info: info.max_cpus_per_socket or UNLIMITED},

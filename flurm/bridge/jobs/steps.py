@@ -9,6 +9,7 @@ from flurm.bridge import step_ids, unbuilt
 from flurm.bridge.calls import Answer, Mapped, for_jobs
 from flurm.bridge.context import Context
 from flurm.bridge.jobs.asked import PATH
+from flurm.bridge.jobs.binding import usual_binding
 from flurm.bridge.jobs.submission import MAX_SCRIPT_BYTES
 from flurm.bridge.nodes import step_launch
 from flurm.bridge.nodes.credentials import step_credential
@@ -276,6 +277,7 @@ def created(reply: StepCreated, context: Context, asked: Record | None = None) -
     layout = layout_of(cluster, step, version)
     body = with_identity_told(step_credential(job, step, cluster, context.now_s, version=version), context.config)
     return MessageType.RESPONSE_JOB_STEP_CREATE, wire.StepCreateResponse(
+        def_cpu_bind_type=usual_binding(job, cluster, context.config),
         job_id=job.id,
         job_step_id=body.step_id.step_id,
         step_id=body.step_id,

@@ -9,6 +9,7 @@ from flurm.bridge.configure import node_of
 from flurm.bridge.context import Context
 from flurm.bridge.nodes import gres as node_gres
 from flurm.config import ConfigError
+from flurm.config.cpu_binds import binding_in_words
 from flurm.config.dynamic_node import joining_defaults
 from flurm.config.from_slurm import node_line
 from flurm.config.nodes import MOST_MEMORY_MIB
@@ -194,7 +195,8 @@ def _created_with(node: Node | None) -> dict[str, object]:
     if node is None or not (node.declared or "").startswith(CREATED):
         return {}
     kept = {"core_spec_count": node.system_cores.bit_count(), "mem_spec_limit_mib": node.system_memory_mib}
-    return {"features": node.features, "weight": node.weight, "gres": node.gres, **kept}
+    bound = {"cpu_bind": binding_in_words(node.cpu_bind) or None}
+    return {"features": node.features, "weight": node.weight, "gres": node.gres, **kept, **bound}
 
 
 def _partitions_of(record: wire.NodeRegistration) -> tuple[str, ...]:

@@ -7,11 +7,13 @@ from __future__ import annotations
 
 import msgspec
 
+from flurm.bridge.jobs.binding import usual_binding
 from flurm.bridge.nodes.credentials import step_credential
 from flurm.bridge.nodes.identities import with_identity_told
 from flurm.bridge.nodes.launch import Blobs
 from flurm.bridge.readable import as_given, give_back
 from flurm.bridge.shown.steps import layout_of
+from flurm.config.cpu_binds import with_usual_binding
 from flurm.config.records import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job
@@ -32,7 +34,7 @@ TAKEN = (0, Errno.ESLURMD_CREDENTIAL_REPLAYED)
 """A step's credential is the same each time, so a node that has the step already says so."""
 AGAIN = (Errno.ESLURMD_TOO_MANY_RPCS, Errno.SLURM_COMMUNICATIONS_SEND_ERROR)
 _AS_ASKED = (
-    "argv", "cwd", "container", "spank_job_env", "cpus_per_task", "threads_per_core", "cpu_bind", "cpu_bind_type",
+    "argv", "cwd", "container", "spank_job_env", "cpus_per_task", "threads_per_core", "cpu_bind",
     "mem_bind", "mem_bind_type", "task_prolog", "task_epilog", "open_mode", "acctg_freq", "profile", "slurmd_debug",
     "cpu_freq_min", "cpu_freq_max", "cpu_freq_gov",
 )  # fmt: skip
@@ -82,6 +84,7 @@ def launch(
         env=[f"{name}={value}" for name, value in variables.items()], mpi_plugin_id=NO_VAL,
         flags=sum(int(flag) for flag, is_wanted in flags.items() if is_wanted),
         tres_bind=request.tres_bind,
+        cpu_bind_type=with_usual_binding(asked.cpu_bind_type, usual_binding(job, cluster, config)),
         ifname=_file(asked.input_filename), ofname=_file(output), efname=_file(asked.error_filename or output),
         **{name: getattr(asked, name) for name in _AS_ASKED},
     )  # fmt: skip

@@ -209,6 +209,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         free_mem=load.free_memory_mib,
         energy=AcctGatherEnergy(current_watts=load.watts, ave_watts=load.mean_watts),
         weight=node.weight,
+        cpu_bind=node.cpu_bind,
         reason=node.reason,
         reason_uid=node.reason_uid,
         reason_time=node.reason_s,

@@ -58,6 +58,7 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
     default_time = partition.default_time_min
     return PartitionInfo(
         name=partition.name,
+        cpu_bind=partition.cpu_bind,
         grace_time=partition.grace_time_s,
         max_time=partition.max_time_min,
         default_time=NO_VAL if default_time is None else default_time,

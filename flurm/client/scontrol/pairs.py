@@ -8,8 +8,9 @@ from typing import Any, NamedTuple
 
 from flurm.client.errors import CommandError
 from flurm.client.shortened import find
+from flurm.config.cpu_binds import bits_of_binding
 
-__all__ = ["Pair", "Setter", "at_most_one", "integer", "limit", "set_all", "text", "unsupported"]
+__all__ = ["Pair", "Setter", "at_most_one", "integer", "limit", "put_binding", "set_all", "text", "unsupported"]
 
 
 class Pair(NamedTuple):
@@ -57,6 +58,13 @@ def set_all(
 def text(field: str) -> Setter:
     """The value as it is."""
     return lambda record, pair, key: setattr(record, field, pair.value)
+
+
+def put_binding(record: Any, pair: Pair, key: str) -> None:
+    """CpuBind of a node or a partition."""
+    record.cpu_bind = bits_of_binding(pair.value)
+    if not record.cpu_bind:
+        raise CommandError(f"scontrol: error: Invalid input {pair}")
 
 
 def integer(field: str, most: int) -> Setter:

@@ -8,6 +8,7 @@ from flurm.bridge.states import node_base_word, node_flag_words, partition_state
 from flurm.bridge.times import full_span
 from flurm.client.scontrol.show_job import join_lines
 from flurm.client.texts import amount, moment, or_null, user_name
+from flurm.config.cpu_binds import binding_in_words
 from protocol.constants import (
     INFINITE,
     MEM_PER_CPU,
@@ -44,9 +45,13 @@ def node_text(node: NodeInfo, partitions: Sequence[str], *, one_line: bool) -> s
     return join_lines(list(_node_lines(node, partitions)), one_line=one_line)
 
 
+def _binding(bits: int) -> str:
+    return f" CpuBind={binding_in_words(bits)}" if bits else ""
+
+
 def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
     arch = f" Arch={node.arch}" if node.arch else ""
-    yield f"NodeName={node.name}{arch} CoresPerSocket={node.cores} "
+    yield f"NodeName={node.name}{arch}{_binding(node.cpu_bind)} CoresPerSocket={node.cores} "
     load = "N/A" if node.cpu_load == NO_VAL else f"{node.cpu_load / 100:.2f}"
     alloc = node.select_nodeinfo
     yield f"CPUAlloc={alloc.alloc_cpus} CPUEfctv={node.cpus_efctv} CPUTot={node.cpus} CPULoad={load}"
@@ -126,7 +131,8 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
     yield f"AllowGroups={part.allow_groups or 'ALL'} {accounts} {qos}"
     alternate = f" Alternate={part.alternate}" if part.alternate else ""
     allocating, default = part.allow_alloc_nodes or "ALL", yes(PartitionFlag.DEFAULT)
-    yield f"AllocNodes={allocating} Default={default} QoS={part.qos_char or 'N/A'}{alternate}"
+    binding = f"{_binding(part.cpu_bind)} " if part.cpu_bind else ""
+    yield f"AllocNodes={allocating} Default={default}{binding} QoS={part.qos_char or 'N/A'}{alternate}"
     yield (
         f"DefaultTime={_span(part.default_time, 'NONE')} DisableRootJobs={yes(PartitionFlag.NO_ROOT)}"
         f" ExclusiveUser={yes(PartitionFlag.EXCLUSIVE_USER)} GraceTime={part.grace_time}"

@@ -8,6 +8,7 @@ from typing import Any
 from flurm.bridge.times import full_span
 from flurm.client.scontrol.show_cluster import memory_limit, preempt_text
 from flurm.client.texts import moment, user_name
+from flurm.config.cpu_binds import binding_in_words
 from protocol.constants import (
     INFINITE,
     NO_VAL,
@@ -367,7 +368,7 @@ _KINDS: dict[str, Callable[[Any], str]] = {
     "span": full_span,
     "spec_resources": _yes_if(ConfigFlag.ASRU),
     "store_flags": _words(_STORED),
-    "task_param": lambda value: "(null type)",
+    "task_param": lambda bits: binding_in_words(bits) or "(null type)",
     "time": moment,
     "user": lambda uid: f"{user_name(uid)}({uid})",
     "wckey": _yes_if(ConfigFlag.WCKEY),

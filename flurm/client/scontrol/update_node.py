@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from flurm.client.errors import CommandError
-from flurm.client.scontrol.pairs import Pair, Setter, integer, set_all, text
+from flurm.client.scontrol.pairs import Pair, Setter, integer, put_binding, set_all, text
 from protocol.constants import INFINITE, NO_VAL, NodeState, NodeStateFlag
 from protocol.messages import NodeUpdate
 
@@ -60,6 +60,7 @@ _KEYS: dict[str, Setter] = {
     "Act[iveFeatures]": text("features_act"),
     "Ava[ilableFeatures] F[eatures]": text("features"),
     "Co[mment]": text("comment"),
+    "CpuB[ind]": put_binding,
     "E[xtra]": text("extra"),
     "G[res]": text("gres"),
     "InstanceI[d]": text("instance_id"),

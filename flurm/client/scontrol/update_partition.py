@@ -7,7 +7,7 @@ from collections.abc import Sequence
 
 from flurm.bridge.times import parse_minutes
 from flurm.client.errors import CommandError
-from flurm.client.scontrol.pairs import Pair, Setter, integer, limit, set_all, text
+from flurm.client.scontrol.pairs import Pair, Setter, integer, limit, put_binding, set_all, text
 from protocol.constants import (
     INFINITE,
     INFINITE16,
@@ -134,6 +134,7 @@ _KEYS: dict[str, Setter] = {
     "AllowG[roups]": text("allow_groups"),
     "AllowQ[OS]": text("allow_qos"),
     "Alt[ernate]": text("alternate"),
+    "CpuB[ind]": put_binding,
     "Default": _flag(PartitionFlag.DEFAULT, PartitionFlag.DEFAULT_CLR),
     "DefaultT[ime]": _minutes("default_time"),
     "DefMemPerC[PU]": _memory("def_mem_per_cpu", MEM_PER_CPU),

@@ -12,6 +12,7 @@ from flurm.client.sbatch.request import Options
 from flurm.client.steps.asking import number
 from flurm.client.steps.voice import Voice
 from flurm.client.text_files import text_of
+from flurm.config.cpu_binds import with_usual_binding
 from flurm.node.launch_tasks import launch_tasks
 from flurm.node.multi_prog import command_of, tasks_named
 from protocol import messages as wire
@@ -112,6 +113,7 @@ def launch_request(
         flags=flags | (0 if "unbuffered" in options or "pty" in options else int(LaunchFlag.BUFFERED_IO)),
         cwd=job.work_dir, task_prolog=options.get("task_prolog"), task_epilog=options.get("task_epilog"),
         tres_bind=job.tres_bind or _implied_binding(options),
+        cpu_bind_type=with_usual_binding(0, made.def_cpu_bind_type if job.threads_per_core == NO_VAL16 else 0),
         switch_job=made.switch_step, select_jobinfo=made.select_jobinfo,
         **{name: getattr(job, name) for name in _AS_THE_JOBS},
     )  # fmt: skip

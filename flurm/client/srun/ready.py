@@ -18,6 +18,7 @@ from flurm.client.steps.nodes import Nodes
 from flurm.client.steps.streams import Streams
 from flurm.client.steps.voice import Voice
 from flurm.client.texts import user_name
+from flurm.config.cpu_binds import with_usual_binding
 from flurm.node.filenames import names_in
 from protocol import messages as wire
 from protocol.constants import MessageType, OpenMode
@@ -57,7 +58,8 @@ class Ready:
         self.sources, self._first_task = inputs_of(source, share), share.own.start
         request.ifname, request.ofname, request.efname = (each.told for each in files)
         request.oom_kill_step = {0: False, 1: True}.get(job.oom_kill_step, config.oom_kill_step)
-        request.cpu_bind_type, request.cpu_bind = launch.cpu_bind_of(part.options, voice)
+        wish, request.cpu_bind = launch.cpu_bind_of(part.options, voice)
+        request.cpu_bind_type = with_usual_binding(wish, request.cpu_bind_type)
         self._tasks = [each.global_task_ids for each in request.node_tasks]
         for name, tasks in zip(expand(request.complete_nodelist), self._tasks, strict=True):
             voice.tell_more(f"launching StepId={name_of(own)} on host {name}, {len(tasks)} tasks: {[*tasks]}")

@@ -56,6 +56,11 @@ _IN_ORDER = "jobs always give way in strict order"
 _AS_ALLOC = "FLURM's own nodes take it for Alloc"
 
 
+def _as_word(word: str) -> Kind:
+    """One of several words that exclude each other."""
+    return Kind("", lambda _: word.lower())
+
+
 def _all(key: str, names: str, state: State = State.ACTS, note: str = "") -> tuple[Parameter, ...]:
     """Words that the key's own setting holds, or that set nothing."""
     return tuple(Parameter(key, name, FLAG, state=state, note=note) for name in names.split())
@@ -135,8 +140,11 @@ PARAMETERS = (
     Parameter("SlurmdParameters", "config_overrides", FLAG, "config_overrides"),
     Parameter("SlurmdParameters", "shutdown_on_reboot", FLAG, "shutdown_on_reboot"),
     Parameter("TaskPluginParam", "OOMKillStep", FLAG, "oom_kill_step"),
-    *_all("TaskPluginParam", "Autobind Cores None SlurmdOffSpec SlurmdSpecOverride Sockets Threads Verbose",
-          State.DIFFERS, "flurmd does not go by it; a real slurmd does"),
+    *(Parameter("TaskPluginParam", way, _as_word(way), "task_binding")
+      for way in ("Cores", "None", "Sockets", "Threads")),
+    Parameter("TaskPluginParam", "Verbose", FLAG, "tells_task_binding"),
+    *_all("TaskPluginParam", "Autobind SlurmdOffSpec SlurmdSpecOverride", State.DIFFERS,
+          "flurmd does not go by it; a real slurmd does"),
 )  # fmt: skip
 KEYS = frozenset(each.key for each in PARAMETERS)
 """The keys whose words are looked at."""

@@ -23,7 +23,6 @@ from flurm.config.slurmconf.kinds import (
 ALWAYS = Told.ALWAYS
 _acts = partial(Key, state=State.ACTS)
 _shown = partial(Key, state=State.DIFFERS, note="shown, and not acted on yet")
-_unbound = partial(Key, state=State.DIFFERS, note="tasks are bound as their step says, see resources.md")
 _told = partial(Key, state=State.ACCEPTED, note="told to nodes and clients, no rule of the controller's")
 
 NODE_NAME = RecordKind("NodeName", (
@@ -49,7 +48,7 @@ NODE_NAME = RecordKind("NodeName", (
     _acts("MemSpecLimit", U64, sets="mem_spec_limit_mib"),
     _acts("State", NODE_STATE, sets="state", told=ALWAYS),
     _acts("Reason", TEXT, sets="reason"),
-    _unbound("CpuBind", TEXT, sets="cpu_bind"),
+    _acts("CpuBind", TEXT, sets="cpu_bind"),
     _told("TRESWeights", TEXT, sets="tres_weights"),
     _shown("RestrictedCoresPerGPU", U16, sets="restricted_cores_per_gpu", since="23.11"),
 ), has_defaults=True)  # fmt: skip
@@ -90,7 +89,7 @@ PARTITION_NAME = RecordKind("PartitionName", (
     _acts("ReqResv", YES_NO, sets="req_resv"),
     _acts("RootOnly", YES_NO, sets="root_only"),
     _acts("TRESBillingWeights", WEIGHTS, sets="tres_billing_weights"),
-    _unbound("CpuBind", TEXT, sets="cpu_bind"),
+    _acts("CpuBind", TEXT, sets="cpu_bind"),
     _acts("DefCpuPerGPU", TEXT, sets="def_cpu_per_gpu"),
     _acts("DefMemPerGPU", TEXT, sets="def_mem_per_gpu"),
     _shown("ExclusiveTopo", YES_NO, sets="exclusive_topo", since="23.11"),

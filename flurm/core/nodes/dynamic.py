@@ -20,7 +20,7 @@ _HARDWARE = (
     "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core", "real_memory_mib", "tmp_disk_mib",
     "system_cores", "system_memory_mib",
 )  # fmt: skip
-OF_ITS_LINE = ("weight", "features", "active_features", "gres")
+OF_ITS_LINE = ("weight", "features", "active_features", "gres", "cpu_bind")
 """What a node has from the line that it joins with, and administrators may change."""
 
 

@@ -69,6 +69,8 @@ class Node(Record, frozen=True):
     real_memory_mib: int = 1
     tmp_disk_mib: int = 0
     weight: int = 1
+    cpu_bind: int = 0
+    """What tasks are bound to whose step does not say, in Slurm's bits; 0: nothing is said."""
     features: tuple[str, ...] = ()
     active_features: tuple[str, ...] | None = None
     gres: str | None = None
@@ -234,6 +236,8 @@ class Partition(Record, frozen=True):
     disable_root_jobs: bool = False
     requires_reservation: bool = False
     least_loaded: bool = False
+    cpu_bind: int = 0
+    """As that of a node, which comes first."""
     grace_time_s: int = 0
     over_time_limit_min: int | None = None
     preempt_mode: str | None = None
