@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import functools
 import grp
 import itertools
 import pwd
@@ -44,10 +45,18 @@ def the_recorded_machine(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def comparable(text: str) -> str:
-    """Slurm's sdiag has equal counts in no order; its sstat writes a task's number as a time, and a byte as 1.00M."""
+    """Slurm's sdiag has equal counts in no order; its sstat writes a task's number as a time, and a byte as 1.00M; its
+    scontrol compares the hashes of configurations."""
+    text = re.sub(r"HASH_VAL .*\n", "", text)
     equals = itertools.groupby(text.splitlines(keepends=True), lambda line: re.findall(r" count:\d+", line) or line)
     text = "".join(line for _, lines in equals for line in sorted(lines))
     return re.sub(r" *cpu=(00:00:00|0),fs/d\S*", "", text).replace(" 1.00M ", "     1 ")
+
+
+@functools.cache
+def configuration():
+    """The answer that FLURM's commands ask for where Slurm's read their slurm.conf."""
+    return next(each for each in recordings() if list(each.argv) == ["scontrol", "show", "config"]).bodies()
 
 
 @pytest.mark.parametrize("recording", recordings(), ids=lambda recording: "_".join(recording.argv))
@@ -55,7 +64,7 @@ def test_the_same_answers_give_the_same_text(
     recording: Recording, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr(time, "time", lambda: float(recording.now_s))
-    controller = PlayedBack(recording.bodies(), ["ctl1", "ctl2"])
+    controller = PlayedBack(configuration() | recording.bodies(), ["ctl1", "ctl2"])
     monkeypatch.setattr(Nodes, "ask", lambda self, node, msg_type, record, timeout_s: controller.ask(msg_type, record))
     name, *words = recording.argv
     status = import_module(f"flurm.client.{name}.command").run(words, lambda: controller)

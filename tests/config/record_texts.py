@@ -63,13 +63,14 @@ class Clients(Slurmctld):
         self.place(echo.path_of(name), echo.host_of(name))
         return self._texts(["slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"], foreign=self.foreign)
 
-    def under_flurm(self, name: str) -> texts.Texts:
+    def under_flurm(self, name: str, commands: tuple[str, ...] = texts.COMMANDS) -> texts.Texts:
         """The same under FLURM."""
         self.place(echo.path_of(name), echo.host_of(name))
         self.sandbox.run(f"rm -rf {_STATE}")
-        return self._texts([str(PROGRAMS / "flurm"), "slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"], foreign=False)
+        controller = [str(PROGRAMS / "flurm"), "slurmctld", "-D", "-f", "/etc/slurm/slurm.conf"]
+        return self._texts(controller, commands, foreign=False)
 
-    def _texts(self, command: list[str], *, foreign: bool) -> texts.Texts:
+    def _texts(self, command: list[str], commands: tuple[str, ...] = texts.COMMANDS, *, foreign: bool) -> texts.Texts:
         log = "/mnt/cluster/controller.log"
         self.sandbox.run(["rm", "-f", log])
         shell = f"echo $$ >/mnt/cluster/controller.pid; exec {' '.join(command)}"
@@ -79,7 +80,7 @@ class Clients(Slurmctld):
             while self._print("scontrol show config") == "":
                 if daemon.poll() is not None or time.monotonic() > give_up:
                     raise NotUp(self.sandbox.read(log)[-2000:])
-            return {each: self._print(each) for each in texts.COMMANDS}
+            return {each: self._print(each) for each in commands}
         finally:
             self.sandbox.run("kill -9 $(cat /mnt/cluster/controller.pid)")
             daemon.wait()

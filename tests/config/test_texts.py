@@ -7,6 +7,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.config import echo, texts
+from tests.slurm.flurm_cluster import PROGRAMS
 from tests.slurm.test_clients import why_not
 from tests.thorough import THOROUGH, thorough_only
 
@@ -29,6 +30,17 @@ def test_clients_print_what_they_print_under_slurmctld(clients, name):
     if name not in texts.recorded(clients.release):
         pytest.skip(f"slurmctld {clients.release} did not answer on it")
     assert texts.differences(clients.release, name, clients.under_flurm(name)) == []
+
+
+@thorough_only
+@pytest.mark.parametrize("clients", ["22.05"], indirect=True)
+@pytest.mark.parametrize("name", LOOKED_AT)
+def test_our_commands_print_what_debians_print(clients, name):
+    commands = (*texts.COMMANDS, "sinfo -a -o '%R %M'")
+    printed = clients.under_flurm(name, (*commands, *(f"{PROGRAMS}/flurm {each}" for each in commands)))
+    for each in commands:
+        ours = printed[f"{PROGRAMS}/flurm {each}"].replace("= KeepPowerSaveSettings", "= (null)")  # newer than 22.05
+        assert texts.settled(ours) == texts.settled(printed[each])
 
 
 @thorough_only

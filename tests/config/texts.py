@@ -81,14 +81,9 @@ KNOWN = {
 KNOWN_OF_FILES: dict[str, dict[str, tuple[str, ...]]] = {
     "cloud": {"every release is shown the flags of all": ("ReconfigFlags",)},
     "flags": {"jobs cannot ask for frequencies": ("CpuFreq",)},
-    "gpu": {"billing weights are shown, nothing is billed": ("billing=",)},
-    "hardware": {"cores and memory of the system are not set aside, CPUs not bound": (
-        "CPUEfctv", "CoreSpecCount", "CfgTRES", "CpuBind", "NodeName=j9", "AllocNodes", "TRES=",
-    )},
-    "jobdefaults": {"no GPUs are given out": ("JobDefaults",)},
+    "hardware": {"the system's cores are always listed, in ranges": ("CoreSpecCount",)},
     "limits": {"FLURM calls a node down after two heartbeats": ("State=", "Reason=Not responding")},
     "memory-limits": {
-        "memory of the system is not set aside": ("MemSpecLimit",),
         "slurmctld shows a limit that is none as a number": ("DefMemPerNode",),
     },
     "odd-style": {"24.11 raises it, silently": ("UnkillableStepTimeout",)},

@@ -15,6 +15,7 @@ from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
 from flurm.client.nodes import load_nodes
+from flurm.client.preemption import give_clusters_mode
 from flurm.client.scontrol import local, reservations, show_buffers, show_features
 from flurm.client.scontrol.show_cluster import node_text, partition_text, partitions_of
 from flurm.client.scontrol.show_config import config_lines
@@ -187,7 +188,9 @@ def _load_partitions(controller: Controller, *, show_all: bool):  # type: ignore
 
 def _partitions(which: str | None, settings: Settings, controller: Ask) -> int:
     try:
-        found = _load_partitions(controller(), show_all=settings.all or which is not None)
+        asked = controller()
+        found = _load_partitions(asked, show_all=settings.all or which is not None)
+        give_clusters_mode(found, asked)
     except Refused as error:
         raise CommandError(f"slurm_load_partitions error: {error}") from error
     if which is not None:

@@ -12,7 +12,7 @@ from flurm.client.accounting.asking import parts
 from flurm.client.accounting.table import named
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
-from flurm.client.scontrol.show_cluster import preempt_text
+from flurm.client.preemption import preempt_text
 from flurm.client.texts import or_null
 from flurm.core.records.registry import LEVELS
 from protocol import messages as wire

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Sequence
 
 from flurm.bridge.states import node_base_word, node_flag_words, partition_state
 from flurm.bridge.times import full_span
+from flurm.client.preemption import preempt_text
 from flurm.client.scontrol.show_job import join_lines
 from flurm.client.texts import amount, moment, or_null, user_name
 from flurm.config.cpu_binds import binding_in_words
@@ -19,10 +20,9 @@ from protocol.constants import (
     NodeState,
     NodeStateFlag,
     PartitionFlag,
-    PreemptMode,
 )
 from protocol.hostlist import expand
-from protocol.messages import NodeInfo, PartitionInfo
+from protocol.messages import JobDefaults, NodeInfo, PartitionInfo
 
 __all__ = ["node_text", "partition_text", "partitions_of"]
 
@@ -73,9 +73,9 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
         f"RealMemory={node.real_memory} AllocMem={alloc.alloc_memory} FreeMem={free}"
         f" Sockets={node.sockets} Boards={node.boards}"
     )
-    if node.core_spec_cnt or node.cpu_spec_list or node.mem_spec_limit:
-        cpus = or_null(node.cpu_spec_list)
-        yield f"CoreSpecCount={node.core_spec_cnt} CPUSpecList={cpus} MemSpecLimit={node.mem_spec_limit}"
+    kept = {"CoreSpecCount": node.core_spec_cnt, "CPUSpecList": node.cpu_spec_list, "MemSpecLimit": node.mem_spec_limit}
+    if any(kept.values()):
+        yield " ".join(f"{name}={value}" for name, value in kept.items() if value) + " "
     state = "+".join([node_base_word(node.node_state), *node_flag_words(node.node_state)])
     owner = "N/A" if node.owner == NO_VAL else f"{user_name(node.owner)}({node.owner})"
     yield (
@@ -132,7 +132,7 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
     alternate = f" Alternate={part.alternate}" if part.alternate else ""
     allocating, default = part.allow_alloc_nodes or "ALL", yes(PartitionFlag.DEFAULT)
     binding = f"{_binding(part.cpu_bind)} " if part.cpu_bind else ""
-    yield f"AllocNodes={allocating} Default={default}{binding} QoS={part.qos_char or 'N/A'}{alternate}"
+    yield f"AllocNodes={allocating}{alternate} Default={default}{binding} QoS={part.qos_char or 'N/A'}"
     yield (
         f"DefaultTime={_span(part.default_time, 'NONE')} DisableRootJobs={yes(PartitionFlag.NO_ROOT)}"
         f" ExclusiveUser={yes(PartitionFlag.EXCLUSIVE_USER)} GraceTime={part.grace_time}"
@@ -157,10 +157,7 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
         f"State={partition_state(part.state_up)} TotalCPUs={part.total_cpus} TotalNodes={part.total_nodes}"
         f" SelectTypeParameters={_select(part.cr_type)}"
     )
-    defaults = ",".join(
-        f"{_JOB_DEFAULTS.get(each.type, each.type)}={each.value}" for each in part.job_defaults_list or []
-    )
-    yield f"JobDefaults={defaults or '(null)'}"
+    yield f"JobDefaults={job_defaults_text(part.job_defaults_list)}"
     yield f"{memory_limit('DefMem', part.def_mem_per_cpu)} {memory_limit('MaxMem', part.max_mem_per_cpu)}"
     yield f"TRES={or_null(part.tres_fmt_str)}"
     if part.billing_weights_str:
@@ -170,22 +167,16 @@ def _partition_lines(part: PartitionInfo) -> Iterator[str]:
 _JOB_DEFAULTS = {1: "DefCpuPerGPU", 2: "DefMemPerGPU"}
 
 
+def job_defaults_text(defaults: Sequence[JobDefaults] | None) -> str:
+    """What a GPU comes with."""
+    return ",".join(f"{_JOB_DEFAULTS.get(each.type, each.type)}={each.value}" for each in defaults or ()) or "(null)"
+
+
 def _shared(part: PartitionInfo) -> str:
     share = part.max_share & ~SHARED_FORCE
     if part.max_share & SHARED_FORCE:
         return f"FORCE:{share}"
     return "EXCLUSIVE" if share == 0 else "NO" if share == 1 else f"YES:{share}"
-
-
-def preempt_text(mode: int) -> str:
-    """A preemption mode."""
-    if mode == NO_VAL16:
-        return "OFF"
-    flags = (PreemptMode.SUSPEND, PreemptMode.REQUEUE, PreemptMode.CANCEL)
-    words = [flag.name or "" for flag in flags if mode & flag]
-    if mode & PreemptMode.GANG:
-        words.insert(0, "GANG")
-    return ",".join(words) or "OFF"
 
 
 def _select(cr_type: int) -> str:

@@ -2,25 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
 from flurm.bridge.times import full_span
-from flurm.client.scontrol.show_cluster import memory_limit, preempt_text
+from flurm.client.job_fields.layout import speed_text
+from flurm.client.preemption import preempt_text
+from flurm.client.scontrol.show_cluster import job_defaults_text, memory_limit
 from flurm.client.texts import moment, user_name
 from flurm.config.cpu_binds import binding_in_words
+from flurm.config.show_fields import DEBUG_FLAGS, PRIORITY_BITS, PRIVATE_BITS
 from protocol.constants import (
     INFINITE,
     NO_VAL,
     AccountingEnforce,
     ConfigFlag,
-    DebugFlag,
     LogFormat,
     PartitionLimitEnforcement,
-    PrivateData,
     PrologFlag,
     SelectFlag,
 )
+from protocol.field_constants import CpuGovernor
 from protocol.messages import BuildInfoResponse
 
 __all__ = ["config_lines"]
@@ -78,7 +80,6 @@ GresTypes gres_plugins
 GpuFreqDef gpu_freq_def
 GroupUpdateForce group_force
 GroupUpdateTime group_time sec
-HASH_VAL hash_val hash
 HealthCheckInterval health_check_interval sec
 HealthCheckNodeState health_check_node_state health
 HealthCheckProgram health_check_program
@@ -95,7 +96,7 @@ JobCompUser job_comp_user
 JobContainerType namespace_plugin
 JobCredentialPrivateKey job_credential_private_key
 JobCredentialPublicCertificate job_credential_public_certificate
-JobDefaults job_defaults_list none
+JobDefaults job_defaults_list job_defaults
 JobFileAppend job_file_append
 JobRequeue job_requeue
 JobSubmitPlugins job_submit_plugins
@@ -259,11 +260,17 @@ def config_lines(body: BuildInfoResponse, now_s: float) -> Iterator[str]:
             continue
         if kind == "hosts":
             yield from _hosts(body)
+        elif kind == "ports":
+            yield _line(name, f"{body.srun_port_range}-{body.srun_port_range__2}")
         elif kind in ("max_memory", "def_memory"):
             label, _, value = memory_limit(name[:6], getattr(body, field)).partition("=")
             yield _line(label, value)
         else:
             yield _line(name, _text(getattr(body, field, None), kind))
+    for title, pairs in (("Account Gather", body.acct_gather_conf), ("Cgroup Support", body.cgroup_conf)):
+        if pairs:
+            yield from ("", f"{title} Configuration:")
+            yield from (_line(pair.name or "", _text(pair.value, "")) for pair in pairs)
 
 
 def _line(name: str, value: str) -> str:
@@ -321,7 +328,7 @@ def _health(states: int) -> str:
         words = ["ANY"]
     else:
         words = [word for bit, word in _HEALTH.items() if states & bit]
-    return ",".join(words + (["CYCLE"] if states & 0x8000 else []))
+    return ",".join((["CYCLE"] if states & 0x8000 else []) + words)
 
 
 def _select(flags: int) -> str:
@@ -337,29 +344,47 @@ def _select(flags: int) -> str:
     return ",".join(words + [f"CR_{flag.name}" for flag in more if flags & flag]) or "NONE"
 
 
-def _debug_flags(flags: int) -> str:
-    return ",".join(flag.name or "" for flag in DebugFlag if flags & flag) or "(null)"
+def _by_name(bits: Mapping[str, int], absent: str) -> Callable[[int], str]:
+    """The words that stand for one bit each, in the order of the alphabet."""
+    return _words({bit: word for word, bit in sorted(bits.items(), key=_lower) if bit.bit_count() == 1}, absent)
 
+
+def _lower(named: tuple[str, int]) -> str:
+    return named[0].lower()
+
+
+def _priority_flags(flags: int) -> str:
+    """FAIR_TREE is usual, so its lack is shown; NO_NORMAL_ALL stands for its four."""
+    bits = PRIORITY_BITS.words
+    words = ["ACCRUE_ALWAYS", "SMALL_RELATIVE_TO_TIME", "CALCULATE_RUNNING", "DEPTH_OBLIVIOUS", "FAIR_TREE"]
+    words += ["INCR_ONLY", "MAX_TRES", "MAX_TRES_GRES"]
+    every = bits["NO_NORMAL_ALL"]
+    words += ["NO_NORMAL_ALL"] if flags & every == every else [f"NO_NORMAL_{of}" for of in _NORMALIZED]
+    shown = (word for word in words if (flags ^ bits["FAIR_TREE"]) & bits[word])
+    return ",".join("NO_FAIR_TREE" if word == "FAIR_TREE" else word for word in shown)
+
+
+_NORMALIZED = ("ASSOC", "PART", "QOS", "TRES")
+_GOVERNORS = ("Conservative", "OnDemand", "Performance", "PowerSave", "UserSpace", "SchedUtil")
 
 _KINDS: dict[str, Callable[[Any], str]] = {
     "always_yes": lambda value: "Yes",
-    "debug_flags": _debug_flags,
+    "debug_flags": _by_name(DEBUG_FLAGS, "(null)"),
     "endless": lambda value: "INFINITE" if value in (INFINITE, NO_VAL) else f"{value} sec",
     "enforce": _words(_ENFORCE, "none"),
-    "frequency": lambda value: "Unknown",
-    "governors": lambda value: "OnDemand,Performance,UserSpace",
-    "hash": lambda value: "Match",
+    "frequency": speed_text,
+    "governors": _words({int(CpuGovernor[name.upper()]): name for name in _GOVERNORS}, "No Governors defined"),
     "health": _health,
+    "job_defaults": job_defaults_text,
     "level": lambda value: _LEVELS[value] if value < len(_LEVELS) else "(null)",
     "limits": lambda value: "NO" if not value else PartitionLimitEnforcement(value).name,
     "log_format": lambda value: LogFormat(value).name.lower(),
     "none": lambda value: "(null)",
     "pam": _yes_if(ConfigFlag.PAM),
     "port": str,
-    "ports": lambda value: f"{value}-{value}",
     "preempt": preempt_text,
-    "priority_flags": lambda value: "",
-    "private": lambda value: ",".join((flag.name or "").lower() for flag in PrivateData if value & flag) or "none",
+    "priority_flags": _priority_flags,
+    "private": _by_name(PRIVATE_BITS.words, "none"),
     "prolog_flags": _words(_PROLOG),
     "reconfig": _words({1: "KeepPartInfo", 2: "KeepPartState", 4: "KeepPowerSaveSettings"}),
     "reset": lambda value: ("NONE", "NOW", "DAILY", "WEEKLY", "MONTHLY", "QUARTERLY", "YEARLY")[value],

@@ -16,6 +16,7 @@ from flurm.client.layout import Column, complain_to_stderr, every_field, long_fo
 from flurm.client.name_lists import NameList
 from flurm.client.nodes import load_nodes
 from flurm.client.options import flag, parse, takes
+from flurm.client.preemption import give_clusters_mode
 from flurm.client.sinfo.alike import nodes_alike, parts_alike
 from flurm.client.sinfo.chosen import STATE_WORDS, Request, understood
 from flurm.client.sinfo.fields import LETTERS, WORDS
@@ -140,10 +141,12 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         flags |= ShowFlag.DETAIL
     is_wide = clusters.wants_federation("sinfo", request.options, controller)
     members = clusters.with_siblings(controller) if is_wide else []
+    columns = _columns(request, "", lambda _: None)
+    has_modes = any(each.field and each.field.header == "PREEMPT_MODE" for each in columns)
     for each in members or [controller]:
-        each.prefer(version_for(_columns(request, "", lambda _: None)))
+        each.prefer(version_for(columns))
     try:
-        answers = federation.from_all(members or [controller], lambda each: _load(each, flags))
+        answers = federation.from_all(members or [controller], lambda each: _load(each, flags, has_modes=has_modes))
     except Refused as error:
         raise CommandError(f"slurm_load_partitions: {error}") from error
     if request.has("json") or request.has("yaml"):
@@ -159,9 +162,11 @@ def _show(request: Request, controller: Controller, *, is_named: bool = False) -
         print(line)
 
 
-def _load(controller: Controller, flags: int) -> Loaded:
+def _load(controller: Controller, flags: int, *, has_modes: bool) -> Loaded:
     asked = PartitionInfoRequest(show_flags=flags)
     parts = controller.fetch(PartitionInfoResponse, MessageType.REQUEST_PARTITION_INFO, asked).partition_array
+    if has_modes:
+        give_clusters_mode(parts, controller)
     try:
         return parts, load_nodes(controller, flags | ShowFlag.ALL)
     except Refused as error:

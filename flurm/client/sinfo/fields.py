@@ -7,9 +7,10 @@ from collections.abc import Callable
 
 from flurm.bridge.states import node_state, node_state_complete, partition_state
 from flurm.client.layout import Cut, Field
+from flurm.client.preemption import preempt_text
 from flurm.client.sinfo.groups import Group
 from flurm.client.texts import moment, or_null, span
-from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag, PreemptMode
+from protocol.constants import INFINITE, NO_VAL, NO_VAL64, SHARED_FORCE, PartitionFlag
 from protocol.messages import NodeInfo, PartitionInfo
 from protocol.versions import Version
 
@@ -70,12 +71,6 @@ def _oversubscribe(part: PartitionInfo) -> str:
     return "NO" if share == 1 else f"YES:{share}"
 
 
-def _preempt(part: PartitionInfo) -> str:
-    mode = 0 if part.preempt_mode == 0xFFFE else part.preempt_mode
-    names = [flag.name or "" for flag in (PreemptMode.SUSPEND, PreemptMode.REQUEUE, PreemptMode.CANCEL) if mode & flag]
-    return ",".join((["GANG"] if mode & PreemptMode.GANG else []) + names) or "OFF"
-
-
 def _name(part: PartitionInfo) -> str:
     return (part.name or "") + ("*" if part.flags & PartitionFlag.DEFAULT else "")
 
@@ -127,7 +122,7 @@ LETTERS = {
     "l": _part("TIMELIMIT", lambda part: _span_of(part.max_time)),
     "L": _part("DEFAULTTIME", lambda part: _span_of(part.default_time)),
     "m": _number("MEMORY", lambda node: node.real_memory),
-    "M": _part("PREEMPT_MODE", _preempt),
+    "M": _part("PREEMPT_MODE", lambda part: preempt_text(part.preempt_mode)),
     "n": _field("HOSTNAMES", lambda group: _unique(group, "node_hostname"), "text"),
     "N": _field("NODELIST", lambda group: group.names, "text"),
     "o": _field("NODE_ADDR", lambda group: _unique(group, "node_addr"), "text"),

@@ -146,6 +146,12 @@ DIFFERING = (
         Key("CliFilterPlugins", TEXT, "cli_filter_plugins", same=("cli_filter/none",), short="cli_filter/none"),
     ),
     *block(
+        State.DIFFERS, "metrics are FLURM's own, under other names and at http_port: see operations.md",
+        Key("MetricsAuthUsers", TEXT, "metrics_auth_users", since="25.05"),
+        Key("MetricsParameters", TEXT, "metrics_params", since="25.05"),
+        Key("MetricsType", TEXT, "metrics_type", since="25.05"),
+    ),
+    *block(
         State.DIFFERS, "no ports are reserved for steps",
         Key("MpiParams", TEXT, "mpi_params"),
     ),
@@ -190,9 +196,6 @@ TAKEN = (
         Key("HashPlugin", TEXT, "hash_plugin", "hash/k12", since="22.05"),
         Key("HttpParserType", TEXT, "http_parser_type", since="25.05"),
         Key("KeepAliveTime", U32),
-        Key("MetricsAuthUsers", TEXT, "metrics_auth_users", since="25.05"),
-        Key("MetricsParameters", TEXT, "metrics_params", since="25.05"),
-        Key("MetricsType", TEXT, "metrics_type", since="25.05"),
         Key("RoutePlugin", TEXT, "route_plugin", "route/default"),
         Key("SlurmctldHttpAuthParameters", TEXT, "slurmctld_http_auth_params", since="25.05"),
         Key("SlurmctldPlugstack", TEXT, "slurmctld_plugstack", until="23.11"),
