@@ -194,9 +194,10 @@ def test_runs_of_one_second_are_records_of_their_own(ledger):
     ledger.requeue(job)
     ledger.clean(job)
     ledger.schedule()
-    ledger.do(c.NodesMissing(ledger.job(job).node_names, down=True, now_s=1000))
+    ledger.do(c.NodesMissing(lost := ledger.job(job).node_names, down=True, now_s=1000))
     seen = [(each.state, len(each.steps)) for each in ledger.sacct()]
     assert seen == [(JobStateFlag.REQUEUE, 1), (JobState.NODE_FAIL, 1), (JobState.PENDING, 0)]
+    assert [each.failed_node for each in ledger.sacct()] == [None, lost[0], None]
     assert [each.exitcode for each in ledger.sacct()] == [0, 1 << 8, 0]
 
 

@@ -27,7 +27,7 @@ from flurm.core.jobs.arrays import running_tasks
 from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState
+from flurm.core.records.enums import JobState, NodeState
 from flurm.core.records.jobs import Job, Script
 from flurm.core.records.letters import Signal
 from flurm.core.records.nodes import Partition
@@ -244,12 +244,21 @@ def _end(job: Job, state: int, change: Change) -> Report:
         end_time=job.end_s,
         exit_code=job.exit_status,
         extra=job.script.extra if "job_extra" in flags else None,
+        failed_node=_failed_node(job, change) if state == JobState.NODE_FAIL else None,
         job_id=job.id,
         job_state=int(state),
         req_uid=_who_has_asked(job, command),
         submit_time=queued_s,
         tres_alloc_str=_with_energy(cluster, job, command),
     )
+
+
+def _failed_node(job: Job, change: Change) -> str | None:
+    """The one whose daemon has not known the job, else the first of its nodes that is down or gone."""
+    if isinstance(change.command, RegisterNode) and change.command.name in job.node_names:
+        return change.command.name
+    nodes = change.outcome.cluster.nodes
+    return next((name for name in job.node_names if name not in nodes or nodes[name].state is NodeState.DOWN), None)
 
 
 def _who_has_asked(job: Job, command: AnyCommand) -> int:
