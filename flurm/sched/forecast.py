@@ -1,8 +1,9 @@
 """What would become of a request: when and where it would start (`sbatch --test-only`, `squeue --start`).
 
 As slurmctld answers --test-only: as if the request were first in the queue, on the nodes that are up, behind what runs
-and behind the places that the queue's blocked jobs were promised. Partition states and time limits do not count there,
-and a request that names nodes is answered for these alone, even where it wants more of them.
+and behind the places that the queue's blocked jobs were promised; or in the place of jobs that it may preempt.
+Partition states and time limits do not count there, and a request that names nodes is answered for these alone, even
+where it wants more of them.
 """
 
 from __future__ import annotations
@@ -11,14 +12,15 @@ from typing import NamedTuple
 
 from flurm.core.places import features
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
-from flurm.core.places.placement import Free, Layout, Wanted, demand_of, eligible_for, misfit_of, wanted_of
+from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.reservations.access import names_in
+from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
 from flurm.sched.reserved import Calendar, Fence
-from flurm.sched.shapes import duration_s
+from flurm.sched.shapes import Shape, duration_s, shape_of
 from flurm.sched.timeline import Timeline
 
 
@@ -29,6 +31,8 @@ class Forecast(NamedTuple):
     nodes: int
     partition: str
     cpus: int
+    victims: tuple[int, ...] = ()
+    """The jobs that it would preempt."""
 
 
 def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast | Refusal:
@@ -45,7 +49,8 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
         if name not in cluster.partitions:
             continue
         opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
-        found = _in_partition(cluster, layout, wanted_of(job.spec), name, max(opens_s, job.spec.begin_s), fence)
+        is_now = max(opens_s, job.spec.begin_s) <= now_s
+        found = _in_partition(cluster, layout, job, name, max(opens_s, job.spec.begin_s), fence, is_now=is_now)
         if isinstance(found, Refusal):
             refusal = found
         elif best is None or found.start_s < best.start_s:
@@ -54,9 +59,9 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
 
 
 def _in_partition(
-    cluster: Cluster, layout: Layout, wanted: Wanted, name: str, now_s: int, fence: Fence
+    cluster: Cluster, layout: Layout, job: Job, name: str, now_s: int, fence: Fence, *, is_now: bool
 ) -> Forecast | Refusal:
-    partition = cluster.partitions[name]
+    partition, wanted = cluster.partitions[name], wanted_of(job.spec)
     known = {feature for node, _ in layout.kinds for feature in (*node.features, *(node.active_features or ()))}
     refusal = features.check(wanted.features, known)
     if refusal is not None:
@@ -77,7 +82,22 @@ def _in_partition(
     if found is None:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     start_s, allocation, _ = found
-    return Forecast(start_s, allocation.node_mask, name, allocation.held.cpus)
+    waiting = Forecast(start_s, allocation.node_mask, name, allocation.held.cpus)
+    if start_s <= now_s or not is_now or cluster.scheduling.preempting.by == "none":
+        return waiting
+    sooner = _by_preemption(cluster, timeline, job, shape_of(cluster, layout, wanted, partition, fence))
+    return sooner if sooner is not None and sooner.start_s < start_s else waiting
+
+
+def _by_preemption(cluster: Cluster, timeline: Timeline, job: Job, shape: Shape) -> Forecast | None:
+    preemptor = Preemptor(cluster, timeline)
+    room = None if shape.standing else preemptor.room_for(job, shape, shape.eligible & timeline.free.usable)
+    if room is None:
+        return None
+    preemptor.clear(room, job)
+    start_s = preemptor.empty_s(room) if room.leaving else timeline.now_s
+    victims = tuple(sorted(each.job.id for each in room.victims if each.mode))
+    return Forecast(start_s, room.allocation.node_mask, shape.partition.name, room.allocation.held.cpus, victims)
 
 
 def _default(cluster: Cluster) -> str:

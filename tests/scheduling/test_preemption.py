@@ -11,9 +11,12 @@ from flurm.core.effects import PauseJob, SignalJob
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.registry import CPU
 from flurm.core.recovery import outstanding
+from flurm.sched.forecast import will_run
 from flurm.sched.plan import plan
 from flurm.sched.queue import queue_order
-from tests.scheduling.site import BOB, Site
+from protocol.constants import MessageType
+from tests.bridge.sent import description
+from tests.scheduling.site import ALICE, BOB, Site, spec_of
 
 
 def tiers(mode="CANCEL", *lines, **size):
@@ -34,6 +37,27 @@ def pause(site, job, resumes=False):
 def test_the_mode_of_its_partition_says_what_becomes_of_a_job(mode, states):
     site = tiers("CANCEL", f"PartitionName=low Nodes=ALL PreemptMode={mode}")
     assert site.states(site.run(4, partition="low"), site.run(partition="high")) == states
+
+
+@pytest.mark.parametrize(
+    ("keys", "begins_s", "waits_s", "preempts"),
+    [("PreemptMode=CANCEL", 0, 0, True), ("PreemptMode=SUSPEND", 0, 0, True), ("GraceTime=90", 0, 90, True),
+     ("PreemptMode=OFF", 0, 600, False), ("GraceTime=900", 0, 600, False), ("PreemptMode=CANCEL", 100, 600, False)],
+)  # fmt: skip
+def test_a_forecast_counts_on_preemption_and_names_who_would_give_way(keys, begins_s, waits_s, preempts):
+    site = tiers("CANCEL", f"PartitionName=low Nodes=ALL {keys}")
+    low = site.run(4, partition="low", minutes=10)
+    asked = spec_of(partition="high").with_(begin_s=begins_s and site.now_s + begins_s)
+    found = will_run(site.cluster, asked, site.now_s)
+    assert (found.start_s - site.now_s, found.victims) == (waits_s, (low,) if preempts else ())
+
+
+def test_it_names_no_job_that_is_private():
+    site = tiers("CANCEL", "PrivateData=jobs")
+    low = site.run(4)
+    for user, named in ((ALICE, [low]), (BOB, None)):
+        asked = description(user_id=user, group_id=user, partition="high")
+        assert site.ask(MessageType.REQUEST_JOB_WILL_RUN, asked, user)[1].preemptee_job_id == named
 
 
 @pytest.mark.keys("PreemptExemptTime")

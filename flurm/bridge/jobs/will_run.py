@@ -96,4 +96,5 @@ def _forecast(record: wire.JobDescription, context: Context) -> wire.WillRunResp
         part_name=found.partition,
         proc_cnt=found.cpus,
         start_time=found.start_s,
+        preemptee_job_id=[each for each in found.victims if rights.may_see_job(context, cluster.jobs[each])] or None,
     )

@@ -225,6 +225,8 @@ def foretell(job: JobDescription, controller: Controller, program: str = "sbatch
             f"processors on nodes {answer.node_list} in partition {answer.part_name}",
             file=sys.stderr,
         )
+        if answer.preemptee_job_id:
+            print(f"{program}:   Preempts: {','.join(map(str, answer.preemptee_job_id))}", file=sys.stderr)
         return 0
     text = answer.err_msg if isinstance(answer, ReturnCodeText) else None
     raise CommandError(f"allocation failure: {text or 'Unexpected message received'}")
