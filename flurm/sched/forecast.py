@@ -8,14 +8,16 @@ where it wants more of them.
 
 from __future__ import annotations
 
+from operator import attrgetter
 from typing import NamedTuple
 
-from flurm.core.places import features
+from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.resources import Resources
 from flurm.core.reservations.access import names_in
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
@@ -40,6 +42,8 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
     if isinstance(request, JobSpec) and names_unknown_nodes(cluster, request.excluded_nodes):
         return Refusal.INVALID_NODE_NAME
     job = request if isinstance(request, Job) else Job(0, request, partition=_default(cluster))
+    if job.spec.time_min_min:
+        job = job.with_(spec=job.spec.with_(time_limit_min=job.spec.time_min_min))
     layout = Layout(cluster)
     calendar, reservation = Calendar(cluster, now_s), next(iter(names_in(job.spec)), None)
     fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
@@ -49,13 +53,25 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
         if name not in cluster.partitions:
             continue
         opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
-        is_now = max(opens_s, job.spec.begin_s) <= now_s
-        found = _in_partition(cluster, layout, job, name, max(opens_s, job.spec.begin_s), fence, is_now=is_now)
+        left = calendar.licenses_for(fence, duration_s(wanted_of(job.spec), cluster.partitions[name]))
+        from_s = max(opens_s, job.spec.begin_s, _licensed_s(cluster, job.spec, left))
+        found = _in_partition(cluster, layout, job, name, from_s, fence, is_now=from_s <= now_s)
         if isinstance(found, Refusal):
             refusal = found
         elif best is None or found.start_s < best.start_s:
             best = found
     return refusal if best is None else best
+
+
+def _licensed_s(cluster: Cluster, spec: JobSpec, left: Resources) -> int:
+    """When enough of the jobs that have its licenses are over; 0 where none has to be."""
+    choices, moment_s = [*map(licenses.wanted, licenses.alternatives(spec.licenses))], 0
+    running = (job for job in map(cluster.jobs.__getitem__, cluster.active) if job.spec.licenses)
+    for job in sorted(running, key=attrgetter("end_s")) if spec.licenses else ():
+        if any(each.fits(left) for each in choices):
+            break
+        left, moment_s = left + licenses.wanted(job.spec.licenses), job.end_s
+    return moment_s
 
 
 def _in_partition(

@@ -8,6 +8,7 @@ from click.testing import CliRunner
 from flurm.cli.simulate import command as simulate
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
+from flurm.core.effects import Rejected
 from flurm.core.jobs.dependencies import parse
 from flurm.core.records.enums import Refusal
 from flurm.core.records.nodes import Switch
@@ -15,6 +16,7 @@ from flurm.core.records.registry import CPU
 from flurm.simulation.workload.traces import NoTrace, Past, read
 from protocol import messages as wire
 from protocol.constants import MessageType
+from tests.bridge.sent import description
 from tests.scheduling.site import ALICE, BOB, CONF, Site, spec_of
 
 
@@ -47,6 +49,41 @@ def test_each_cause_is_one_sentence_with_its_names_and_numbers(zone):
         "before); it is expected to start at 2030-03-17 20:47 UTC.",
         "Job 7 waits for the licenses sim, with 0 of sim not in use.",
     ]
+
+
+def forecast(site, **asked):
+    """In how many minutes it would start; or why it would be refused."""
+    record = description(user_id=ALICE, group_id=ALICE, **asked)
+    found = site.ask(MessageType.REQUEST_JOB_WILL_RUN, record)
+    return found.code if isinstance(found, Rejected) else (found[1].start_time - site.now_s) // 60
+
+
+@pytest.mark.parametrize(
+    ("asked", "refusal"),
+    [
+        ({"prefer": "nosuch"}, Refusal.INVALID_PREFER),
+        ({"deadline": 1000}, Refusal.INVALID_TIME_LIMIT),
+        ({"dependency": "afterok:99999"}, Refusal.DEPENDENCY),
+        ({"dependency": "nonsense"}, Refusal.DEPENDENCY),
+        ({"array_inx": "1-5000"}, Refusal.INVALID_ARRAY),
+        ({"partition": "short", "time_limit": 6}, Refusal.INVALID_TIME_LIMIT),
+    ],
+)
+def test_a_test_refuses_what_a_submission_would(asked, refusal):
+    site = Site("EnforcePartLimits=ALL", "PartitionName=short Nodes=ALL MaxTime=5")
+    assert forecast(site, **asked) is refusal
+
+
+def test_a_test_waits_for_licenses():
+    site = Site("Licenses=sim:3,other")
+    site.run(1, 20, licenses="sim"), site.run(1, 10, licenses="sim")
+    assert [forecast(site, licenses=each) for each in ("sim", "sim:2", "sim:3", "sim:3|other")] == [0, 10, 20, 0]
+
+
+def test_a_test_knows_that_its_least_time_gets_a_job_in_before_a_reservation():
+    site = busy()
+    assert forecast(site, time_limit=600) > forecast(site, time_limit=600, time_min=10) == 0
+    assert site.states(site.run(1, 600, time_min_min=10)) == "RUNNING"
 
 
 def test_it_is_told_to_the_owner_and_without_what_is_private():

@@ -23,13 +23,22 @@ from flurm.bridge.nodes.identities import login_of
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs.targets import parse_array
+from flurm.core.jobs.targets import ArrayRequest, parse_array
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import JobSpec, Script
 from protocol.constants import NO_VAL, NO_VAL64, JobFlag
 from protocol.messages import JobDescription, JobDescriptionList
 
-__all__ = ["MAX_SCRIPT_BYTES", "command_of", "in_parts", "request_of", "submit", "submit_het_job", "without_script"]
+__all__ = [
+    "MAX_SCRIPT_BYTES",
+    "array_in",
+    "command_of",
+    "in_parts",
+    "request_of",
+    "submit",
+    "submit_het_job",
+    "without_script",
+]
 
 MAX_SCRIPT_BYTES = 4 << 20
 """max_script_size of slurm.conf(5)."""
@@ -53,9 +62,9 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
     if not record.script:
         is_external = record.bitflags & JobFlag.EXTERNAL_JOB
         return unbuilt.refused("--external") if is_external else Rejected(Refusal.JOB_SCRIPT_MISSING)
-    array = parse_array(record.array_inx, context.cluster.settings.max_array_size) if record.array_inx else None
-    if record.array_inx and array is None:
-        return Rejected(Refusal.INVALID_ARRAY)
+    array = array_in(record, context)
+    if isinstance(array, Rejected):
+        return array
     dependencies = dependencies_of(record)
     if isinstance(dependencies, Rejected):
         return dependencies
@@ -80,6 +89,13 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
         strict=releases.refuses_what_never_fits(context.version),
         waits_for_growth=releases.lets_partitions_grow(context.version),
     )
+
+
+def array_in(record: JobDescription, context: Context) -> ArrayRequest | Rejected | None:
+    """The tasks that are asked for; None of a job that is no array."""
+    if not record.array_inx:
+        return None
+    return parse_array(record.array_inx, context.cluster.settings.max_array_size) or Rejected(Refusal.INVALID_ARRAY)
 
 
 def submit_het_job(record: JobDescriptionList, context: Context) -> Mapped:

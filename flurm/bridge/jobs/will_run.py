@@ -1,18 +1,17 @@
-"""Will-run tests (`sbatch --test-only`): when and where a job would start, were it submitted now. Of a job that is
-there already, the answer also says why it waits (`flurm why`)."""
+"""Will-run tests (`sbatch --test-only`): when and where a job would start, were it submitted now, or why it
+would be refused. Of a job that is there already, the answer also says why it waits (`flurm why`)."""
 
 from __future__ import annotations
 
 from flurm.bridge import rights, users
 from flurm.bridge.calls import Answer
 from flurm.bridge.context import Context
-from flurm.bridge.jobs.submission import request_of
+from flurm.bridge.jobs.submission import array_in, without_script
 from flurm.bridge.shown.requested import requested_cpus
 from flurm.bridge.shown.resources import node_list
 from flurm.core.effects import Rejected
-from flurm.core.jobs import entitlement
+from flurm.core.jobs import acceptance, entitlement
 from flurm.core.jobs.arrays import shown_id
-from flurm.core.jobs.defaults import lacks_its_least_time, with_defaults
 from flurm.core.outcome import may_touch
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
@@ -70,21 +69,14 @@ def _outlook(job_id: int, context: Context) -> wire.WillRunResponse | Rejected:
 
 def _forecast(record: wire.JobDescription, context: Context) -> wire.WillRunResponse | Rejected:
     cluster = context.cluster
-    request = request_of(record, context)
-    if isinstance(request, Rejected):
-        return request
-    spec, _ = request
-    for name in spec.partitions:
-        if name not in cluster.partitions:
-            return Rejected(Refusal.INVALID_PARTITION_NAME, f"invalid partition specified: {name}")
-    spec = with_defaults(cluster, spec)
-    if not spec.partitions:
-        return Rejected(Refusal.DEFAULT_PARTITION_NOT_SET)
-    spec = entitlement.completed(cluster, spec)
-    if (refusal := entitlement.refusal(cluster, spec, 1)) is not None:
+    command, array = without_script(record, context), array_in(record, context)
+    if isinstance(command, Rejected):
+        return command
+    if isinstance(array, Rejected):
+        return array
+    if (refusal := acceptance.check(cluster, command.with_(array=array))) is not None:
         return refusal
-    if lacks_its_least_time(cluster, spec):
-        return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
+    spec = entitlement.completed(cluster, command.spec)
     found = will_run(with_members(cluster, [spec.user_id], users.groups_of), spec, context.now_s)
     if isinstance(found, Refusal):
         return Rejected(found)
