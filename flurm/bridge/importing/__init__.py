@@ -6,5 +6,6 @@
 ``saved``       what slurmctld keeps of jobs beyond what it tells
 ``states``      node states, and partitions as they were changed at run time
 ``unsupported`` what FLURM would have refused
+``taking``      one job into the cluster, with its script and its notes    ``building`` that cluster meanwhile
 ``cluster``     all of it together, on the nodes and partitions that slurm.conf names; what does not come along is noted
 """
