@@ -29,6 +29,9 @@ from flurm.client.errors import NotSetUp
 from flurm.config import Config, ConfigError, tls_files
 from flurm.config.drop_in import load_drop_in, slurm_conf_path
 from flurm.config.reconfigure import check_texts
+from flurm.config.select_types import doubt_about_slurmd
+from flurm.config.slurmconf import State, read_slurm_conf
+from flurm.config.slurmconf.report import companions_of, findings
 from flurm.core.records.cluster import Cluster
 from flurm.importing import spool
 from flurm.importing.asking import Asking, CannotImport, of_the_accounts
@@ -92,6 +95,7 @@ def command(
     with _in_words():
         config = load_drop_in(slurm_conf_path(slurm_conf), "SlurmctldDebug")
         check_texts(config)
+        in_vain = _not_acted_on(str(slurm_conf_path(slurm_conf)))
         _check_user(config)
         directory = (state_dir or Path(config.state_dir)).absolute()
         if not dry_run:
@@ -119,7 +123,7 @@ def command(
                 keep_files_from_others()
                 founding.found(directory, imported.cluster, imported.blobs, force, alone(config))
         show = _show_json if as_json else _show
-        show(asking.where, answers, imported, None if dry_run else directory)
+        show(asking.where, answers, imported, in_vain, None if dry_run else directory)
         if not as_json:
             click.echo(_what_next(dry_run, shutdown, directory, len(config.controllers)))
 
@@ -163,6 +167,17 @@ def _check_cluster(answers: Answers, config: Config, source: str) -> None:
         raise CannotImport(
             f"{source} controls cluster {answers.cluster_name}, and slurm.conf is of cluster {config.cluster_name}"
         )
+    if doubt_about_slurmd(config, answers.version):
+        raise CannotImport(
+            f"{config.slurm_conf} has no SelectType, and FLURM's default is not that of Slurm 22.05, so its slurmds "
+            "could run no job: add SelectType=select/linear, which changes nothing for them and needs no restart"
+        )
+
+
+def _not_acted_on(slurm_conf: str) -> tuple[str, ...]:
+    """What slurmctld goes by in the site's files and FLURM does not, in the words of `flurm check-config`."""
+    found = findings(read_slurm_conf(slurm_conf), companions_of(slurm_conf))
+    return tuple(str(each) for each in found if each.state is State.DIFFERS)
 
 
 def _translated(answers: Answers, config: Config) -> Imported:
@@ -177,7 +192,7 @@ def _counts(cluster: Cluster) -> dict[str, int]:
     return dict(sorted(found.items()))
 
 
-def _show(where: str, answers: Answers, imported: Imported, _: Path | None) -> None:
+def _show(where: str, answers: Answers, imported: Imported, in_vain: tuple[str, ...], _: Path | None) -> None:
     cluster = imported.cluster
     counts = ", ".join(f"{count} {state}" for state, count in _counts(cluster).items()) or "none"
     click.echo(f"asked        {where}: slurmctld {answers.release}, protocol {version_name(answers.version)}")
@@ -187,6 +202,7 @@ def _show(where: str, answers: Answers, imported: Imported, _: Path | None) -> N
     _section("Changed at run time, and taken over", imported.taken)
     _section("Comes along, but not as it was", imported.differs)
     _section("Does not come along", imported.left)
+    _section("In the site's files, and otherwise under FLURM", in_vain)
     if imported.told_in_part:
         click.echo(f"\nNot known of {imported.told_in_part} jobs, and taken for not given: {NEVER_TOLD}.")
 
@@ -210,7 +226,9 @@ def _section(title: str, rows: tuple[str, ...] | tuple[Note, ...]) -> None:
             click.echo(f"  {row}")
 
 
-def _show_json(where: str, answers: Answers, imported: Imported, directory: Path | None) -> None:
+def _show_json(
+    where: str, answers: Answers, imported: Imported, in_vain: tuple[str, ...], directory: Path | None
+) -> None:
     facts = {
         "from": where,
         "release": answers.release,
@@ -222,6 +240,7 @@ def _show_json(where: str, answers: Answers, imported: Imported, directory: Path
         "taken_over": list(imported.taken),
         "differs": [note._asdict() for note in imported.differs],
         "left": [note._asdict() for note in imported.left],
+        "configuration_differs": list(in_vain),
         "told_in_part": imported.told_in_part,
         "state_dir": str(directory) if directory is not None else None,
     }

@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import socket
 from unittest import mock
 
 import pytest
+from msgspec.structs import replace
 
-from flurm.bridge.importing.cluster import Imported
+from flurm.bridge.importing.answers import Answers
 from flurm.cli import import_
 from flurm.cli.main import main as flurm
 from flurm.config.machine import this_machine
 from flurm.core.records.cluster import Cluster
 from flurm.storage import founding
 from flurm.storage.lock import StateDirLock
+from protocol.versions import NEWEST, Version
 
 CONF = """\
 ClusterName=site
@@ -118,13 +121,10 @@ def test_a_missing_slurm_conf_is_named(conf, capsys, tmp_path):
 
 @pytest.fixture
 def slurmctld(monkeypatch):
-    """One whose answers come to an empty cluster."""
-    asking = mock.Mock()
-    asking.all.return_value, asking.unreported.return_value = mock.Mock(cluster_name="site"), 0
+    """One that has no jobs and no nodes."""
+    asking = mock.Mock(where="ctl:6817")
+    asking.all.return_value, asking.unreported.return_value = Answers(NEWEST, 1, "site", "26.05", 0), 0
     monkeypatch.setattr(import_, "Asking", lambda *_: asking)
-    monkeypatch.setattr(import_, "msgspec", mock.Mock(**{"structs.replace": lambda answers, **_: answers}))
-    monkeypatch.setattr(import_, "_translated", lambda *_: mock.Mock(Imported, cluster=Cluster(), blobs={}))
-    monkeypatch.setattr(import_, "_show", lambda *_: None)
     monkeypatch.setattr(import_, "keep_files_from_others", lambda: None)
     return asking
 
@@ -146,3 +146,19 @@ def test_slurmctld_is_not_ended_while_it_has_records_that_slurmdbd_lacks(conf, s
     assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
     assert "16 records that slurmdbd has not got" in capsys.readouterr().err
     slurmctld.shut_down.assert_not_called()
+
+
+@pytest.mark.parametrize("form", [[], ["--json"]])
+def test_what_slurm_conf_asks_for_in_vain_is_told(conf, slurmctld, capsys, form):
+    path = conf(more="SelectType=select/linear\nMCSPlugin=mcs/account\nDebugFlags=Backfill\n")
+    assert flurm(["import", "--from", "localhost", "--dry-run", "-f", path, *form]) == 0
+    told = re.findall(r"slurm\.conf:\d+: (\w+)", capsys.readouterr().out)
+    assert told == ["SelectType", "MCSPlugin"]
+
+
+def test_slurmctld_is_not_ended_for_nodes_that_could_read_no_message_afterwards(conf, slurmctld, capsys):
+    slurmctld.all.return_value = replace(slurmctld.all.return_value, version=Version.V22_05)
+    assert flurm(["import", "--from", "localhost", "--shutdown", "-f", conf()]) == 1
+    assert "add SelectType=select/linear" in capsys.readouterr().err
+    slurmctld.shut_down.assert_not_called()
+    assert flurm(["import", "--from", "localhost", "--dry-run", "-f", conf(more="SelectType=select/linear\n")]) == 0
