@@ -1,6 +1,6 @@
 """Which cluster a user's commands mean: the one that a file names, else the nearest one on this machine.
 
-    $FLURM_CONF, else /etc/flurm/flurm.toml, where there is one; $FLURM_CONF may name a slurm.conf too
+    $FLURM_CONF, else /etc/flurm/flurm.toml where it says which cluster; $FLURM_CONF may name a slurm.conf too
     the cluster in this user's own state directory, unless it was stopped
     the slurm.conf that $SLURM_CONF names
     the cluster of this machine, which root has started, unless it was stopped
@@ -17,6 +17,7 @@ his own runs, it is passed over then.
 import os
 import re
 import sys
+from operator import attrgetter
 from pathlib import Path
 
 from flurm.config.drop_in import STANDARD_FILE, load_drop_in, slurm_conf_path
@@ -47,6 +48,8 @@ USERS_SOCKET = "rest.sock"
 SENT_FILE = "/run/slurm/conf/slurm.conf"
 """Where Slurm's commands look when there is no /etc/slurm/slurm.conf: what a controller has sent lies there."""
 HOME_PATIENCE_S = 3.0
+_WHICH = attrgetter("slurm_conf", "cluster_name", "controllers", "slurmctld_host", "slurmctld_port", "nodes")
+"""What says which cluster a flurm.toml is of. One that only adds to a site's slurm.conf, `http_port` say, has none."""
 _NAME = re.compile(r"^ClusterName=(.+)$", re.M)
 _OF_SLURM = re.compile(rb"^[^\w#\n]*((ClusterName|SlurmctldHost|ControlMachine)\s*=|include\s+[^=\s])", re.I | re.M)
 
@@ -60,7 +63,7 @@ def load_nearest() -> Config:
         if named is None or not is_slurm_conf(named):
             raise
         return load(None, overrides={"slurm_conf": named, "http_port": 0})
-    if own.source is not None:
+    if own.source is not None and (os.environ.get("FLURM_CONF") or _WHICH(own) != _WHICH(load(None))):
         return own
     slurm_conf = _slurm_conf(own.state_dir)
     return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug")

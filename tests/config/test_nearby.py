@@ -64,6 +64,30 @@ def test_flurm_start_does_not_make_a_cluster_of_one_machine_of_such_a_state(migr
         read_config(None, to_start=True)
 
 
+@pytest.mark.parametrize(
+    ("line", "is_named", "port"),
+    [
+        ("http_port = 9091", False, 7000),
+        ("http_port = 9091", True, 6817),
+        ("slurmctld_port = 7001", False, 7001),
+        ('cluster_name = "own"', False, 6817),
+        ('controllers = [{ name = "c1", host = "c1" }]', False, 6817),
+    ],
+)
+def test_a_machines_flurm_toml_that_names_no_cluster_leaves_users_with_the_sites(
+    tmp_path, monkeypatch, line, is_named, port
+):
+    own, loading = tmp_path / "flurm.toml", sys.modules["flurm.config.load"]
+    own.write_text(f"[flurm]\n{line}\n")
+    (tmp_path / "slurm.conf").write_text("ClusterName=site\nSlurmctldHost=localhost\nSlurmctldPort=7000\n")
+    monkeypatch.setenv("FLURM_CONF", str(own) if is_named else "")
+    monkeypatch.setenv("SLURM_CONF", str(tmp_path / "slurm.conf"))
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    monkeypatch.setattr(loading, "STANDARD_FILES", (str(own),))
+    monkeypatch.setattr(loading, "MACHINE_STATE", str(tmp_path / "flurm"))
+    assert load_nearest().slurmctld_port == port
+
+
 @pytest.fixture
 def hanging_home(tmp_path_factory, monkeypatch):
     """The state directory of a user's own cluster beside a site's; its home answers after half a second."""
