@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import os
 import shutil
+import signal
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
+from flurm.cli.daemons import serving
 from flurm.cli.daemons.logs import LogFile, reopen
 
 
@@ -65,3 +68,20 @@ def test_a_link_that_the_user_of_the_log_directory_put_there_is_refused(tmp_path
     with pytest.raises(PermissionError):
         LogFile(logs / "daemon.log")
     assert elsewhere.read_text() == "of root"
+
+
+@pytest.mark.parametrize("name", ["SIGHUP", "SIGUSR2"])
+@pytest.mark.parametrize("daemon", ["slurmctld", "slurmd"])
+def test_a_log_that_was_moved_is_left_at_either_signal_that_sites_send(tmp_path, monkeypatch, daemon, name):
+    log, actions = LogFile(tmp_path / "log"), {}
+    monkeypatch.setattr(serving, "on_signals", actions.update)
+    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    if daemon == "slurmd":
+        serving.serve_node(mock.Mock(), log, lambda: None)
+    else:
+        serving.start_controller(mock.Mock(), log)
+    log.path.rename(tmp_path / "log.1")
+    actions[signal.Signals[name]]()
+    log.write("later\n")
+    os.close(log.handle)
+    assert log.path.read_text() == "later\n"

@@ -33,6 +33,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
     started = threading.Event()
 
     def reconfigure() -> None:
+        logs.reopen(log_file)
         started.wait()
         daemon.reconfigure()
 
@@ -63,6 +64,7 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
     started = threading.Event()
 
     def reconfigure() -> None:
+        logs.reopen(log_file)
         started.wait()
         application.reconfigure()
 
