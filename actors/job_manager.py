@@ -101,7 +101,7 @@ class JobManager(GenServer[ControllerEnvironment]):
                 refusal = acceptance.check(self._cluster(), command)
                 if refusal is not None:
                     return refusal
-                state.submitted += 1
+                state.submitted += command.task_count
                 self.system.env.counters.jobs_submitted += command.task_count
             if isinstance(command, c.RegisterNode | c.UpdateNode | c.CreateNodes | c.DeleteNodes):
                 self._pass_on(m.NodeRequest(command, sender))

@@ -18,8 +18,18 @@ groups:
         annotations:
           summary: Controller {{ $labels.instance }} does not answer
 
+      # Without a leader all are behind, and FlurmNoLeader says so.
+      - alert: FlurmControllerBehind
+        expr: flurm_consensus_is_behind == 1 and on () sum(flurm_consensus_is_leader) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: Controller {{ $labels.instance }} answers, but does not follow the leader
+          description: It is cut off, cannot write, or waits to be added. `flurm status` there and its log say which.
+
+      # The cluster's term: that of a new controller leaps from 0.
       - alert: FlurmLeaderChanges
-        expr: max(delta(flurm_consensus_term[15m])) > 10
+        expr: delta(max(flurm_consensus_term)[15m:1m]) > 10
         labels: { severity: warning }
         annotations:
           summary: The controllers elect again and again
@@ -31,6 +41,14 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value }} FLURM nodes are down"
+
+      - alert: FlurmNodesUnseen
+        expr: max(flurm_unseen_nodes) > 0
+        for: 10m
+        labels: { severity: warning }
+        annotations:
+          summary: Some nodes are hidden from Prometheus, so nobody is told when they go down
+          description: It needs an operator's token, or its token has ended. See `authorization` in prometheus.yml.
 
       - alert: FlurmJobBacklog
         expr: max(flurm_jobs_pending) > 10000
@@ -66,11 +84,11 @@ groups:
           summary: "{{ $labels.instance }} turns requests away"
 
       - alert: FlurmStorageFailing
-        expr: flurm_storage_snapshot_failing + flurm_storage_checkpoint_failing > 0
+        expr: flurm_storage_log_failing > 0 or flurm_storage_snapshot_failing + flurm_storage_checkpoint_failing > 0
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} cannot write snapshots or checkpoints"
+          summary: "{{ $labels.instance }} cannot write its log, snapshots or checkpoints"
           description: Is its disk full? `flurm status` there says why.
 
       - alert: FlurmWorkFailing

@@ -10,6 +10,8 @@ rule_files:
 scrape_configs:
   - job_name: flurm
     metrics_path: /metrics
+    # With PrivateData, or partitions that are hidden or have AllowGroups: an operator's token (docs/deployment.md).
+    # authorization: { credentials_file: /etc/prometheus/flurm.token }
     static_configs:
       - targets: ["ctl-1:9090", "ctl-2:9090", "ctl-3:9090"]
 

@@ -39,13 +39,14 @@ class TreeCollector(Collector):
         self._process = ProcessCollector(registry=None)
 
     def collect(self) -> Iterator[Metric]:
-        """All metrics; no node, job or partition counts that is hidden from whoever asks."""
-        published = self._system.env.published
-        yield from _jobs(self._viewer.census()["jobs"], published)
-        if self._viewer.sees_nodes():
-            yield from _nodes(nodes := self._viewer.nodes())
-            yield from _resources([node for node in nodes if node.is_up])
-        yield from _partitions(self._viewer.context)
+        """All metrics. A controller that is behind tells of itself alone: `max` would take its old figures."""
+        env, published = self._system.env, self._system.env.published
+        is_behind = not published.in_charge and env.clock.monotonic() >= published.recent_until_s
+        what = "Whether this controller lacks what the leader has committed"
+        yield GaugeMetricFamily("flurm_consensus_is_behind", what, int(is_behind))
+        if not is_behind:
+            yield from _cluster(self._viewer)
+        yield from _job_events(published)
         yield from _scheduler(published)
         yield from _protocol(self._system.env)
         yield from _munge(self._system.env.munge)
@@ -65,13 +66,24 @@ def _both(family: CounterMetricFamily) -> Iterator[Metric]:
     yield plain
 
 
-def _jobs(now: dict[str, int], published: Published) -> Iterator[Metric]:
+def _cluster(viewer: Viewer) -> Iterator[Metric]:
+    """How things are now; no node, job or partition counts that is hidden from whoever asks."""
+    jobs, context = viewer.census()["jobs"], viewer.context
+    yield GaugeMetricFamily("flurm_jobs_running", "Currently running jobs", jobs["running"])
+    yield GaugeMetricFamily("flurm_jobs_pending", "Jobs waiting to run", jobs["pending"])
+    unseen = int(rights.unlisted_nodes(context) != 0)
+    yield GaugeMetricFamily("flurm_unseen_nodes", "Whether any node is hidden from whoever asks", unseen)
+    if viewer.sees_nodes():
+        yield from _nodes(nodes := viewer.nodes(context))
+        yield from _resources([node for node in nodes if node.is_up])
+    yield from _partitions(context)
+
+
+def _job_events(published: Published) -> Iterator[Metric]:
     counters = published.job_counters
     ended = counters.ended if counters is not None else {}
     submitted = counters.submitted if counters is not None else 0
     yield CounterMetricFamily("flurm_jobs", "Total jobs submitted", submitted)
-    yield GaugeMetricFamily("flurm_jobs_running", "Currently running jobs", now["running"])
-    yield GaugeMetricFamily("flurm_jobs_pending", "Jobs waiting to run", now["pending"])
     completed, failed = (sum(ended.get(name, 0) for name in names) for names in (COMPLETED, FAILED))
     yield from _both(CounterMetricFamily("flurm_jobs_completed", "Successfully completed jobs", completed))
     yield from _both(CounterMetricFamily("flurm_jobs_failed", "Failed jobs", failed))
@@ -143,7 +155,10 @@ def _controller(env: ControllerEnvironment) -> Iterator[Metric]:
     info = GaugeMetricFamily("flurm_build_info", "Always 1", labels=("version",))
     info.add_metric((env.release,), 1)
     yield info
-    yield GaugeMetricFamily("flurm_failing", "Kinds of work that fail time and again", len(env.failures.lasting()))
+    cycles = env.published.cycles
+    plans_in_vain = env.published.in_charge and cycles is not None and cycles.trouble is not None
+    failing = len(env.failures.lasting()) + plans_in_vain
+    yield GaugeMetricFamily("flurm_failing", "Kinds of work that fail time and again", failing)
     if env.peers is not None:
         until_s = env.peers.certificate_until_s
         yield GaugeMetricFamily("flurm_certificate_expiry_seconds", "When this controller's certificate ends", until_s)
@@ -223,6 +238,8 @@ def _storage(published: Published) -> Iterator[Metric]:
     if writer is not None:
         yield CounterMetricFamily("flurm_storage_syncs", "Writes to the log, each with one sync", writer.counters.syncs)
         yield CounterMetricFamily("flurm_storage_entries", "Entries in them", writer.counters.entries)
+    is_stuck = int(published.written.failure is not None)
+    yield GaugeMetricFamily("flurm_storage_log_failing", "Whether the newest write to the log failed", is_stuck)
     for what, how in (("snapshot", published.snapshots), ("checkpoint", published.checkpoints)):
         name = f"flurm_storage_{what}"
         yield CounterMetricFamily(f"{name}s", f"{what.capitalize()}s taken since the start", how.taken)

@@ -28,6 +28,30 @@ tests:
     alert_rule_test:
       - { alertname: FlurmJobFailureRate, eval_time: 59m, exp_alerts: [] }
 
+  - name: a controller is replaced, and learns of all terms at once
+    interval: 1m
+    input_series:
+      - { series: 'flurm_consensus_term{instance="a"}', values: 40x20 }
+      - { series: 'flurm_consensus_term{instance="b"}', values: 0x10 40x10 }
+    alert_rule_test:
+      - { alertname: FlurmLeaderChanges, eval_time: 15m, exp_alerts: [] }
+
+  - name: a controller is cut off, and cannot write its log
+    interval: 1m
+    input_series:
+      - { series: 'flurm_consensus_is_leader{instance="a"}', values: 1x10 }
+      - { series: 'flurm_consensus_is_behind{instance="a"}', values: 0x10 }
+      - { series: 'flurm_consensus_is_behind{instance="b"}', values: 1x10 }
+      - { series: 'flurm_storage_log_failing{instance="b"}', values: 1x10 }
+      - { series: 'flurm_storage_snapshot_failing{instance="b"}', values: 0x10 }
+      - { series: 'flurm_storage_checkpoint_failing{instance="b"}', values: 0x10 }
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing", instance="b"})
+        eval_time: 9m
+        exp_samples:
+          - { labels: '{alertname="FlurmControllerBehind"}', value: 1 }
+          - { labels: '{alertname="FlurmStorageFailing"}', value: 1 }
+
   - name: no controller answers at all
     interval: 1m
     input_series:
@@ -54,6 +78,9 @@ tests:
       - { series: 'flurm_protocol_refused_total{instance="a",kind="overloaded"}', values: 0+5x60 }
       - { series: 'flurm_storage_snapshot_failing{instance="a"}', values: 0x60 }
       - { series: 'flurm_storage_checkpoint_failing{instance="a"}', values: 1x60 }
+      - { series: 'flurm_consensus_is_behind{instance="a"}', values: 1x60 }
+      - { series: 'flurm_unseen_nodes{instance="a"}', values: 1x60 }
+      - { series: 'flurm_unseen_nodes{instance="b"}', values: 1x60 }
       - { series: 'flurm_failing{instance="a"}', values: 1x60 }
       - { series: 'flurm_certificate_expiry_seconds{instance="a"}', values: 86400x60 }
     alert_rule_test:
@@ -72,6 +99,7 @@ tests:
           - { labels: '{alertname="FlurmNoLeader"}', value: 1 }
           - { labels: '{alertname="FlurmLeaderChanges"}', value: 1 }
           - { labels: '{alertname="FlurmNodeDown"}', value: 1 }
+          - { labels: '{alertname="FlurmNodesUnseen"}', value: 1 }
           - { labels: '{alertname="FlurmJobBacklog"}', value: 1 }
           - { labels: '{alertname="FlurmQueueStalled"}', value: 1 }
           - { labels: '{alertname="FlurmJobFailureRate"}', value: 1 }

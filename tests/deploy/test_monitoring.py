@@ -16,9 +16,11 @@ from pathlib import Path
 import pytest
 import yaml
 from grafana_foundation_sdk.models import dashboard, prometheus
+from msgspec.structs import replace
 
 from flurm.bridge.context import Context
 from flurm.core.records.enums import NodeState
+from flurm.storage.writer import Counters
 from flurm.web import metrics
 from flurm.web.viewer import Viewer
 from protocol.versions import NEWEST
@@ -28,6 +30,8 @@ from tests.application.test_private import PRIVATE, controller  # noqa: F401
 from tests.core.world import World
 from tests.deploy.dashboards import DASHBOARDS, queries
 from tests.deploy.images import DEPLOY, PROJECT
+from tests.faults.daemons import Client
+from tests.thorough import thorough_only
 
 RULES = yaml.safe_load((DEPLOY / "prometheus" / "alerts.yml").read_text())["groups"][0]["rules"]
 needs_promtool = pytest.mark.skipif(shutil.which("promtool") is None, reason="no promtool: `make slurm` installs it")
@@ -65,6 +69,53 @@ def test_a_stranger_is_told_of_the_partitions_that_sinfo_lists_for_him(controlle
     assert re.findall(r'flurm_partition_jobs{partition="(\w+)",state="PENDING"} 1.0', text) == shown
     assert not re.search("cellar|vault", text)
     assert ("flurm_usable_cpus" in text) == bool(shown)
+
+
+def told(application) -> dict[str, float]:
+    """The metrics without labels, as a stranger gets them."""
+    return {name: float(value) for name, value in re.findall(r"(?m)^(\w+) (\S+)$", get(application, "/metrics")[1])}
+
+
+@thorough_only
+@pytest.mark.parametrize("controller", ["", PRIVATE], indirect=True)
+def test_who_is_not_told_of_all_nodes_is_told_so(controller):  # noqa: F811
+    assert told(controller)["flurm_unseen_nodes"] == 1
+    for_root = {
+        each.name: each for each in metrics.TreeCollector(controller.system, Viewer(controller.system, 0)).collect()
+    }
+    assert for_root["flurm_unseen_nodes"].samples[0].value == 0
+
+
+@thorough_only
+@pytest.mark.parametrize("controller", [""], indirect=True)
+def test_a_controller_that_is_behind_says_so_and_tells_of_no_job_and_no_node(controller, monkeypatch):  # noqa: F811
+    of_the_cluster = {"flurm_jobs_pending", "flurm_jobs_running", "flurm_nodes_down", "flurm_usable_cpus"}
+    monkeypatch.setattr(controller.system.env.published, "recent_until_s", 0)
+    assert (now := told(controller))["flurm_consensus_is_behind"] == 0, "the one in charge never is"
+    assert of_the_cluster <= now.keys()
+    monkeypatch.setattr(controller.system.env.published, "in_charge", False)
+    assert (now := told(controller))["flurm_consensus_is_behind"] == 1
+    assert not of_the_cluster & now.keys()
+    assert now["flurm_jobs_total"] == 2
+
+
+@thorough_only
+def test_a_log_and_a_scheduler_plugin_that_fail_are_told(tmp_path, monkeypatch):
+    with running(tmp_path) as application:
+        published = application.system.env.published
+        until(lambda: published.cycles)
+        assert [told(application)[name] for name in ("flurm_failing", "flurm_storage_log_failing")] == [0, 0]
+        monkeypatch.setattr(published, "written", Counters(failure="No space left on device"))
+        monkeypatch.setattr(published, "cycles", replace(published.cycles, trouble="site fails"))
+        assert [told(application)[name] for name in ("flurm_failing", "flurm_storage_log_failing")] == [1, 1]
+
+
+@thorough_only
+@pytest.mark.parametrize("controller", [""], indirect=True)
+def test_each_task_of_an_array_counts_as_submitted_as_it_does_when_it_ends(controller):  # noqa: F811
+    address = "127.0.0.1", controller.config.slurmctld_port
+    Client(address, controller.system.env.authority.signer, NEWEST).submit("true", array_inx="1-30")
+    assert told(controller)["flurm_jobs_total"] == 2 + 30
 
 
 def test_what_jobs_hold_is_told_of_the_nodes_that_are_up_and_nobody_misses_a_future_one():
