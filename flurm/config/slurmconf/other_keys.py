@@ -27,10 +27,13 @@ DIFFERING = (
         Key("CpuFreqDef", TEXT),
         Key("CpuFreqGovernors", TEXT),
         Key("GpuFreqDef", TEXT, "gpu_freq_def", was("high,memory=high")),
-        Key("MCSParameters", TEXT, "mcs_plugin_params"),
-        Key("MCSPlugin", TEXT, "mcs_plugin", was("mcs/none"), same=("mcs/none",)),
         Key("NodeFeaturesPlugins", TEXT, "node_features_plugins"),
         Key("PowerAction", POWER_ACTION, since="26.05"),
+    ),
+    *block(
+        State.DIFFERS, "jobs are not kept apart by their labels",
+        Key("MCSParameters", TEXT, "mcs_plugin_params"),
+        Key("MCSPlugin", TEXT, "mcs_plugin", was("mcs/none"), same=("mcs/none",)),
     ),
     *block(
         State.DIFFERS, "flurmd opens no PAM session for a job, so limits.conf does not count; a real slurmd does",
