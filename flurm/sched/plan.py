@@ -301,6 +301,7 @@ class Pass:
         if room is None:
             if (verdict := self._prospects.bar(job, shape, standing)) is not None:
                 return verdict
+            shape = self._to_wait_for(job.spec, shape, standing)
             return self._waiting.verdict(job, shape, standing.least_priority, self._screen.closed_to(shape))
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
@@ -331,6 +332,13 @@ class Pass:
                 if spec.time_min_min <= minutes < shape.duration_s // 60:
                     shorter, switches = spec.with_(time_limit_min=minutes), shape.demand.most_switches
                     yield self._screen.shape_of(shorter, shape.partition, standing, shape.reservation, switches)
+
+    def _to_wait_for(self, spec: JobSpec, shape: Shape, standing: Standing) -> Shape:
+        """Among reservations, a place for its --time-min: else later jobs would take the room before the next one."""
+        if not (spec.time_min_min and self.depth and shape.fence.others):
+            return shape
+        least = spec.with_(time_limit_min=min(spec.time_min_min, shape.duration_s // 60))
+        return self._screen.shape_of(least, shape.partition, standing, shape.reservation, shape.demand.most_switches)
 
     def _candidates(self, shape: Shape) -> int:
         candidates = (

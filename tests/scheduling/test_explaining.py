@@ -86,6 +86,16 @@ def test_a_test_knows_that_its_least_time_gets_a_job_in_before_a_reservation():
     assert site.states(site.run(1, 600, time_min_min=10)) == "RUNNING"
 
 
+def test_a_place_before_a_reservation_is_kept_for_a_job_that_is_content_with_it():
+    site = Site()
+    site.run(2, 20)
+    site.reserve("repair", 3600, flags="MAINT", nodes="ALL")
+    wide, narrow = site.run(4, 600, time_min_min=30), site.run(1, 50)
+    assert (site.states(narrow), site.plan.verdicts[wide].start_s) == ("PENDING", site.now_s + 1200)
+    site.wait(1260)
+    assert site.states(wide) == "RUNNING"
+
+
 def test_it_is_told_to_the_owner_and_without_what_is_private():
     site = busy("PrivateData=reservations")
     asked = MessageType.REQUEST_JOB_WILL_RUN, wire.JobDescription(job_id=site.run(1, 600, BOB))
