@@ -135,9 +135,9 @@ class Embedded(Keeper):
 
     def _copy(self, database: Database, member: str, after: int, upto: int) -> bool:
         """False where that member misses something itself. Raises PeerError."""
-        from flurm.accounting.history.pages import Bookmark, Page, load
+        from flurm.accounting.history.pages import Bookmark, Page, behind, load
 
-        mark: Bookmark | None = Bookmark(after or -1)
+        mark: Bookmark | None = behind(database, after, int(time.time()))
         while mark is not None:
             if not (answer := self._env.peers.call(member, COPY, msgspec.msgpack.encode((upto, mark)), COPY_S)):
                 return False

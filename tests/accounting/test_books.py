@@ -31,6 +31,12 @@ def contents(books):
         return {t.name: sorted(row[:-1] for row in connection.execute(t.select())) for t in schema.HISTORY}
 
 
+def missed(books, mark):
+    while mark:
+        page, mark = pages.following(books.current(), mark)
+        yield page
+
+
 def live(ledger, chance, commands):
     for _ in range(commands):
         ledger.now_s += chance.randrange(3)
@@ -55,9 +61,7 @@ def test_a_controller_that_crashes_or_copies_has_the_history_of_one_that_does_no
     snapshot = Cluster(machine_version=2), 0
 
     def copy(database, after, upto):
-        mark = pages.Bookmark(after)
-        while mark:
-            page, mark = pages.following(ledger.books.current(), mark)
+        for page in missed(ledger.books, pages.behind(database, after, ledger.now_s)):
             pages.load(database, page)
 
     other.books.bring = copy
@@ -194,6 +198,34 @@ def test_every_second_counts_once_where_clocks_change_and_jobs_are_reported_late
     report(books, 1, MARCH_30 + 7, MARCH_30 + 900_007)
     report(books, 2, MARCH_30 + 100_000, MARCH_30 + 100_050)
     assert cpu_seconds(books) == [900_050] * 3
+
+
+def test_a_controller_that_was_away_copies_the_usage_that_it_has_missed_and_not_that_of_all_time(tmp_path, monkeypatch):
+    def ran(books, index, day, until_day):
+        key = {"job_id": index, "submit_time": (start_s := MARCH_30 + day * 86400)}
+        began = w.DbdJobStart(job_state=1, start_time=start_s, nodes="n1", tres_alloc_str="1=1", **key)
+        over = w.DbdJobComplete(job_state=3, end_time=start_s + 36000, **key)
+        books.outbox.add(index, start_s, [(Dbd.DBD_JOB_START, began), (Dbd.DBD_JOB_COMPLETE, over)])
+        add_up(books, until_day)
+
+    def add_up(books, until_day):
+        while books.add_up(MARCH_30 + until_day * 86400):
+            pass
+
+    monkeypatch.setattr(pages, "LOOKED_AT", 3, raising=False)
+    stays, away = (Books(tmp_path / name, cluster="c") for name in ("stays", "away"))
+    for books in (stays, away):
+        for index, day in enumerate((0, 5, 8), 1):
+            ran(books, index, day, until_day=min(day + 1, 8))
+    add_up(stays, 9)  # with no further entry of the log
+    for late in ((), (4, 5, 9)):
+        if late:
+            ran(stays, *late)
+        copied = list(missed(stays, pages.behind(away.database(), 3, MARCH_30 + 10 * 86400)))
+        for page in copied:
+            pages.load(away.database(), page)
+        assert contents(away) == contents(stays)
+        assert min(row[3] for page in copied if page.table == schema.usage.name for row in page.rows) > MARCH_30 + 86400
 
 
 def test_a_reservation_that_was_changed_is_idle_in_each_of_its_shapes_for_itself(tmp_path):

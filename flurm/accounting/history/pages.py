@@ -7,16 +7,19 @@ from typing import Any
 
 import msgspec
 import sqlalchemy as sa
+from msgspec.structs import replace
 
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
+from flurm.accounting.periods import DAY, HOUR, MONTH, day_of, hour_of, month_of
 
-__all__ = ["Bookmark", "Page", "every", "following", "load", "page_of"]
+__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of"]
 
 ROWS = 1000
 MOST_BYTES = 4 << 20
+LOOKED_AT = 100_000
+"""No index has rows by position. A page is chosen from so many, and so comes in time however long the history is."""
 _TABLES = (*t.HISTORY, t.progress)
-_DERIVED = (t.usage, t.progress)
 
 
 class Page(msgspec.Struct):
@@ -33,6 +36,15 @@ class Bookmark(msgspec.Struct):
     position: int = -1
     table: int = 0
     key: tuple[Any, ...] = ()
+    rolled_until: int = 0
+    """He had added up the usage before this time. That goes by the clock, so others may have had more."""
+
+
+def behind(database: Database, position: int, now_s: int) -> Bookmark:
+    """Where to begin for a database that has all up to a position; 0: it has nothing."""
+    with database.reading() as connection:
+        rolled_until = connection.scalar(sa.select(sa.func.min(t.progress.c.rolled_until))) or 0
+    return Bookmark(position, rolled_until=min(rolled_until, now_s)) if position else Bookmark()
 
 
 def page_of(table: sa.Table, rows: Sequence[Any]) -> Page:
@@ -43,18 +55,31 @@ def page_of(table: sa.Table, rows: Sequence[Any]) -> Page:
 def following(database: Database, mark: Bookmark) -> tuple[Page, Bookmark | None]:
     """The next page, which may be empty, and where to go on; None at the end."""
     table, taken, size = _TABLES[mark.table], [], 0
-    query = table.select().order_by(*table.primary_key).limit(ROWS)
-    query = query if table in _DERIVED else query.where(table.c.position > mark.position)
-    query = query.where(sa.tuple_(*table.primary_key) > mark.key) if mark.key else query
-    with database.reading() as connection, connection.execute(query) as rows:
-        for row in rows:
-            taken.append(row)
-            size += len(msgspec.msgpack.encode(tuple(row)))
-            if size > MOST_BYTES:
-                break
-    if taken:
-        return page_of(table, taken), Bookmark(mark.position, mark.table, taken[-1][: len(table.primary_key)])
-    return page_of(table, []), Bookmark(mark.position, mark.table + 1) if table is not _TABLES[-1] else None
+    key = sa.tuple_(*table.primary_key)
+    query = table.select().where(key > mark.key if mark.key else sa.true()).order_by(*table.primary_key)
+    with database.reading() as connection:
+        last = None
+        if mark.position >= 0 and table is not t.progress:
+            last = connection.execute(query.with_only_columns(*table.primary_key).offset(LOOKED_AT).limit(1)).first()
+            query = query.where(_is_missed(table, mark), key <= tuple(last) if last else sa.true())
+        with connection.execute(query.limit(ROWS)) as rows:
+            for row in rows:
+                taken.append(row)
+                size += len(msgspec.msgpack.encode(tuple(row)))
+                if size > MOST_BYTES:
+                    break
+    if last := taken[-1] if taken else last:
+        return page_of(table, taken), replace(mark, key=last[: len(table.primary_key)])
+    return page_of(table, []), replace(mark, table=mark.table + 1, key=()) if table is not _TABLES[-1] else None
+
+
+def _is_missed(table: sa.Table, mark: Bookmark) -> sa.ColumnElement[bool]:
+    is_newer = table.c.position > mark.position
+    if table is not t.usage:
+        return is_newer
+    begins = {HOUR: hour_of, DAY: day_of, MONTH: month_of}
+    unrolled = ((table.c.period == each) & (table.c.start >= of(mark.rolled_until)) for each, of in begins.items())
+    return sa.or_(is_newer, *unrolled)
 
 
 def every(database: Database) -> Iterator[bytes]:

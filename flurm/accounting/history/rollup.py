@@ -91,7 +91,8 @@ def _within(cluster: str, period: int, start_s: int, end_s: int) -> Any:
 def _replace(connection: sa.Connection, cluster: str, period: int, start_s: int, end_s: int, rows: list[Any]) -> None:
     connection.execute(t.usage.delete().where(_within(cluster, period, start_s, end_s)))
     if rows:
-        connection.execute(t.usage.insert().values(cluster=cluster, period=period), rows)
+        position = connection.scalar(sa.select(t.progress.c.position).where(t.progress.c.cluster == cluster))
+        connection.execute(t.usage.insert().values(cluster=cluster, period=period, position=position), rows)
 
 
 class _Hours:
