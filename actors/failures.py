@@ -20,6 +20,9 @@ from flurm.os_errors import in_words
 SOON_S = 60.0
 HANGS_S = 60.0
 
+Excuse = Callable[[], str | None]
+"""Why some work takes long, where that is known."""
+
 log = structlog.get_logger(__name__)
 
 
@@ -30,7 +33,7 @@ class Failures:
         self._now_s = monotonic_s
         self._failed: dict[str, tuple[float, str]] = {}
         self._lasting: set[str] = set()
-        self._watched: dict[str, tuple[float, str]] = {}
+        self._watched: dict[str, tuple[float, str, Excuse]] = {}
 
     def of(self, work: str) -> _Work:
         """Do some of this `work`, of which there are few kinds. What it raises is passed on, unless it failed a moment
@@ -54,9 +57,9 @@ class Failures:
         self._lasting.add(work)
 
     @contextlib.contextmanager
-    def watching(self, work: str, awaited: str) -> Iterator[None]:
+    def watching(self, work: str, awaited: str, excuse: Excuse = lambda: None) -> Iterator[None]:
         """Do the one piece of this `work` that is done at a time, which may wait for ever for what is `awaited`."""
-        self._watched[work] = self._now_s(), awaited
+        self._watched[work] = self._now_s(), awaited, excuse
         try:
             yield
         finally:
@@ -69,9 +72,9 @@ class Failures:
     def hanging(self) -> dict[str, str]:
         """What hangs at the moment, and for how long."""
         found = {}
-        for work, (since_s, awaited) in self._watched.copy().items():
+        for work, (since_s, awaited, excuse) in self._watched.copy().items():
             if (waited_s := self._now_s() - since_s) >= HANGS_S:
-                found[work] = f"has waited for {awaited} for {waited_s:.0f} s"
+                found[work] = excuse() or f"has waited for {awaited} for {waited_s:.0f} s"
         return found
 
     def _recent(self) -> dict[str, str]:

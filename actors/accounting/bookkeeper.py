@@ -69,7 +69,7 @@ class Bookkeeper(GenServer[AccountingEnvironment]):
 
 def _work(keeper: Keeper, before: Worked, failures: Failures) -> Worked:
     try:
-        with keeper.at_work, failures.watching("accounting", "its database or daemon"):
+        with keeper.at_work, failures.watching("accounting", "its database or daemon", lambda: keeper.books.long_work):
             return Worked(keeper.go_on())
     except Away as error:
         return Worked(failure=str(error))

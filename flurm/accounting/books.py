@@ -43,6 +43,9 @@ class Books:
         self.has_gap = self.is_closed = False
         self._restored = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
+        self._cluster = cluster
+        self._restoring: str | None = None
+        """What is being done because of a backup."""
         self._trying_since_s: float | None = None
         """Since when reports are being written, or fail to be."""
         self._database: Database | None = None
@@ -53,11 +56,15 @@ class Books:
         """Whether the database has been needed."""
         return self._database is not None
 
+    @property
+    def long_work(self) -> str | None:
+        """The work, of any length, for which everybody has to wait now."""
+        return self._restoring or ("the history is being copied from another controller" if self.has_gap else None)
+
     @contextmanager
     def _alone(self) -> Iterator[None]:
         if self.is_closed or not self._turn.acquire(timeout=PATIENCE_S):
-            busy = "it is busy: somebody may hold a lock on it, or it hangs"
-            raise Away("it is being copied from another controller" if self.has_gap else busy)
+            raise Away(self.long_work or "it is busy: somebody may hold a lock on it, or it hangs")
         try:
             yield
         except (OSError, StorageError) as error:
@@ -73,14 +80,26 @@ class Books:
         return self._database
 
     def _opened(self) -> Database:
-        from flurm.accounting.history import pages
         from flurm.accounting.history.database import Database
 
         database = Database(self.url or f"sqlite:///{quote(str(make_directory(self.directory)))}/history.db")
-        for file in sorted(self._restored.glob("*")):
-            pages.load(database, msgspec.msgpack.decode(file.read_bytes(), type=pages.Page))
-            file.unlink()
+        if files := sorted(self._restored.glob("*")):
+            self._read_in(database, files)
         return database
+
+    def _read_in(self, database: Database, files: list[Path]) -> None:
+        from flurm.accounting.history import pages
+        from flurm.accounting.history.taking import position_of
+
+        is_empty = not position_of(database, self._cluster)
+        try:
+            for done, file in enumerate(files):
+                self._restoring = f"the history is being read in from the backup ({100 * done // len(files)} % so far)"
+                pages.load(database, msgspec.msgpack.decode(file.read_bytes(), type=pages.Page), is_all=is_empty)
+                file.unlink()
+        finally:
+            self._restoring = None
+        log.info("history read in from the backup")
 
     def current(self) -> Database:
         """With all that has been reported by now."""
@@ -113,7 +132,12 @@ class Books:
         """Once after a backup was restored: the history may have jobs that the cluster will never report the end of."""
         if self._may_be_restored and self._restored.is_dir():
             with self._alone():
-                take_census(self.current())
+                database = self.current()
+                self._restoring = "the history is being compared with the jobs that the cluster has now"
+                try:
+                    take_census(database)
+                finally:
+                    self._restoring = None
                 self._restored.rmdir()
         self._may_be_restored = False
 

@@ -330,15 +330,15 @@ def _unpack(file: Path, staging: Path, alone: Configuration | None, replaced: Cl
         history = make_directory(staging / RESTORED_HISTORY)
         try:
             batch: list[bytes] = []
-            for name, content in files:
+            for number, (name, content) in enumerate(files):
                 if name == _SNAPSHOT:
                     cluster = _check_state(file, manifest, content)
                     after = restored(all_held(cluster) if hold else cluster, replaced)
                     state = content if after == cluster else snapshot.dump(after)
                     SnapshotStore(staging / "snapshots").write(manifest.index, manifest.term, [state], alone)
                     continue
-                if name.startswith(_HISTORY):
-                    write_atomically(history / manifest.files[name], [content])
+                if name.startswith(_HISTORY):  # a database takes rows fastest in the order of their keys
+                    write_atomically(history / f"{number:012d}", [content])
                     continue
                 batch.append(content)
                 if sum(map(len, batch)) > _BATCH_BYTES:

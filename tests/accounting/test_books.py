@@ -3,7 +3,9 @@
 import random
 import sqlite3
 import time
+from concurrent.futures import ThreadPoolExecutor
 
+import msgspec
 import pytest
 from alembic.autogenerate import compare_metadata
 from alembic.migration import MigrationContext
@@ -18,6 +20,7 @@ from flurm.config.ages import ages
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Cluster
+from flurm.storage.placing import RESTORED_HISTORY
 from protocol import messages as w
 from protocol.constants import DbdMessageType as Dbd
 from tests.accounting.ledger import Ledger
@@ -164,6 +167,22 @@ def test_a_damaged_history_is_named_with_what_to_do(tmp_path):
         Books(tmp_path).database()
 
 
+def test_who_waits_for_the_history_of_a_backup_is_told_so_and_not_that_the_database_hangs(tmp_path, monkeypatch):
+    def load(database, page, **_):
+        with ThreadPoolExecutor(1) as other:
+            told.append(str(other.submit(books.current).exception()))
+
+    (tmp_path / RESTORED_HISTORY).mkdir()
+    for name in "12":
+        (tmp_path / RESTORED_HISTORY / name).write_bytes(msgspec.msgpack.encode(pages.page_of(schema.jobs, [])))
+    books, told = Books(tmp_path), []
+    monkeypatch.setattr("flurm.accounting.books.PATIENCE_S", 0)
+    monkeypatch.setattr(pages, "load", load)
+    books.current()
+    assert told == [f"the history is being read in from the backup ({percent} % so far)" for percent in (0, 50)]
+    assert books.long_work is None
+
+
 def test_a_state_directory_may_have_any_name(tmp_path):
     Books(tmp_path / "a b?%20#").database()
     assert (tmp_path / "a b?%20#/accounting/history.db").exists()
@@ -260,3 +279,16 @@ def test_the_last_task_of_an_array_stands_once_though_slurmctld_names_two_times_
         told = w.DbdJobStart(job_id=7, array_job_id=7, db_index=77, submit_time=submit_s, eligible_time=9)
         ledger.books.outbox.keep("cluster", 10, [(Dbd.DBD_JOB_START, told)])
     assert [each.submit for each in ledger.sacct()] == [9]
+
+
+def test_a_history_from_a_backup_misses_nothing_of_the_log_that_goes_on_from_there(ledger, tmp_path):
+    """With a gap it would tell a controller that is added meanwhile that it has no history to give."""
+    ledger.run()
+    (restored := tmp_path / "new" / RESTORED_HISTORY).mkdir(parents=True)
+    for number, page in enumerate(ledger.books.pages()):
+        (restored / str(number)).write_bytes(page)
+    books, index = Books(tmp_path / "new", cluster="cluster"), len(ledger.log)
+    books.bring = lambda *_: pytest.fail("it has a gap")
+    books.outbox.go_on_behind(index)
+    books.outbox.add(index + 1, ledger.now_s + 1, [(Dbd.DBD_JOB_START, w.DbdJobStart(job_id=9, submit_time=5))])
+    assert [row[0] for row in contents(books)[schema.jobs.name]] == [1, 9]

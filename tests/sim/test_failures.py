@@ -52,3 +52,11 @@ def test_work_that_hangs_is_told_for_as_long_as_it_does():
         now_s[0] = 75.0
         assert failures.lasting() == {"checkpoints": "has waited for /nfs for 75 s"}
     assert failures.lasting() == {}
+
+
+def test_work_that_is_known_to_take_long_says_why():
+    now_s = [0.0]
+    failures = Failures(lambda: now_s[0])
+    with failures.watching("accounting", "its database", lambda: "half of it is read"):
+        now_s[0] = 75.0
+        assert failures.lasting() == {"accounting": "half of it is read"}

@@ -438,3 +438,10 @@ def test_a_backup_clears_away_what_killed_ones_have_left_and_nothing_else(tmp_pa
     under_way.write_bytes(whole)
     assert flurm(["backup", "create", "--config", str(config), str(file)]) == 0
     assert [path for path in (*left, *others, under_way) if path.exists()] == [*others, under_way]
+
+
+def test_a_restored_history_lies_in_the_order_of_its_keys(tmp_path, source):
+    history = [b"page %d" % number for number in range(12)]
+    backup.create_from(source, tmp_path / "b.tar.gz", "linux", history)
+    backup.restore(tmp_path / "b.tar.gz", tmp_path / "new")
+    assert [each.read_bytes() for each in sorted((tmp_path / "new" / placing.RESTORED_HISTORY).iterdir())] == history

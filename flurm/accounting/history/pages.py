@@ -91,10 +91,14 @@ def every(database: Database) -> Iterator[bytes]:
             yield msgspec.msgpack.encode(page)
 
 
-def load(database: Database, page: Page) -> None:
-    """Put its rows in their places; how far this database is in the log stays its own affair. Raises LookupError."""
+def load(database: Database, page: Page, *, is_all: bool = False) -> None:
+    """Put its rows in their places. How far this database is in the log stays its own affair, unless the page's
+    source `is_all` that it has. Raises LookupError."""
     table = {each.name: each for each in _TABLES}[page.table]
-    known = {*table.c.keys()} - ({"position", "time"} if table is t.progress else set())
-    rows = [{name: value for name, value in zip(page.columns, row, strict=True) if name in known} for row in page.rows]
+    known = {*table.c.keys()} - ({"position", "time"} if table is t.progress and not is_all else set())
+    rows = [dict(zip(page.columns, row, strict=True)) for row in page.rows]
+    for name in {*page.columns} - known:
+        for row in rows:
+            del row[name]
     with database.writing() as connection:
         upsert(connection, table, rows)
