@@ -171,19 +171,23 @@ def _is_unread(answer: rpc.Answer) -> bool:
 
 
 def _prolog(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:
-    """Have a job's prolog run. The daemon's launch waits for it; it runs once however often it is asked for."""
-    version = _version(node)
+    """Have a job's prolog run. The daemon's launch waits for it; it runs once however often it is asked for. But a
+    slurmd that is asked again says that it is over, so the state is told that it has the order."""
+    job = cluster.jobs[task.job_id]
     record = launch.prolog_launch(
-        cluster.jobs[task.job_id], cluster, version=version, config=env.config, signer=env.authority.launch_signer,
-        now_s=_now_s(env),
-    )  # fmt: skip
+        job, cluster, version=_version(node), config=env.config, signer=env.authority.launch_signer, now_s=_now_s(env)
+    )
     answer = yield from _call(node, MessageType.REQUEST_LAUNCH_PROLOG, record, env)
     verdict = answers.verdict_of(answer.msg_type, answer.body)
     if verdict.error is not None:
         log.warning("prolog not launched", job=task.job_id, node=node.name, reason=verdict.error)
-    is_refused = verdict.error is not None and not verdict.retry and cluster.jobs[task.job_id].preparing
-    never_told = (c.PrologDone(task.job_id, node.name, now_s=_now_s(env)),) if is_refused else ()
-    return Sent(task, attempt, reached=True, done=not verdict.retry, error=verdict.error or "", commands=never_told)
+    news: tuple[c.AnyCommand, ...] = ()
+    if job.preparing and not verdict.retry:
+        if verdict.error is not None:  # it will never tell
+            news = (c.PrologDone(job.id, node.name, now_s=_now_s(env)),)
+        elif not (node.facts and node.facts.is_flurm):
+            news = (c.PrologTaken(job.id, job.restarts, node.name, now_s=_now_s(env)),)
+    return Sent(task, attempt, reached=True, done=not verdict.retry, error=verdict.error or "", commands=news)
 
 
 def _launch(task: Task, attempt: int, cluster: Cluster, node: Node, env: Surroundings) -> Steps:

@@ -156,6 +156,8 @@ def is_wanted(task: Task, cluster: Cluster, *, again: bool = False) -> bool:
         case Kind.PROLOG | Kind.SIGNAL:
             if job is None or job.restarts != task.restarts:
                 return False
+            if task.kind is Kind.PROLOG and job.prolog_taken >> node.index & 1:
+                return False
             return job.state in (JobState.RUNNING, JobState.SUSPENDED)
         case Kind.LAUNCH:
             if job is None or (job.restarts, job.batch_host) != (task.restarts, task.node):

@@ -91,6 +91,7 @@ RULES: dict[type[msgspec.Struct], Callable[[Cluster, Any], Outcome]] = {
     c.Recur: recurring.recur,
     c.LaunchDone: lifecycle.launch_done,
     c.BatchEnded: lifecycle.batch_ended,
+    c.PrologTaken: lifecycle.prolog_taken,
     c.PrologDone: lifecycle.prolog_done,
     c.EpilogDone: lifecycle.epilog_done,
     c.ExpireJobs: lifecycle.expire,

@@ -382,6 +382,14 @@ class BatchEnded(Command, frozen=True):
     """The restart count with which the script began, where its node says that."""
 
 
+class PrologTaken(Command, frozen=True):
+    """The node's slurmd has the order for the Prolog of this run of the job, and will tell of its end. Reply: Done."""
+
+    job_id: int
+    restarts: int
+    node: str
+
+
 class PrologDone(Command, frozen=True):
     """The job's Prolog is over on the node. Reply: Done."""
 
@@ -761,6 +769,7 @@ NAMING_MEMBERS = (ChangeRegistry, Configure)
 AnyCommand = (
     SubmitJob | UpdateJob | KillJob | KillJobs | RequeueJob | TopJobs | ApplyPlan | LaunchDone | BatchEnded | EpilogDone
     | StepLaunched | CallWaitingSteps | WatchSteps | SubmitterGone | SubmitterSeen | OweSignals | PrologDone
+    | PrologTaken
     | ExpireJobs | PurgeJobs | Wake | RegisterNode | NodesResponded | NodesMissing | UpdateNode | CreateNodes
     | DeleteNodes | CreatePartition | UpdatePartition | DeletePartition | CloseQueue | OpenQueue | Configure
     | CreateJoinToken | UseJoinToken | RevokeJoinToken | EndLogin

@@ -84,6 +84,7 @@ OF_A_JOB = {
     **dict.fromkeys(("warned_s", "queued_s", "run_queued_s", "ageless_s", "preempted_s"), TIMES),
     **dict.fromkeys(("planned_nodes", "completing", "derived_exit_status", "restarts", "launch_failures"), SMALL),
     "preparing": SMALL,
+    "prolog_taken": SMALL,
     **dict.fromkeys(("prolog_run", "epilog_run", "mails_sent", "revision"), SMALL),
     **dict.fromkeys(("requeue_held", "has_fixed_priority", "is_drawn", "is_heir"), (False, True)),
     "heard_by": ("", "ctl1@ctl1"),

@@ -19,7 +19,7 @@ from flurm.core.records.cluster import Settings
 from flurm.core.records.nodes import NodeFacts
 from flurm.core.recovery import outstanding
 from protocol import messages as wire
-from protocol.constants import ReadyBit
+from protocol.constants import MessageType, ReadyBit
 from protocol.job_reasons import JobReason
 from protocol.versions import Version
 from tests.bridge.test_steps import context
@@ -70,6 +70,38 @@ def test_a_node_that_has_not_told_is_asked_again_by_a_new_leader_and_when_it_reg
     tells(world, job_id, "n1")
     assert asked(outstanding(world.cluster), world) == ["n2"]
     world.register("n2")
+    assert asked(world.effects, world) == ["n2"]
+
+
+def registers(world, node, **facts):
+    world.do(c.RegisterNode(now_s=world.now_s, name=node, facts=NodeFacts(cpus=2, real_memory_mib=1000, **facts)))
+
+
+def takes_the_order(world, job_id, node, monkeypatch):
+    monkeypatch.setattr(agent.launch, "prolog_launch", lambda *_, **__: None)
+    env = SimpleNamespace(clock=time, config=Config(), node_uids={}, authority=SimpleNamespace(launch_signer=None))
+    course = agent.Course(agent.Task(Kind.PROLOG, node, job_id), 0, world.cluster, env, (told := []).append)
+    course.go_on()
+    course.go_on(SimpleNamespace(msg_type=MessageType.RESPONSE_SLURM_RC, body=wire.ReturnCode()))
+    for command in told[0].commands:
+        world.do(command)
+
+
+@pytest.mark.parametrize(("is_flurm", "again"), [(False, ["n1"]), (True, ["n1", "n2"])])
+def test_not_a_slurmd_that_has_the_order_which_would_say_that_it_is_over(is_flurm, again, monkeypatch):
+    world, job_id = started()
+    registers(world, "n2", is_flurm=is_flurm)
+    takes_the_order(world, job_id, "n2", monkeypatch)
+    assert asked(outstanding(world.cluster), world) == again
+
+
+def test_unless_it_has_been_started_anew(monkeypatch):
+    world, job_id = started()
+    tells(world, job_id, "n1")
+    takes_the_order(world, job_id, "n2", monkeypatch)
+    registers(world, "n2")
+    assert asked(world.effects, world) == []
+    registers(world, "n2", daemon_start_s=world.now_s)
     assert asked(world.effects, world) == ["n2"]
 
 

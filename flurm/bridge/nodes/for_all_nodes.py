@@ -37,7 +37,7 @@ def for_all(job: Job, cluster: Cluster, now_s: int, version: int, step_id: int) 
     if len(job.node_names) < _WIDE:
         return _worked_out(job, cluster, now_s, version, step_id)
     kept, key = _OF_WIDE_JOBS.of(cluster), (job.id, version, step_id)
-    job = job.with_(preparing=0, completing=0, ending_steps=())  # these change with each node that answers
+    job = job.with_(preparing=0, prolog_taken=0, completing=0, ending_steps=())  # changed by each node that answers
     known, found = kept.get(key, (None, None))
     if found is None or known != job:
         found = _worked_out(job, cluster, now_s, version, step_id)

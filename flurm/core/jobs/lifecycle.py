@@ -20,6 +20,7 @@ from flurm.core.commands import (
     ExpireJobs,
     LaunchDone,
     PrologDone,
+    PrologTaken,
     PurgeJobs,
     SubmitterGone,
 )
@@ -95,12 +96,21 @@ def launch_done(cluster: Cluster, command: LaunchDone) -> Outcome:
     return launch_failed(cluster, job, command.now_s)
 
 
+def prolog_taken(cluster: Cluster, command: PrologTaken) -> Outcome:
+    """Note that this node is not to be asked for the job's Prolog again."""
+    job, node = cluster.jobs.get(command.job_id), cluster.nodes.get(command.node)
+    if job is None or node is None or job.restarts != command.restarts or not job.preparing >> node.index & 1:
+        return Outcome(cluster)
+    return Outcome(put(cluster, job.with_(prolog_taken=job.prolog_taken | 1 << node.index)))
+
+
 def prolog_done(cluster: Cluster, command: PrologDone) -> Outcome:
     """Note that the job need not wait for this node's Prolog any more."""
     job, node = cluster.jobs.get(command.job_id), cluster.nodes.get(command.node)
     if job is None or node is None or not job.preparing >> node.index & 1:
         return Outcome(cluster)
-    ready = job.with_(preparing=job.preparing & ~(1 << node.index))
+    others = ~(1 << node.index)
+    ready = job.with_(preparing=job.preparing & others, prolog_taken=job.prolog_taken & others)
     return Outcome(put(cluster, ready).with_(jobs_changed_s=command.now_s))
 
 
@@ -233,6 +243,7 @@ def finish(
         pause=job.pause.with_(since_s=now_s) if job.state is JobState.SUSPENDED else job.pause,  # it ran no further
         launch=None,
         preparing=0,
+        prolog_taken=0,
         completing=mask,
     )
     cluster, ended = programs.after_end(_run_is_over(cluster, job, now_s), ended, now_s)
@@ -313,6 +324,7 @@ def _waiting_again(cluster: Cluster, job: Job, now_s: int, *, reason: Reason, ho
         reason_text=None,
         launch=None,
         preparing=0,
+        prolog_taken=0,
         start_s=0,
         end_s=0,
         eligible_s=max(begin_s, now_s),

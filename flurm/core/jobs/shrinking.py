@@ -93,7 +93,8 @@ def _without(cluster: Cluster, job: Job, names: Collection[str], now_s: int) -> 
     kept = job.allocation.with_(shares=tuple(share for share in job.allocation.shares if share.node not in indexes))
     smaller = job.with_(allocation=kept, node_names=tuple(name for name in job.node_names if name not in names))
     untold = tuple(name for name in job.pause.untold if name not in names)
-    smaller = smaller.with_(preparing=job.preparing & kept.node_mask, pause=job.pause.with_(untold=untold))
+    smaller = smaller.with_(preparing=job.preparing & kept.node_mask, prolog_taken=job.prolog_taken & kept.node_mask)
+    smaller = smaller.with_(pause=job.pause.with_(untold=untold))
     cluster = put(usage.charged(cluster, job, now_s), accounts.queued_anew(smaller, now_s))
     cluster = cluster.with_(jobs_changed_s=now_s, nodes_changed_s=now_s)
     effects: list[Effect] = [TerminateJob(job.id, tuple(sorted(names)))]

@@ -40,8 +40,9 @@ def _moved(job: Job, moves: Mapping[int, int], *, remembers: bool) -> Job:
         return sum(1 << moves[old] for old in bits_of(mask) if old in moves)
 
     job = job.with_(
-        planned_nodes=moved(job.planned_nodes), completing=moved(job.completing), preparing=moved(job.preparing)
-    )
+        planned_nodes=moved(job.planned_nodes), completing=moved(job.completing), preparing=moved(job.preparing),
+        prolog_taken=moved(job.prolog_taken),
+    )  # fmt: skip
     if job.allocation is None:
         return job
     shares = (share.with_(node=moves[share.node]) for share in job.allocation.shares if share.node in moves)

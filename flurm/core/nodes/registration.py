@@ -74,12 +74,22 @@ def register(cluster: Cluster, command: RegisterNode) -> Outcome:
     if node == before and not command.startup and set(node.jobs) == set(command.jobs) and not (lost or died):
         return Outcome(cluster)
     cluster = put_node(cluster, node).with_(nodes_changed_s=command.now_s)
+    if before is not None and before.facts is not None and before.facts.daemon_start_s != command.facts.daemon_start_s:
+        cluster = _without_prolog_orders(cluster, node)
     cluster, unserved = _take_in(cluster, node, command) if has_come else _bury(cluster, node, died, command.now_s)
     cluster, effects = _reconcile(cluster, cluster.nodes[node.name], command)
     for step in (each for each in lost if each.job_id not in died):
         ended = steps.ended(cluster, step, is_lost=True)
         cluster, effects = ended.cluster, (*effects, *ended.effects)
     return Outcome(cluster, effects=(*unserved, *effects, ScheduleSoon()))
+
+
+def _without_prolog_orders(cluster: Cluster, node: Node) -> Cluster:
+    """A daemon that was started anew has none of those that the last one had taken."""
+    for job in (cluster.jobs[job_id] for job_id in node.jobs):
+        if job.prolog_taken >> node.index & 1:
+            cluster = put(cluster, job.with_(prolog_taken=job.prolog_taken & ~(1 << node.index)))
+    return cluster
 
 
 def _take_in(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[Cluster, tuple[Effect, ...]]:

@@ -416,6 +416,8 @@ class Job(Record, frozen=True):
     """The controller that its salloc or srun has answered when last looked for (`flurm.core.jobs.allocators`)."""
     owed_signals: tuple[OwedSignal, ...] = ()
     """Of this run; those of a node in the order in which they were sent."""
+    prolog_taken: Mask = EMPTY
+    """Those of `preparing` whose slurmd has the order. It would answer a second one with "over", at once."""
 
     def __post_init__(self) -> None:
         if type(self.planned_nodes) is not Mask:
@@ -424,6 +426,8 @@ class Job(Record, frozen=True):
             keep_mask(self, "completing")
         if type(self.preparing) is not Mask:
             keep_mask(self, "preparing")
+        if type(self.prolog_taken) is not Mask:
+            keep_mask(self, "prolog_taken")
 
     @property
     def is_completing(self) -> bool:
