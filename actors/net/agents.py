@@ -2,6 +2,9 @@
 
 Waiting for a node takes no thread, so nodes that take no connection or give no answer keep nobody else waiting. A user
 who has to be looked up takes one thread, which is none of the few, however many of his tasks wait for it.
+
+A node has only so many orders to begin and end jobs at a time. With hundreds in its queue they, and every srun behind
+them, would time out there and come again.
 """
 
 from __future__ import annotations
@@ -9,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+from collections import Counter, deque
 from collections.abc import Callable
 from typing import Literal
 
@@ -30,6 +34,10 @@ ROUTINE = frozenset({
 """What all nodes are asked at once; a job's beginning and end do not wait for it."""
 WITH_CREDENTIALS = frozenset({Kind.PROLOG, Kind.LAUNCH, Kind.LAUNCH_STEP, Kind.TERMINATE})
 """These say who the job's user is."""
+OF_ONE_NODE = 16
+"""So many of them are under way to a node."""
+
+Tell = Callable[[Sent], None]
 
 
 class Agents:
@@ -40,15 +48,18 @@ class Agents:
         self._pool = pool("talks to nodes", AGENTS)
         self._routine = pool("asks how nodes are", ROUTINE_AGENTS)
         self._post = Post("waits for nodes")
-        self._of_users: dict[int, list[tuple[Task, int, Callable[[Sent], None]]]] = {}
+        self._of_users: dict[int, list[tuple[Task, int, Tell]]] = {}
         """What waits until its user has been looked up."""
+        self._under_way: Counter[str] = Counter()
+        self._of_nodes: dict[str, deque[tuple[Task, int, Tell]]] = {}
+        """What waits until its node has fewer orders."""
         self._guard = threading.Lock()
 
-    def start(self, task: Task, attempt: int, cluster: Cluster, tell: Callable[[Sent], None]) -> None:
+    def start(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
         """Have a task carried out, and `tell` called with what came of it."""
         job = cluster.jobs.get(task.job_id) if task.kind in WITH_CREDENTIALS else None
         if job is None or users.is_at_hand(uid := job.spec.user_id):
-            self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+            self._line_up(task, attempt, cluster, tell)
             return
         with self._guard:
             if uid not in self._of_users:
@@ -61,12 +72,51 @@ class Agents:
             users.identity_of(uid, uid)
         with self._guard:
             waiting = self._of_users.pop(uid)
-        published = self._env.published
         for task, attempt, tell in waiting:
-            if published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0):
-                self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
-            else:
-                tell(Sent(task, attempt, reached=False, done=True))
+            if (cluster := self._if_wanted(task, attempt, tell)) is not None:
+                self._line_up(task, attempt, cluster, tell)
+
+    def _if_wanted(self, task: Task, attempt: int, tell: Tell) -> Cluster | None:
+        """The cluster in which a task that has waited is to be done. None where it is not: it has ended then."""
+        published = self._env.published
+        if published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0):
+            return cluster
+        tell(Sent(task, attempt, reached=False, done=True))
+        return None
+
+    def _line_up(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
+        if task.kind not in WITH_CREDENTIALS:
+            self._soon(self._go_on, Course(task, attempt, cluster, self._env, tell), None)
+            return
+        with self._guard:
+            if self._under_way[task.node] >= OF_ONE_NODE:
+                self._of_nodes.setdefault(task.node, deque()).append((task, attempt, tell))
+                return
+            self._under_way[task.node] += 1
+        self._order(task, attempt, cluster, tell)
+
+    def _order(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
+        """Begin a task that has one of its node's places, and hand that on at its end."""
+
+        def ended(sent: Sent) -> None:
+            tell(sent)
+            while (waiting := self._next_of(task.node)) is not None:
+                if (now := self._if_wanted(*waiting)) is not None:
+                    self._order(waiting[0], waiting[1], now, waiting[2])
+                    return
+
+        self._soon(self._go_on, Course(task, attempt, cluster, self._env, ended), None)
+
+    def _next_of(self, node: str) -> tuple[Task, int, Tell] | None:
+        """What has waited longest for a node; where nothing does, a place there is free."""
+        with self._guard:
+            if line := self._of_nodes.get(node):
+                return line.popleft()
+            self._of_nodes.pop(node, None)
+            self._under_way[node] -= 1
+            if not self._under_way[node]:
+                del self._under_way[node]
+            return None
 
     def close(self) -> None:
         """Begin nothing more."""

@@ -20,6 +20,7 @@ from flurm.bridge import users
 from flurm.config import Config
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.nodes import Node
+from flurm.core.records.tables import put
 from flurm.net import post, rpc
 from protocol.auth import Authority, MungeKey, Signer
 from protocol.constants import MessageType
@@ -218,3 +219,28 @@ def test_a_user_who_is_slow_to_look_up_keeps_no_other_waiting_and_what_is_cancel
         finally:
             answers.set()
         assert {(sent.done, sent.error) for sent in (told.get(timeout=5) for _ in jobs)} == {(True, "")}
+
+
+def test_a_node_has_few_orders_at_a_time_and_gets_none_that_was_called_off_meanwhile(monkeypatch):
+    begun, told = queue.SimpleQueue(), []
+
+    def course(task, attempt, cluster, env, tell):
+        begun.put((task, tell))
+        return SimpleNamespace(task=task, go_on=lambda _: None)
+
+    monkeypatch.setattr("actors.net.agents.Course", course)
+    monkeypatch.setattr(users, "is_at_hand", lambda _: True)
+    monkeypatch.setattr("actors.net.agents.OF_ONE_NODE", 2)
+    world = World(cpus=40)
+    started = (world.start() for _ in itertools.count())
+    jobs = list(itertools.islice((job for job in started if world.job(job).batch_host == "n1"), 4))
+    tasks = [agent.Task(agent.Kind.LAUNCH, "n1", job) for job in jobs]
+    before = world.cluster = put(world.cluster, world.job(jobs[3]).with_(launch="wanted"))
+    world.kill(jobs[2])
+    with contextlib.closing(Agents(surroundings({"cluster": world.cluster, "in_charge": True}))) as made:
+        for task in tasks:
+            made.start(task, 0, before, told.append)
+        first = [begun.get_nowait() for _ in range(begun.qsize())]
+        assert [task for task, _ in first] == tasks[:2]
+        first[0][1](agent.Sent(tasks[0], 0, reached=True, done=True))
+        assert ([sent.task for sent in told], begun.get_nowait()[0]) == ([tasks[0], tasks[2]], tasks[3])
