@@ -80,9 +80,19 @@ def make_plan(
         "login": submitted.wants_login,
         "work_dir": spec.work_dir or "/tmp",  # noqa: S108 the user's, as in Slurm
         "stdin": filenames.expand(spec.std_in or "/dev/null", spec, host),
-        "stdout": filenames.expand(filenames.stdout_pattern(spec), spec, host),
-        "stderr": filenames.expand(spec.std_err, spec, host) if spec.std_err else None,
+        **_outputs(spec, host),
     }
+
+
+def _outputs(spec: LaunchSpec, host: str) -> dict[str, str | None]:
+    """One that is named as the other, as by `-e /dev/stdout`, joins that: opened, it would be the step manager's."""
+    stdout = filenames.expand(filenames.stdout_pattern(spec), spec, host)
+    stderr = filenames.expand(spec.std_err, spec, host) if spec.std_err else None
+    if stderr in ("/dev/stdout", "/dev/fd/1", "/proc/self/fd/1"):
+        stderr = None
+    elif stderr and stdout in ("/dev/stderr", "/dev/fd/2", "/proc/self/fd/2"):
+        stdout = stderr
+    return {"stdout": stdout, "stderr": stderr}
 
 
 def common_plan(

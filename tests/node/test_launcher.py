@@ -86,6 +86,12 @@ def test_standard_error_goes_to_its_own_file_where_one_is_named(node):
     assert ((node.work / "7.out").read_text(), (node.work / "7.err").read_text()) == ("out\n", "err\n")
 
 
+@pytest.mark.parametrize(("std_out", "std_err"), [("both", "/dev/stdout"), ("/dev/stderr", "both")])
+def test_an_output_that_is_named_as_the_other_joins_it(node, std_out, std_err):
+    node.run(7, "echo out; echo err >&2", std_out=std_out, std_err=std_err)
+    assert (node.work / "both").read_text() == "out\nerr\n"
+
+
 def test_an_existing_output_file_is_cut_off_unless_appending_is_asked_for(node):
     for job_id, mode in ((1, OpenMode.DEFAULT), (2, OpenMode.TRUNCATE), (3, OpenMode.APPEND)):
         node.run(job_id, "echo $SLURM_JOB_ID", std_out="log", open_mode=mode)
