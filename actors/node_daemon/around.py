@@ -7,7 +7,6 @@ one that was not seen to end is run again, as slurmd does; a prolog that has end
 
 from __future__ import annotations
 
-import contextlib
 import threading
 import time
 from collections import OrderedDict
@@ -16,7 +15,7 @@ from collections.abc import Callable
 import msgspec
 import structlog
 
-from flurm.node import prolog_notes
+from flurm.node import file_limit, prolog_notes
 from flurm.node.programs import PLUGINS, Programs
 from flurm.node.run_program import run_all
 from flurm.node.spank.around import Broken, run_hook
@@ -59,6 +58,7 @@ class Around:
         self._programs = programs
         self._tell = tell
         self._one_at_a_time = threading.Lock()
+        self._places = threading.Semaphore(file_limit.most_programs())
         self._prologs: OrderedDict[Run, PrologRan | None] = OrderedDict()
         self._preparing: set[Run] = set()
         self._to_report: set[Run] = set()
@@ -164,7 +164,7 @@ class Around:
         """What has failed, and what has become of plugins that are broken. Programs run whatever plugins do."""
         began_s, failure, broken = time.monotonic(), None, None
         try:
-            with self._one_at_a_time if self._programs().serial else contextlib.nullcontext():
+            with self._one_at_a_time if self._programs().serial else self._places:
                 if patterns[:1] == (PLUGINS,):
                     patterns, stack = patterns[1:], self._programs().spank
                     try:

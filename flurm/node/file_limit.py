@@ -11,7 +11,7 @@ import contextlib
 import functools
 import resource
 
-__all__ = ["as_given", "lift", "set_soft"]
+__all__ = ["as_given", "lift", "most_programs", "set_soft"]
 
 ENOUGH = 1 << 17
 
@@ -26,6 +26,12 @@ def lift() -> None:
     """Raises this process's soft limit to what the most crowded node needs, or to the hard limit."""
     if 0 <= as_given() < ENOUGH:
         set_soft(ENOUGH)
+
+
+def most_programs() -> int:
+    """How many prologs and epilogs may run at a time. Each takes four files as it begins, and half are for the rest."""
+    soft = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return max(1, (ENOUGH if soft < 0 else soft) // 8)
 
 
 def set_soft(wanted: int) -> None:

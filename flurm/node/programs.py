@@ -8,6 +8,7 @@ the daemon's own, not even PATH, reaches Prolog, Epilog or HealthCheckProgram.
 from __future__ import annotations
 
 import glob
+import os
 from pathlib import Path
 from typing import Any
 
@@ -140,14 +141,21 @@ def programs_of(config: Config) -> Programs:
 
 def matching(patterns: tuple[str, ...]) -> list[str]:
     """The programs behind paths and glob(7) patterns in the order in which Slurm runs them: each pattern's matches in
-    reverse alphabetical order. Raises NoSuchProgram where one of them means nothing here."""
+    reverse alphabetical order. Raises NoSuchProgram where one of them means nothing here, OSError where no folder can
+    be read for want of open files."""
     found: list[str] = []
     for pattern in patterns:
-        matches = sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207 (patterns begin at the root)
+        if not (matches := _matches(pattern)):
+            os.close(os.open(os.devnull, os.O_RDONLY))  # glob keeps quiet about a shortage
+            matches = _matches(pattern)
         if not matches:
             raise NoSuchProgram(f"there is no {pattern}")
         found += matches
     return found
+
+
+def _matches(pattern: str) -> list[str]:
+    return sorted(glob.glob(pattern), reverse=True)  # noqa: PTH207 (patterns begin at the root)
 
 
 def prolog_environment(facts: JobFacts, node_name: str, cluster_name: str, slurm_conf: str) -> dict[str, str]:

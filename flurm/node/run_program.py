@@ -2,7 +2,8 @@
 
 Each is a process group of its own with /dev/null as its input. What it prints is kept for the message of a failure and
 for nothing else. A program is over when its process has ended: what it leaves in the background lives on.
-Its time also holds for finding and loading it, which may hang on a file server.
+Its time also holds for finding and loading it, which may hang on a file server. One for which the system has no
+process or open file has not failed: it is begun when there is one, within `SHORTAGE_S`.
 """
 
 from __future__ import annotations
@@ -10,20 +11,27 @@ from __future__ import annotations
 import contextlib
 import os
 import select
+import shutil
 import signal
 import subprocess
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+import time
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, wait
-from typing import IO
+from typing import IO, TypeVar
 
 from flurm.node.programs import NoSuchProgram, matching
+from flurm.os_errors import is_shortage
+from flurm.portable import files
 from flurm.portable.waiting import end_of
 from flurm.threads import begun
 
-__all__ = ["run_all", "run_one"]
+__all__ = ["patiently", "run_all", "run_one"]
 
+SHORTAGE_S, _AGAIN_S = 60.0, 0.2
+_ROOM_BYTES = 16 << 20
+_T = TypeVar("_T")
 _TERM_GRACE_S = 1.0
 _KEPT_BYTES = 2048
 _VFORK_STOPS_ALL = sys.version_info < (3, 11, 5)
@@ -36,7 +44,7 @@ def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s
     Returns what was wrong, None where nothing was.
     """
     try:
-        paths = begun("looks for programs", lambda: matching(patterns)).result(timeout_s)
+        paths = patiently(lambda: begun("looks for programs", lambda: matching(patterns)).result(timeout_s))
     except NoSuchProgram as error:
         return str(error)
     except TimeoutError:
@@ -50,24 +58,50 @@ def run_all(patterns: tuple[str, ...], environment: Mapping[str, str], timeout_s
 
 def run_one(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None = None) -> str | None:
     """Run one program; returns what was wrong with it, None where it ended with 0."""
-    with tempfile.TemporaryFile() as output:
+    try:
+        return patiently(lambda: _run(argv, environment, timeout_s))
+    except OSError as error:
+        return f"{argv[0]} cannot be executed: {error.strerror}"
+
+
+def patiently(attempt: Callable[[], _T]) -> _T:
+    """What comes of an attempt, which is made again while the system is short of processes, threads or open files."""
+    until_s = time.monotonic() + SHORTAGE_S
+    while True:
+        try:
+            return attempt()
+        except (OSError, RuntimeError) as error:
+            if not is_shortage(error) or time.monotonic() > until_s:
+                raise
+        time.sleep(_AGAIN_S)
+
+
+def _run(argv: Sequence[str], environment: Mapping[str, str], timeout_s: float | None) -> str | None:
+    """Raises OSError and RuntimeError only where the program has not begun."""
+    with _for_output() as output:
         loading = begun("loads a program", lambda: _started(argv, environment, output))
         if not wait([loading], timeout_s).done:
             loading.add_done_callback(_end_late_one)
             return f"{argv[0]} was not loaded within {timeout_s:g} s: its file system hangs"
-        try:
-            process = loading.result()
-        except OSError as error:
-            return f"{argv[0]} cannot be executed: {error.strerror}"
+        process = loading.result()
         try:
             status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            _end(process)
+            with contextlib.suppress(OSError):
+                patiently(lambda: _end(process))
             return f"{argv[0]} was ended after {timeout_s:g} s{_printed(output)}"
         if status == 0:
             return None
         how = f"was killed by signal {-status}" if status < 0 else f"ended with {status}"
         return f"{argv[0]} {how}{_printed(output)}"
+
+
+def _for_output() -> IO[bytes]:
+    """In memory where jobs have filled /tmp: a program may fail of a line that it cannot print."""
+    with contextlib.suppress(OSError):
+        if shutil.disk_usage(tempfile.gettempdir()).free >= _ROOM_BYTES:
+            return tempfile.TemporaryFile()
+    return files.nameless()
 
 
 def _started(argv: Sequence[str], environment: Mapping[str, str], output: IO[bytes]) -> subprocess.Popen[bytes]:

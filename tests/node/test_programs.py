@@ -1,9 +1,12 @@
 """Which programs of a site run around a job, in what order, and what they are told."""
 
 import json
+import resource
 import stat
 import threading
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -167,3 +170,23 @@ def test_the_site_says_which_limits_are_passed_on_and_the_submitter_may_name_oth
 def test_only_roots_tasks_get_ahead_of_the_daemon(priority, uid, nice, added):
     propagation = programs_of(Config(propagate_prio_process=priority)).propagation
     assert propagation.nicer_by(read_submitted([f"SLURM_PRIO_PROCESS={nice}"]), uid, own_nice=2) == added
+
+
+@pytest.mark.parametrize("pattern", ["epilog", "epi*"])
+def test_a_program_waits_for_open_files_to_begin_with(tmp_path, pattern, monkeypatch):
+    program(tmp_path, "epilog", f"echo ran >> {tmp_path}/runs")
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    monkeypatch.setattr("time.sleep", lambda _: resource.setrlimit(resource.RLIMIT_NOFILE, limits))
+    resource.setrlimit(resource.RLIMIT_NOFILE, (3, limits[1]))
+    try:
+        failure = run_all((f"{tmp_path}/{pattern}",), {})
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert (failure, (tmp_path / "runs").read_text()) == (None, "ran\n")
+
+
+@pytest.mark.skipif(not Path("/dev/full").exists(), reason="a Mac has none")
+def test_a_program_can_print_where_jobs_have_filled_tmp(tmp_path, monkeypatch):
+    monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=0))
+    monkeypatch.setattr("tempfile.TemporaryFile", partial(open, "/dev/full", "r+b"))
+    assert run_one([str(program(tmp_path, "epilog", "echo cleaning up"))], {}) is None

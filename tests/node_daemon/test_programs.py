@@ -3,6 +3,7 @@
 import contextlib
 import os
 import signal
+import subprocess
 from concurrent.futures import ThreadPoolExecutor
 
 import psutil
@@ -361,6 +362,20 @@ def test_an_epilog_that_fails_is_reported(site):
     site.ended(7)
     site.terminate(7)
     assert site.epilog(7) == Errno.ESLURMD_EPILOG_FAILED
+
+
+@thorough_only
+def test_more_epilogs_than_the_daemon_may_have_files_take_turns(site):
+    site.program("epilog", f"while [ ! -e {site.place}/go ]; do sleep 0.2; done")
+    limited, jobs = ["sh", "-c", 'ulimit -n 64; exec "$@"', "sh", *site.command()], range(1, 71)
+    with site.log.open("ab") as log:
+        site.process = subprocess.Popen(limited, stdout=log, stderr=log)
+    site.await_ready()
+    try:
+        assert {site.terminate(job_id) for job_id in jobs} == {0}
+    finally:
+        (site.place / "go").touch()
+    assert {site.controller.wait_for(MessageType.MESSAGE_EPILOG_COMPLETE).record.return_code for _ in jobs} == {0}
 
 
 def test_a_node_that_ran_nothing_of_a_job_runs_its_epilog_all_the_same_but_once(site):

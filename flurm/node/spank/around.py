@@ -21,6 +21,7 @@ from typing import Any
 import structlog
 
 from flurm.config import ConfigError
+from flurm.node.run_program import patiently
 
 __all__ = ["Broken", "Resident", "run_hook"]
 
@@ -39,7 +40,7 @@ class Broken(Exception):
 
 def run_hook(stack: dict[str, Any], hook: str, environment: dict[str, str], timeout_s: float | None) -> bool:
     """Calls job_prolog or job_epilog; False where a required plugin fails. Raises Broken."""
-    aside = _Aside(stack | {"hook": hook, "environment": environment})
+    aside = patiently(lambda: _Aside(stack | {"hook": hook, "environment": environment}))
     try:
         return aside.verdict(hook, timeout_s or HOOK_PATIENCE_S)
     finally:
