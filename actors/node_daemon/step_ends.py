@@ -21,7 +21,7 @@ from actors.node_daemon import reports
 from actors.node_daemon.around import EpilogRan
 from actors.node_daemon.jobs import Job, Process, State, configured, owner_of
 from flurm.bridge.nodes.reports import PROLOG_ERROR
-from flurm.node import spool
+from flurm.node import private_dirs, spool
 from flurm.node.spec import PROLOG_STAGE, StepEnded, StepFailedToStart, StepKey
 from protocol.errno import Errno
 
@@ -91,6 +91,7 @@ def conclude(steps: Process, job_id: int, state: State) -> None:
     if job.epilog_rc is None and _needs_epilog(steps, job.end, state):
         state.around.conclude(job_id, job.end.epilog or {})
     else:
+        state.launcher.release(job_id)  # now: after the report no controller tells a later daemon to
         steps.cast(m.REPORTER, reports.epilog_complete(job_id, state.settings.node_name, job.epilog_rc or 0))
 
 
@@ -157,13 +158,11 @@ def forget(job_id: int, state: State) -> None:
         _remember(state.over, key, job.start_s)
 
 
-def sweep(steps: Process, state: State) -> None:
+def sweep(state: State) -> None:
     """Forget what was acknowledged long ago and never ended by a controller; a /tmp of its own is kept for a job."""
-    if configured(steps).private_dirs:
-        return
     for job_id, job in list(state.jobs.items()):
         is_needed = job.running or job.unacknowledged or job.ending or job.is_announced
-        if not is_needed and _is_old(job_id, state):
+        if not (is_needed or private_dirs.has_any(Path(state.settings.spool_dir), job_id)) and _is_old(job_id, state):
             forget(job_id, state)
 
 

@@ -157,7 +157,7 @@ class Steps(GenServer[NodeEnvironment]):
             case ("release", key):
                 state.untold.release(key)
             case "sweep":
-                step_ends.sweep(self, state)
+                step_ends.sweep(state)
                 self.send_after(SWEEP_S, "sweep")
         return NoReply(state)
 

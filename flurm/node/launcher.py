@@ -23,6 +23,7 @@ import socket
 import threading
 import time
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,7 @@ from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.held_orders import HeldOrders
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting, wake
+from flurm.node.run_program import patiently
 from flurm.node.spec import (
     BATCH_STEP,
     PROLOG_STAGE,
@@ -130,6 +132,8 @@ class Launcher:
         thread = helper("listens to step managers", self._listen)
         thread.start()
         self._thread = thread
+        if notes := private_dirs.given_up(self.spool_dir):
+            _remove_folders(notes)
 
     def stop(self) -> None:
         """Lets go of everything; steps run on under their managers, for the next `recover`."""
@@ -198,8 +202,8 @@ class Launcher:
         """Removes what the steps of a job that is over have had in common."""
         if self._cgroup_root:
             cgroups.job_group(self._cgroup_root, job_id).remove()
-        if (noted := private_dirs.give_up(self.spool_dir, job_id)) is not None:
-            helper("removes a job's private folders", lambda: private_dirs.remove(noted)).start()
+        if (note := private_dirs.give_up(self.spool_dir, job_id)) is not None:
+            _remove_folders([note])
 
     def begin(self, key: StepKey) -> None:
         """Starts a step that has waited for its prolog."""
@@ -478,6 +482,15 @@ class Launcher:
             self._on_event(event)
         except Exception:
             log.exception("event handler failed", event_record=event)
+
+
+def _remove_folders(notes: list[Path]) -> None:
+    def work() -> None:
+        with contextlib.suppress(OSError):  # the next daemon finds the notes
+            for note in notes:
+                patiently(partial(private_dirs.remove, note))
+
+    helper("removes a job's private folders", work).start()
 
 
 def _connect(directory: Path) -> socket.socket | None:

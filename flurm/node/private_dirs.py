@@ -19,10 +19,22 @@ from typing import Any
 from flurm.node import spool
 from flurm.os_errors import is_shortage
 
-__all__ = ["NEW_NAMESPACE", "NoPrivateDirs", "enter", "enter_as_planned", "give_up", "of_job", "outside", "remove"]
+__all__ = [
+    "NEW_NAMESPACE",
+    "NoPrivateDirs",
+    "enter",
+    "enter_as_planned",
+    "give_up",
+    "given_up",
+    "has_any",
+    "of_job",
+    "outside",
+    "remove",
+]
 
 NEW_NAMESPACE, _BIND, _RECURSIVE_SLAVE = 0x20000, 0x1000, 0x84000
 _MOST_LINKS = 40
+_GIVEN_UP = "private-over-"
 _EMPTY = 'chmod -R u+rwX "$@"; find "$@" -xdev -mindepth 1 -delete'
 
 
@@ -105,22 +117,44 @@ def _check(result: int) -> None:
         raise OSError(ctypes.get_errno(), f"no private folders: {os.strerror(ctypes.get_errno())}")
 
 
-def give_up(spool_dir: Path, job_id: int) -> dict[str, Any] | None:
-    """What is to be removed of a job; should it run again, it gets new ones."""
-    if (noted := spool.read_record(spool_dir, f"private{job_id}")) is not None:
-        (spool_dir / f"private{job_id}").unlink()
-    return noted
+def has_any(spool_dir: Path, job_id: int) -> bool:
+    """Whether a job has folders here."""
+    return (spool_dir / f"private{job_id}").exists()
 
 
-def remove(noted: dict[str, Any]) -> None:
-    """That may take long."""
-    places = list(noted["places"].values())
+def give_up(spool_dir: Path, job_id: int) -> Path | None:
+    """The note of what is to be removed of a job; should it run again, it gets new ones."""
+    try:
+        return (spool_dir / f"private{job_id}").rename(spool_dir / f"{_GIVEN_UP}{os.urandom(8).hex()}")
+    except FileNotFoundError:
+        return None
+
+
+def given_up(spool_dir: Path) -> list[Path]:
+    """The notes of what an earlier daemon has not come to remove."""
+    return [each for each in spool_dir.glob(f"{_GIVEN_UP}*") if each.lstat().st_uid == os.geteuid()]
+
+
+def remove(note: Path) -> None:
+    """That may take long. Raises OSError for a shortage: the note stays then."""
+    try:
+        if (noted := spool.read_record(note.parent, note.name)) is not None:
+            _remove(noted)
+    except OSError as error:
+        if is_shortage(error):
+            raise
     with contextlib.suppress(OSError):
-        subprocess.run(
-            ["/bin/sh", "-c", _EMPTY, "sh", *places], user=noted["uid"], group=noted["gid"], extra_groups=[], cwd="/",
-            env={"PATH": os.defpath}, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-            check=False,
-        )  # fmt: skip
-        for place in map(Path, places):
-            place.rmdir()
-            place.parent.rmdir()
+        note.unlink()
+
+
+def _remove(noted: dict[str, Any]) -> None:
+    places = list(noted["places"].values())
+    subprocess.run(
+        ["/bin/sh", "-c", _EMPTY, "sh", *places], user=noted["uid"], group=noted["gid"], extra_groups=[], cwd="/",
+        env={"PATH": os.defpath}, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
+        check=False,
+    )  # fmt: skip
+    for place in map(Path, places):
+        for folder in (place, place.parent):
+            with contextlib.suppress(OSError):
+                folder.rmdir()

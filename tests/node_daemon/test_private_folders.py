@@ -4,7 +4,9 @@ import os
 
 import pytest
 
+from flurm.node import private_dirs
 from protocol.constants import MessageType
+from protocol.messages.replies import ReturnCode
 from tests.application.controllers import until
 from tests.node_daemon.conftest import USER
 from tests.thorough import thorough_only
@@ -53,3 +55,25 @@ def test_a_node_that_lacks_a_folder_takes_no_job_and_names_it(site, scratch, gon
     assert site.launch(7, "true") != 0
     reason = site.controller.wait_for(MessageType.REQUEST_UPDATE_NODE).record.reason
     assert reason == f"job_container.conf: {site.place / gone}: No such file or directory"
+
+
+def test_folders_are_removed_before_the_controller_hears_that_the_job_is_over(site, scratch):
+    site.launch(7, f"touch {scratch}/left")
+    site.ended(7)
+    site.stop()
+    site.start()
+    site.controller.answers = lambda heard: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=11))
+    try:
+        site.terminate(7)
+        until(lambda: not list((site.place / "base").iterdir()))
+    finally:
+        site.controller.answers = None
+
+
+def test_and_by_the_next_daemon_where_one_did_not_come_to_it(site, scratch):
+    site.stop()
+    spool, base = site.place / "spool", site.place / "base"
+    private_dirs.of_job(spool, 7, USER.pw_uid, USER.pw_gid, {str(scratch): str(base)})
+    private_dirs.give_up(spool, 7)
+    site.start()
+    until(lambda: not [*base.iterdir(), *spool.glob("private*")])

@@ -10,12 +10,13 @@ import pytest
 from actors.node_daemon import step_ends
 from actors.node_daemon.around import Around
 from actors.node_daemon.jobs import Job, State
+from flurm.node import private_dirs
 from flurm.node.launcher import Launcher
 from flurm.node.spec import BATCH_STEP, StepKey
 
 
-def swept(spool, reported_s_ago, private_dirs=()):
-    """The jobs that are left of one whose end was reported, where `private_dirs` came with a reconfiguration."""
+def swept(spool, reported_s_ago):
+    """The jobs that are left of one whose end was reported."""
     key = StepKey(job_id=7, step_id=BATCH_STEP, restart_count=0)
     (spool / key.name).mkdir()
     mark = spool / key.name / step_ends.REPORTED
@@ -24,9 +25,7 @@ def swept(spool, reported_s_ago, private_dirs=()):
     at_start = SimpleNamespace(spool_dir=str(spool), private_dirs=())
     around = Around(Mock(), Mock(), str(spool))
     state = State(Mock(Launcher), around, at_start, Mock(), Mock(), {7: Job(1000, acknowledged={key})})
-    steps = Mock()
-    steps.system.env.settings.private_dirs = private_dirs
-    step_ends.sweep(steps, state)
+    step_ends.sweep(state)
     return list(state.jobs)
 
 
@@ -35,5 +34,6 @@ def test_a_job_is_forgotten_long_after_its_end_was_reported(tmp_path, reported_s
     assert swept(tmp_path, reported_s_ago) == left
 
 
-def test_a_job_keeps_its_own_tmp_where_the_site_gave_jobs_one_after_the_daemon_had_started(tmp_path):
-    assert swept(tmp_path, step_ends.FORGET_AFTER_S + 60, private_dirs=("/tmp",)) == [7]
+def test_a_job_keeps_its_own_tmp(tmp_path):
+    private_dirs.of_job(tmp_path, 7, os.getuid(), os.getgid(), {"/tmp": str(tmp_path)})
+    assert swept(tmp_path, step_ends.FORGET_AFTER_S + 60) == [7]
