@@ -132,6 +132,16 @@ def acknowledged(key: StepKey, nothing_left: bool, state: State) -> None:
             forget_step(key, state)
 
 
+def srun_knows(steps: Process, key: StepKey, state: State) -> None:
+    """The srun of a step knows all. Where that is of a failed prolog the job goes back now: sooner, srun would hear of
+    the job's end and not of its reason."""
+    job = state.jobs.get(key.job_id)
+    if job is not None and not job.ending and state.untold.tells_of(key, Errno.ESLURMD_PROLOG_FAILED):
+        steps.cast(m.REPORTER, launch_failed(steps, key.job_id, key.restart_count))
+    state.untold.forget(key)
+    forget_step(key, state)
+
+
 def forget_step(key: StepKey, state: State) -> None:
     """Forget a step of srun that everybody knows to be over. The job goes on, or waits for its end."""
     job = state.jobs.get(key.job_id)

@@ -108,7 +108,7 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
     waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
     if drains := ran.failure is not None and ran.is_the_nodes_fault:
         steps.cast(m.REGISTRAR, PROLOG_FAILED)
-    if failed and all(key.step_id == EXTERN_STEP for key in waiting):
+    if failed and all(key.step_id == EXTERN_STEP for key in waiting):  # the end of any other step brings it
         steps.cast(m.REPORTER, step_ends.launch_failed(steps, ran.job_id, ran.restart_count))
     if is_reported:
         rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
@@ -117,16 +117,14 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
         job.waiting.discard(key)
         if ran.failure is None and not job.ending:
             state.launcher.begin(key)
-            state.untold.answer(key, 0)
         else:
             error = ran.failure or "ended before its prolog was over"
             ended = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)  # that one only ever ends with its job
             status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (ended, 0)
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
                 state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
-            if key.is_sruns:  # its srun hears that now, or later where it has had its answer
+            if key.is_sruns:
                 rc = rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED)
-                state.untold.answer(key, rc)
             stage = PROLOG_STAGE if ran.is_the_nodes_fault else "plugins"
             refused = state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc, stage=stage)
             step_ends.ended(steps, refused, state)

@@ -18,21 +18,20 @@ from actors.node_daemon import messages as m
 from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold
-from flurm.otp import Sender
+from protocol.errno import Errno
 
 __all__ = ["Untold"]
 
+_PROLOG_FAILED = (Errno.ESLURMD_PROLOG_FAILED & 0xFF) << 8
+
 
 class Untold:
-    """For the steps process alone: `cast` sends to others, `reply` answers a launch that has waited."""
+    """For the steps process alone: `cast` sends to others."""
 
-    def __init__(self, spool_dir: str, cast: Callable[[str, Any], None], reply: Callable[[Sender, int], None]) -> None:
+    def __init__(self, spool_dir: str, cast: Callable[[str, Any], None]) -> None:
         self._spool_dir = Path(spool_dir)
         self._cast = cast
-        self._reply = reply
         self._told: dict[StepKey, list[TasksTold]] = {}
-        self._waiting: dict[StepKey, Sender] = {}
-        self._answered: set[StepKey] = set()
         self._held: set[StepKey] = set()
         """Steps that have ended, as their controller does not know yet."""
 
@@ -45,17 +44,9 @@ class Untold:
         ended = {task for each in told if each.wait_status is not None for task in each.ids}
         return {task: pid for each in told for task, pid in zip(each.ids, each.pids, strict=False) if task not in ended}
 
-    def wait(self, key: StepKey, sender: Sender) -> None:
-        """This launch is answered once the prolog of its job is over, or has proved to be a long one."""
-        self._waiting[key] = sender
-
-    def answer(self, key: StepKey, rc: int) -> None:
-        """Answer it. srun needs no message then where its tasks are not launched."""
-        sender = self._waiting.pop(key, None)
-        if sender is not None:
-            self._reply(sender, rc)
-            if rc:
-                self._answered.add(key)
+    def tells_of(self, key: StepKey, rc: int) -> bool:
+        """Whether that is why a step was not launched."""
+        return any(each.rc == rc for each in self._told.get(key, ()))
 
     def tell(self, told: TasksTold) -> None:
         """Have srun told something."""
@@ -71,9 +62,7 @@ class Untold:
         for each in told:
             self.tell(each)
         known = self._told.setdefault(key, [])
-        if key in self._answered:
-            self._answered.discard(key)
-        elif not known:
+        if not known:
             self._tell_never_launched(event)
         elif isinstance(event, StepEnded) and event.lost:
             ended = {task for each in known if each.wait_status is not None for task in each.ids}
@@ -99,9 +88,11 @@ class Untold:
 
     def _tell_never_launched(self, event: StepEnded | StepFailedToStart) -> None:
         """Slurm's srun takes its exit status from the ends of tasks alone, and leaves with 0 at the news that they were
-        not launched. So it hears first that they have ended, and then why."""
+        not launched. So it hears first that they have ended, and then why. After a prolog that has failed it exits as
+        where slurmd refuses the launch for that."""
         key, ids = event.key, self._tasks_of(event.key)
-        self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=event.wait_status or 1 << 8))
+        status = _PROLOG_FAILED if event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED else event.wait_status or 1 << 8
+        self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=status))
         self.tell(TasksTold(key=key, number=1, ids=ids, rc=event.slurm_rc or ESLURMD_FORK_FAILED))
 
     def _tell_all(self, key: StepKey, *, is_over: bool) -> None:

@@ -150,7 +150,7 @@ def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
 
 
 @thorough_only
-def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(site):
+def test_an_srun_that_waits_for_a_prolog_outlasts_a_crash_of_the_daemon(site):
     site.says("prolog", "$$", "exec sleep 600")
     site.start()
     srun = Srun(site.signer, step_of(7))
@@ -159,7 +159,7 @@ def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(sit
         answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("touch", f"{site.work}/ran"))
         first = int(site.said("prolog"))
         try:
-            assert answer.result().body.return_code == 0
+            assert answer.result(timeout=1.5).body.return_code == 0
         finally:
             site.stop(signal.SIGKILL)
             os.kill(first, signal.SIGKILL)
@@ -184,7 +184,17 @@ def test_and_hears_later_why_its_step_does_not_begin(site, is_cancelled, told):
             site.terminate(7)
         (site.place / "prolog.said").write_text("go\n")
         assert srun.launched().return_code == told
-        assert srun.ended().return_code == (signal.SIGTERM if is_cancelled else 1 << 8)  # or srun exits with 0
+        assert srun.ended().return_code == (signal.SIGTERM if is_cancelled else 182 << 8)  # or srun exits with 0
+
+
+@thorough_only
+def test_a_prolog_that_fails_before_a_step_sends_its_job_back_too(site):
+    site.program("prolog", "exit 3")
+    site.start()
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true"))
+        assert site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7).record.flags & JobStateFlag.LAUNCH_FAILED
 
 
 @thorough_only
