@@ -88,7 +88,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - of more required nodes than a job may have any will do (the same);
 - a job that could not be started several times waits for its user (`flurm.core.jobs.lifecycle`);
 - a node in service is drained also for the Epilog of a job that has left it (the same);
-- a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`);
+- a job is known to wait for the prologs of its nodes (`flurm.core.jobs.plans`), and which slurmd has the order;
 - a job that has lost a node waits until an old slurmd would run its Prolog again (`flurm.core.nodes.registration`);
 - a running job that is released loses the reason of its hold, and an ended one that is requeued its nodes
   (`flurm.core.jobs.updates`, `flurm.core.jobs.lifecycle`);
