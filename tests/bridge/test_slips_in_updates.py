@@ -7,11 +7,11 @@ from flurm.core.jobs.targets import parse_array
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType, SuspendOp
-from tests.scheduling.site import Site
+from tests.scheduling.site import ALICE, Site
 
 
-def update(site, job, **fields):
-    return site.ask(MessageType.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job), **fields), 0)
+def update(site, job, uid=0, **fields):
+    return site.ask(MessageType.REQUEST_UPDATE_JOB, wire.JobDescription(job_id_str=str(job), **fields), uid)
 
 
 def test_an_end_in_the_past_ends_no_job():
@@ -68,3 +68,43 @@ def test_a_job_is_given_no_fewer_tasks_than_nodes():
     job = site.submit(4, min_nodes=2)
     assert update(site, job, num_tasks=1).code is Refusal.BAD_TASK_COUNT
     assert update(site, job, num_tasks=2) == update(site, job, num_tasks=1, min_nodes=1) == Done()
+
+
+NARROW = (
+    "PartitionName=short Nodes=ALL MaxTime=20", "PartitionName=small Nodes=n1",
+    "PartitionName=one Nodes=ALL MaxNodes=1 MaxMemPerNode=500",
+)  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("asked", "partition", "code"),
+    [
+        ({"minutes": 25}, "short", Refusal.INVALID_TIME_LIMIT),
+        ({"cpus": 2, "min_nodes": 2}, "one", Refusal.INVALID_NODE_COUNT),
+        ({"cpus": 2, "min_nodes": 2}, "small", Refusal.INVALID_NODE_COUNT),
+        ({"memory_per_node_mib": 800}, "one", Refusal.INVALID_TASK_MEMORY),
+        ({"required_nodes": "n2"}, "small", Refusal.REQUESTED_NODES_NOT_IN_PARTITION),
+    ],
+    ids=str,
+)
+def test_enforced_limits_keep_a_user_from_moving_a_job_to_where_it_would_never_start(asked, partition, code):
+    def moved(enforced, to, uid=ALICE):
+        site = Site(f"EnforcePartLimits={enforced}", *NARROW)
+        reply = update(site, site.submit(**asked), uid, partition=to)
+        return None if reply == Done() else reply.code
+
+    assert moved("ANY", partition) is moved("ALL", f"debug,{partition}") is code
+    assert moved("ANY", f"{partition},debug") is moved("NO", partition) is moved("ALL", partition, uid=0) is None
+
+
+def test_a_move_is_judged_with_all_else_that_changes():
+    site = Site("EnforcePartLimits=ALL", *NARROW)
+    job = site.submit(minutes=25)
+    assert update(site, job, ALICE, partition="nowhere").code is Refusal.INVALID_PARTITION_NAME
+    assert update(site, job, ALICE, partition="short", time_limit=20) == Done()
+    assert update(site, site.submit(minutes=None), ALICE, partition="short") == Done()
+
+
+def test_to_name_the_partition_that_a_job_is_in_is_no_move():
+    site = Site("EnforcePartLimits=ALL", *NARROW)
+    assert update(site, site.submit(partition="one"), ALICE, partition="one", min_nodes=2, num_tasks=2) == Done()

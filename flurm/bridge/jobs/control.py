@@ -17,11 +17,12 @@ from flurm.bridge.orders import Notify
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs.acceptance import known_features
+from flurm.core.jobs.acceptance import check_move, known_features
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
+from flurm.core.jobs.updates import with_changes
 from flurm.core.outcome import is_operator, is_super_user, may_touch
 from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
@@ -66,20 +67,29 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         return Rejected(Refusal.INVALID_JOB_ID)
     if context.config.job_submit_plugins and not jobs_to_change(record, context):  # so would one that became his
         return Rejected(Refusal.USER_ID_MISSING)
-    return for_jobs(
-        UpdateJob(
-            now_s=context.now_s,
-            user_id=context.uid,
-            target=target,
-            spec_changes=changes,
-            dependencies=dependencies,
-            priority=None if record.priority == NO_VAL else record.priority,
-            hold_kind=_HOLD_KINDS.get(record.alloc_sid),
-            array_limit=new_values.throttle(record),
-            resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
-            strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
-        )
+    command = UpdateJob(
+        now_s=context.now_s,
+        user_id=context.uid,
+        target=target,
+        spec_changes=changes,
+        dependencies=dependencies,
+        priority=None if record.priority == NO_VAL else record.priority,
+        hold_kind=_HOLD_KINDS.get(record.alloc_sid),
+        array_limit=new_values.throttle(record),
+        resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
+        strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
     )
+    return _check_move(context.cluster, command) or for_jobs(command)
+
+
+def _check_move(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    """EnforcePartLimits holds for a user who gives his waiting jobs other partitions, and not for an operator."""
+    if not (names := command.spec_changes.get("partitions")) or is_operator(cluster, command.user_id):
+        return None
+    his = (job for job in records_named(cluster, command.target) if may_touch(cluster, job, command.user_id))
+    alike = {job.spec: job for job in his if job.is_pending and job.spec.partitions != names}
+    specs = (with_changes(cluster, job, command).spec for job in alike.values())
+    return next(filter(None, (check_move(cluster, spec) for spec in specs)), None)
 
 
 def _to_change(record: wire.JobDescription, context: Context) -> Target | None:

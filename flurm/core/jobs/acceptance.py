@@ -193,6 +193,27 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     return refusals[0]
 
 
+def check_move(cluster: Cluster, spec: JobSpec) -> Rejected | None:
+    """Why EnforcePartLimits keeps a job that waits out of the partitions that it is to go to; `spec` names them."""
+    enforced = cluster.settings.enforce_part_limits
+    if enforced == "NO" or any(name not in cluster.partitions for name in spec.partitions):
+        return None
+    spec = entitlement.completed(cluster, spec)
+    refusals = [_limit_in(cluster, spec, _partition_for(cluster, spec, name)) for name in spec.partitions]
+    code = None if enforced == "ANY" and None in refusals else next(filter(None, refusals), None)
+    return None if code is None else Rejected(code)
+
+
+def _limit_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> Refusal | None:
+    """What no node of the partition has is no limit of its own: the job may be changed once more."""
+    wanted = placement.wanted_of(spec)
+    found = placement.misfit(cluster, wanted, partition, known_layout(cluster))
+    if found is None or found.refusal is not Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE:
+        return None if found is None else _limit_of(found)
+    is_outside = placement.demand_of(cluster, wanted, partition).required & ~partition.node_mask
+    return Refusal.REQUESTED_NODES_NOT_IN_PARTITION if is_outside else None
+
+
 def _partition_for(cluster: Cluster, spec: JobSpec, name: str) -> Partition:
     return terms_of(cluster, spec, name).relaxed(cluster.partitions[name])
 

@@ -94,7 +94,7 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
     refusal = _check_changes(cluster, job, command)
     if refusal is not None:
         return Outcome(cluster, refusal)
-    changed = _entitled(cluster, job, _with_changes(cluster, job, command), command)
+    changed = _entitled(cluster, job, with_changes(cluster, job, command), command)
     if isinstance(changed, Rejected):
         return Outcome(cluster, changed)
     job = changed
@@ -253,7 +253,8 @@ def _may_set_priority(job: Job, command: UpdateJob) -> bool:
     return command.priority is not None and command.priority <= job.priority
 
 
-def _with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
+def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
+    """The job with the command's new fields and what follows from them, whether or not it may have them."""
     changes = {name: _typed(name, value) for name, value in command.spec_changes.items()}
     if job.state is not JobState.PENDING and cluster.machine_version < 2:
         changes.pop("nice", None)
