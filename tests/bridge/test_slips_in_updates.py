@@ -108,3 +108,13 @@ def test_a_move_is_judged_with_all_else_that_changes():
 def test_to_name_the_partition_that_a_job_is_in_is_no_move():
     site = Site("EnforcePartLimits=ALL", *NARROW)
     assert update(site, site.submit(partition="one"), ALICE, partition="one", min_nodes=2, num_tasks=2) == Done()
+
+
+def test_a_job_in_its_grace_time_is_not_promised_another_end():
+    tiers = "PreemptType=preempt/partition_prio", "PreemptMode=CANCEL"
+    site = Site(*tiers, "PartitionName=low Nodes=ALL PriorityTier=0 GraceTime=300")
+    job = site.run(4, 60, partition="low")
+    site.run(4)
+    replies = update(site, job, time_limit=80), update(site, job, end_time=site.now_s + 3600)
+    assert [getattr(each, "code", None) for each in replies] == [Refusal.JOB_FINISHED] * 2
+    assert update(site, job, comment="going") == Done()

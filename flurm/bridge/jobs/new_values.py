@@ -14,6 +14,7 @@ from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
+from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
 __all__ = ["limit_until", "refusal", "throttle"]
@@ -28,6 +29,8 @@ def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Co
         return None
     if 0 < record.end_time < context.now_s and jobs[0].state is JobState.RUNNING:
         return Rejected(Refusal.INVALID_TIME_VALUE)
+    if (record.end_time or record.time_limit != NO_VAL) and all(map(_is_giving_way, jobs)):
+        return Rejected(Refusal.JOB_FINISHED, "the job is being preempted: it ends with its grace time")
     if record.min_nodes == 0:
         return Rejected(Refusal.INVALID_NODE_COUNT)
     if record.cpus_per_task == 0:
@@ -51,6 +54,10 @@ def limit_until(jobs: list[Job], end_s: int) -> int | None:
         return None
     run_s = job.pause.ran_s + end_s - (job.pause.since_s or job.start_s)
     return min(max(1, (run_s + 59) // 60), UNLIMITED - 2)
+
+
+def _is_giving_way(job: Job) -> bool:
+    return job.state is JobState.RUNNING and bool(job.preempted_s)
 
 
 def _is_all_that_waits(cluster: Cluster, target: Target, job: Job) -> bool:
