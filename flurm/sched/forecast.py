@@ -8,7 +8,7 @@ where it wants more of them.
 
 from __future__ import annotations
 
-from operator import attrgetter
+from operator import itemgetter
 from typing import NamedTuple
 
 from flurm.core.places import features, licenses
@@ -17,7 +17,7 @@ from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, m
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
-from flurm.core.records.resources import Resources
+from flurm.core.records.resources import NOTHING
 from flurm.core.reservations.access import names_in
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
@@ -53,9 +53,11 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
         if name not in cluster.partitions:
             continue
         opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
-        left = calendar.licenses_for(fence, duration_s(wanted_of(job.spec), cluster.partitions[name]))
-        from_s = max(opens_s, job.spec.begin_s, _licensed_s(cluster, job.spec, left))
+        length_s = duration_s(wanted_of(job.spec), cluster.partitions[name])
+        from_s = _licensed_s(cluster, job.spec, calendar, fence, max(opens_s, job.spec.begin_s), length_s)
         found = _in_partition(cluster, layout, job, name, from_s, fence, is_now=from_s <= now_s)
+        if isinstance(found, Forecast) and _is_over(fence, found.start_s):
+            found = Refusal.RESERVATION_INVALID
         if isinstance(found, Refusal):
             refusal = found
         elif best is None or found.start_s < best.start_s:
@@ -63,14 +65,26 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
     return refusal if best is None else best
 
 
-def _licensed_s(cluster: Cluster, spec: JobSpec, left: Resources) -> int:
-    """When enough of the jobs that have its licenses are over; 0 where none has to be."""
-    choices, moment_s = [*map(licenses.wanted, licenses.alternatives(spec.licenses))], 0
-    running = (job for job in map(cluster.jobs.__getitem__, cluster.active) if job.spec.licenses)
-    for job in sorted(running, key=attrgetter("end_s")) if spec.licenses else ():
-        if any(each.fits(left) for each in choices):
+def _is_over(fence: Fence, moment_s: int) -> bool:
+    """Whether the reservation that a job is in has no time left for it then."""
+    own = fence.own
+    return own is not None and not own.reservation.has("FLEX") and own.reservation.window(moment_s) is None
+
+
+def _licensed_s(cluster: Cluster, spec: JobSpec, calendar: Calendar, fence: Fence, from_s: int, length_s: int) -> int:
+    """When enough of the jobs and reservations that have its licenses are over, from a moment on."""
+    if not spec.licenses:
+        return from_s
+    choices, given_back = [*map(licenses.wanted, licenses.alternatives(spec.licenses))], NOTHING
+    ends = [
+        (job.end_s, job.spec.licenses) for job in map(cluster.jobs.__getitem__, cluster.active) if job.spec.licenses
+    ]
+    keeping = Fence(others=tuple(each for each in fence.others if each.reservation.licenses))
+    ends += [(from_s, ""), *((end_s, "") for _, end_s in keeping.windows(from_s))]
+    for end_s, held in sorted(ends, key=itemgetter(0)):
+        moment_s, given_back = max(from_s, end_s), given_back + licenses.wanted(held)
+        if any(each.fits(calendar.licenses_for(keeping, length_s, moment_s) + given_back) for each in choices):
             break
-        left, moment_s = left + licenses.wanted(job.spec.licenses), job.end_s
     return moment_s
 
 

@@ -136,10 +136,10 @@ class Calendar:
         window = None if its.has("FLEX") else its.window(self._now_s)
         return window is not None and self._now_s + duration_s > window[1] + self._cluster.scheduling.over_run_s
 
-    def licenses_for(self, fence: Fence, duration_s: int) -> Resources:
-        """Those that a job could have which starts now."""
-        left = self._free_licenses
-        for each in fence.met(self._now_s, self._now_s + duration_s) if self._kept_licenses else ():
+    def licenses_for(self, fence: Fence, duration_s: int, start_s: int | None = None) -> Resources:
+        """Of those that no job has now, what a job could have which starts then, or now."""
+        left, start_s = self._free_licenses, start_s or self._now_s
+        for each in fence.met(start_s, start_s + duration_s) if self._kept_licenses else ():
             kept = self._kept_licenses.get(each.reservation.name, NOTHING)
             left -= Resources.counted({name: max(0, count) for name, count in kept.counts})
         return left

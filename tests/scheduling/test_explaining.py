@@ -80,6 +80,28 @@ def test_a_test_waits_for_licenses():
     assert [forecast(site, licenses=each) for each in ("sim", "sim:2", "sim:3", "sim:3|other")] == [0, 10, 20, 0]
 
 
+def test_a_test_waits_for_the_end_of_a_reservation_that_has_its_licenses():
+    site = Site("Licenses=sim:2")
+    site.reserve(minutes=20, flags="ANY_NODES", plain={"licenses": "sim:1"})
+    site.run(1, 5, BOB, licenses="sim")
+    assert [forecast(site, licenses=each, time_limit=1) for each in ("sim", "sim:2")] == [5, 20]
+    assert forecast(site, licenses="sim:2", time_limit=1, begin_time=site.now_s + 1800) == 30
+
+
+def test_a_test_promises_no_start_in_a_reservation_that_is_over_by_then():
+    site = Site()
+    site.reserve(minutes=30, nodes="ALL")
+    found = [forecast(site, reservation="r", begin_time=site.now_s + 60 * minutes) for minutes in (20, 40)]
+    assert found == [20, Refusal.RESERVATION_INVALID]
+
+
+def test_a_test_refuses_an_array_of_heterogeneous_jobs_by_the_part_without_a_script():
+    assert [forecast(Site(), array_inx="1-3", script=each) for each in ("#!/bin/sh", None)] == [
+        0,
+        Refusal.INVALID_ARRAY,
+    ]
+
+
 def test_a_test_knows_that_its_least_time_gets_a_job_in_before_a_reservation():
     site = busy()
     assert forecast(site, time_limit=600) > forecast(site, time_limit=600, time_min=10) == 0

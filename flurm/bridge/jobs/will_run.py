@@ -74,6 +74,8 @@ def _forecast(record: wire.JobDescription, context: Context) -> wire.WillRunResp
         return command
     if isinstance(array, Rejected):
         return array
+    if array is not None and not record.script:  # a later part of a heterogeneous job
+        return Rejected(Refusal.INVALID_ARRAY)
     if (refusal := acceptance.check(cluster, command.with_(array=array))) is not None:
         return refusal
     spec = entitlement.completed(cluster, command.spec)
