@@ -6,6 +6,7 @@ slurm.conf names no accounting, the own cluster is all there is, and is asked as
 
 from __future__ import annotations
 
+import contextlib
 import os
 import re
 import sys
@@ -29,6 +30,7 @@ __all__ = [
     "named",
     "of_the_allocation",
     "one",
+    "soonest_sibling",
     "wants_federation",
     "with_siblings",
     "working_cluster",
@@ -86,6 +88,18 @@ def choose(program: str, found: Sequence[Controller], jobs: Sequence[JobDescript
     for job in jobs:
         job.clusters = ",".join(each.cluster or "" for each in found) or None
     return _soonest(program, found, jobs) if found[1:] else found[0] if found else home()
+
+
+def soonest_sibling(chosen: Controller, job: JobDescription) -> Controller:
+    """For --test-only: of its federation, as far as the job may go there, who would start it first. Arrays stay at
+    home. Where none would, the one that was chosen says why."""
+    names = job.clusters.split(",") if job.clusters else None
+    members = [] if job.array_inx else [each for each in with_siblings(chosen) if not names or each.cluster in names]
+    offers = []
+    for each in members if members[1:] else ():
+        with contextlib.suppress(Refused):
+            offers.append((each.fetch(WillRunResponse, MessageType.REQUEST_JOB_WILL_RUN, job).start_time, each))
+    return min(offers, key=lambda offer: offer[0])[1] if offers else chosen
 
 
 def working_cluster(controller: Controller) -> str:

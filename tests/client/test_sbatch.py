@@ -13,6 +13,7 @@ from flurm.client.errors import CommandError, Refused
 from flurm.client.sbatch import command as sbatch
 from flurm.client.sbatch.request import Script, describe
 from flurm.client.scancel import command as scancel
+from flurm.client.texts import moment
 from protocol.auth import MungeKey, Signer
 from protocol.constants import MEM_PER_CPU, NICE_OFFSET, NO_VAL, JobFlag, MessageType
 from protocol.errno import Errno
@@ -121,6 +122,21 @@ def test_what_the_site_says_to_a_test_of_a_submission_is_told(monkeypatch, capsy
     monkeypatch.setattr(controller, "ask", lambda *_, **__: WillRunResponse(job_id=7, job_submit_user_msg="a\nb"))
     assert sbatch.run(["--test-only", "--wrap", "true"], lambda: controller) == 0
     assert capsys.readouterr().err.startswith("sbatch: a\nsbatch: b\nsbatch: Job 7 to start at ")
+
+
+def test_a_test_of_a_heterogeneous_job_tells_one_start_for_all_parts(monkeypatch, capsys):
+    controller, sent = Submissions(), []
+    answers = iter([(60, "n10"), (120, "n[9-10]")])
+
+    def ask(_, job, **__):
+        sent.append((bool(job.script), job.array_inx))
+        start_s, nodes = next(answers)
+        return WillRunResponse(job_id=7, start_time=start_s, node_list=nodes, proc_cnt=job.num_tasks)
+
+    monkeypatch.setattr(controller, "ask", ask)
+    assert sbatch.run(["--test-only", "-a1", "-n1", ":", "-n2", "--wrap", "true"], lambda: controller) == 0
+    assert capsys.readouterr().err == f"sbatch: Job 7 to start at {moment(120)} using 3 processors on n[9-10]\n"
+    assert sent == [(True, "1"), (False, "1")]
 
 
 def test_a_refusal_is_told_with_the_controllers_words(capsys: pytest.CaptureFixture[str]):

@@ -7,6 +7,7 @@ from flurm.client import clusters, federation, submitting
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.following import records_of
+from flurm.client.sbatch.command import foretell
 from flurm.client.sbatch.request import Script
 from flurm.client.steps.asking import number
 from flurm.client.steps.names import selected, step_named
@@ -51,6 +52,19 @@ def test_the_first_of_a_federation_that_answers_speaks_for_it():
     assert (chosen(away, starting("b", 10, federation="f"), last), last.asked) == ("b", 0)
     with pytest.raises(CommandError, match="Can't run on any"):
         chosen(away, away)
+
+
+@pytest.mark.parametrize(
+    ("asked", "cluster"), [({}, "far"), ({"clusters": "home,near"}, "near"), ({"array_inx": "1-3"}, "home")]
+)
+def test_a_test_of_a_job_is_answered_by_the_sibling_that_would_start_it_first(monkeypatch, capsys, asked, cluster):
+    members = [starting("home", 30), starting("near", 20), starting("far", 10)]
+    for each in members:
+        each.answer.node_list = each.cluster
+    away = Answering("away", Refused(Errno.SLURMCTLD_COMMUNICATIONS_CONNECTION_ERROR))
+    monkeypatch.setattr(clusters, "with_siblings", lambda _: [*members, away])
+    foretell(w.JobDescription(**asked), members[0])
+    assert f" on nodes {cluster} " in capsys.readouterr().err
 
 
 def test_of_a_job_the_copy_that_runs_is_shown_and_nothing_of_a_siblings_own_past():

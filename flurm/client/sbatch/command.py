@@ -9,6 +9,8 @@ from collections.abc import Callable, Mapping
 from itertools import zip_longest
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from flurm.bridge.users import entry_of, group_number
 from flurm.client import clusters, federation, plugins
 from flurm.client.busy import insisting
@@ -24,6 +26,7 @@ from flurm.client.steps.voice import Voice
 from flurm.client.texts import moment
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
+from protocol.hostlist import expand, fold_sorted
 from protocol.messages import (
     JobDescription,
     JobDescriptionList,
@@ -71,7 +74,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
         _become(job, options.get("uid"), options.get("gid"))
     chosen = clusters.choose("sbatch", named, jobs, controller)
     if "test_only" in options:
-        return max(foretell(job, chosen) for job in jobs)
+        return _foretell_parts(jobs, chosen) if jobs[1:] else foretell(jobs[0], chosen)
     return _submit(jobs, options, chosen, chosen.cluster if named else None)
 
 
@@ -214,22 +217,37 @@ def _submit(jobs: list[JobDescription], options: Options, controller: Controller
     return 0
 
 
-def foretell(job: JobDescription, controller: Controller, program: str = "sbatch") -> int:
-    """--test-only: say when and where the job would start. Raises CommandError."""
+def foretell(job: JobDescription, controller: Controller, program: str = "sbatch", *, is_part: bool = False) -> int:
+    """--test-only: when and where a job would start; a part of one goes to no sibling. Raises CommandError."""
+    answer = _forecast(job, controller if is_part else clusters.soonest_sibling(controller, job), program)
+    _tell_forecast([answer], f"nodes {answer.node_list} in partition {answer.part_name}", program)
+    return 0
+
+
+def _foretell_parts(jobs: list[JobDescription], controller: Controller) -> int:
+    """A heterogeneous job starts when its last part can. The script is of the first; an array would be of all."""
+    first, *later = jobs
+    parts = [first, *(replace(each, script=None, array_inx=each.array_inx or first.array_inx) for each in later)]
+    answers = [_forecast(each, controller, "sbatch") for each in parts]
+    _tell_forecast(answers, fold_sorted({name for each in answers for name in expand(each.node_list)}), "sbatch")
+    return 0
+
+
+def _forecast(job: JobDescription, controller: Controller, program: str) -> WillRunResponse:
     answer = _ask(job, MessageType.REQUEST_JOB_WILL_RUN, controller, "allocation failure: ", program)
-    if isinstance(answer, WillRunResponse):
-        for line in (answer.job_submit_user_msg or "").splitlines():
-            print(f"{program}: {line}", file=sys.stderr)
-        print(
-            f"{program}: Job {answer.job_id} to start at {moment(answer.start_time)} using {answer.proc_cnt} "
-            f"processors on nodes {answer.node_list} in partition {answer.part_name}",
-            file=sys.stderr,
-        )
-        if answer.preemptee_job_id:
-            print(f"{program}:   Preempts: {','.join(map(str, answer.preemptee_job_id))}", file=sys.stderr)
-        return 0
-    text = answer.err_msg if isinstance(answer, ReturnCodeText) else None
-    raise CommandError(f"allocation failure: {text or 'Unexpected message received'}")
+    if not isinstance(answer, WillRunResponse):
+        text = answer.err_msg if isinstance(answer, ReturnCodeText) else None
+        raise CommandError(f"allocation failure: {text or 'Unexpected message received'}")
+    for line in (answer.job_submit_user_msg or "").splitlines():
+        print(f"{program}: {line}", file=sys.stderr)
+    return answer
+
+
+def _tell_forecast(parts: list[WillRunResponse], where: str, program: str) -> None:
+    start, cpus = moment(max(each.start_time for each in parts)), sum(each.proc_cnt for each in parts)
+    print(f"{program}: Job {parts[0].job_id} to start at {start} using {cpus} processors on {where}", file=sys.stderr)
+    if victims := dict.fromkeys(job_id for each in parts for job_id in each.preemptee_job_id or ()):
+        print(f"{program}:   Preempts: {','.join(map(str, victims))}", file=sys.stderr)
 
 
 def _wait(job_id: int, controller: Controller) -> int:

@@ -75,7 +75,7 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
             job.open_mode = OpenMode.APPEND
     asked = asked or clusters.choose("srun", clusters.named("srun", options, controller), jobs, controller)
     if "test_only" in options:
-        return max(foretell(job, asked, "srun") for job in jobs)
+        return max(foretell(job, asked, "srun", is_part=len(jobs) > 1) for job in jobs)
     srun = _Srun(every, jobs, asked, voice)
     return ends.exit_status(srun.within(got, job_id) if got else srun.alone())
 
