@@ -22,6 +22,7 @@ from flurm.config.nearby import (
     is_slurm_conf,
     is_started,
     load_controllers,
+    names_its_cluster,
     of_slurmctld,
     others_slurm_conf,
 )
@@ -228,7 +229,7 @@ def _holder_of(config: Config) -> int | None:
 
 def _is_roots(config: Config) -> bool:
     """Whether root runs the cluster of this machine, and the configuration, which names nothing else, is a user's."""
-    return config.source is None and config.state_dir != MACHINE_STATE and is_started(MACHINE_STATE)
+    return config.state_dir != MACHINE_STATE and is_started(MACHINE_STATE) and not names_its_cluster(config)
 
 
 def evaluate(config: Config, source: str, *, timeout_s: float = 10.0, **options: Any) -> dict[str, Any]:

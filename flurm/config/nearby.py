@@ -36,6 +36,7 @@ __all__ = [
     "is_started",
     "load_controllers",
     "load_nearest",
+    "names_its_cluster",
     "of_slurmctld",
     "others_slurm_conf",
 ]
@@ -63,10 +64,17 @@ def load_nearest() -> Config:
         if named is None or not is_slurm_conf(named):
             raise
         return load(None, overrides={"slurm_conf": named, "http_port": 0})
-    if own.source is not None and (os.environ.get("FLURM_CONF") or _WHICH(own) != _WHICH(load(None))):
+    if names_its_cluster(own):
         return own
     slurm_conf = _slurm_conf(own.state_dir)
     return own if slurm_conf is None else load_drop_in(slurm_conf, "SlurmctldDebug")
+
+
+def names_its_cluster(own: Config) -> bool:
+    """Whether a flurm.toml settles which cluster is meant: it was asked for by its name, or says which."""
+    if own.source is None:
+        return False
+    return bool(os.environ.get("FLURM_CONF")) or own.source != find_file() or _WHICH(own) != _WHICH(load(None))
 
 
 def load_controllers(named: Path | None = None) -> Config:
@@ -109,7 +117,7 @@ def _sites() -> Config | None:
 
 def others_slurm_conf(own: Config) -> Path | None:
     """The slurm.conf of the cluster that a user's jobs go to, where that is not the one of these defaults."""
-    if own.source is not None or own.slurm_conf is not None:
+    if names_its_cluster(own) or own.slurm_conf is not None:
         return None
     try:
         found = _slurm_conf(own.state_dir)

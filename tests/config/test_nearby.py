@@ -10,6 +10,7 @@ import click
 import pytest
 
 from flurm.cli.common import read_config
+from flurm.cli.doctor.place import Place
 from flurm.config import nearby
 from flurm.config.nearby import CONTROL_SOCKET, load_controllers, load_nearest
 
@@ -85,7 +86,8 @@ def test_a_machines_flurm_toml_that_names_no_cluster_leaves_users_with_the_sites
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     monkeypatch.setattr(loading, "STANDARD_FILES", (str(own),))
     monkeypatch.setattr(loading, "MACHINE_STATE", str(tmp_path / "flurm"))
-    assert load_nearest().slurmctld_port == port
+    assert load_nearest().slurmctld_port == Place(None).meant.slurmctld_port == port
+    assert (nearby.others_slurm_conf(load_controllers()) is not None) is (port == 7000)
 
 
 @pytest.fixture
