@@ -83,6 +83,9 @@ class Application:
     user: whom the process becomes once it has read the keys and has its sockets; itself where not given.
     """
 
+    at_reconfigure: Callable[[], None] | None = None
+    """What is done each time before the configuration is read again."""
+
     def __init__(
         self,
         config: Config,
@@ -150,7 +153,7 @@ class Application:
         self.peering = preparing.peering_of(config, self.listener)
         self.system = self._furnished(system, authority, reading)
         self.system.env.export = preparing.export_of(self.system)
-        self._reconfiguring = Reconfiguring(self.system, self._read_config, self._configure_live, self._find_plugins)
+        self._reconfiguring = Reconfiguring(self.system, self._read_again, self._configure_live, self._find_plugins)
         if self.peering is not None:
             self.peering.join(self.system)
         self.system.env.published.is_starting = True
@@ -320,6 +323,11 @@ class Application:
         """Read the configuration again and apply it live; on any fault nothing changes. Raises nothing."""
         assert self._reconfiguring is not None
         return self._reconfiguring.reconfigure()
+
+    def _read_again(self) -> Config:
+        if self.at_reconfigure is not None:
+            self.at_reconfigure()
+        return self._read_config()
 
     def reopen_node_log(self) -> None:
         """Have the node daemon that came along write to the log file that has the name now."""

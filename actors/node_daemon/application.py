@@ -67,6 +67,9 @@ log = structlog.get_logger(__name__)
 class NodeDaemon:
     """One node. `start`, then `wait`; `request_stop` from anywhere ends the waiting, `stop` the daemon."""
 
+    at_reconfigure: Callable[[], None] | None = None
+    """What is done each time before the configuration is read again."""
+
     def __init__(
         self,
         read_config: Callable[[], Config],
@@ -178,6 +181,8 @@ class NodeDaemon:
         """Read the configuration again and use it; a faulty one changes nothing. What is LASTING stays. `sent` are
         the files that came with the request, for a node that has none of its own."""
         assert self.system is not None
+        if self.at_reconfigure is not None:
+            self.at_reconfigure()
         try:
             if sent is not None and self._take_files is not None:
                 self._take_files(sent)

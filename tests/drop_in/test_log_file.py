@@ -10,8 +10,12 @@ from unittest import mock
 
 import pytest
 
+from actors.node_daemon.application import NodeDaemon
+from flurm.application import Application
 from flurm.cli.daemons import serving
 from flurm.cli.daemons.logs import LogFile, reopen
+from flurm.config import load
+from tests.application.controllers import write_config
 
 
 @pytest.mark.parametrize(("before", "after"), [(None, 0o600), (0o644, 0o600), (0o666, 0o600), (0o640, 0o640)])
@@ -85,3 +89,30 @@ def test_a_log_that_was_moved_is_left_at_either_signal_that_sites_send(tmp_path,
     log.write("later\n")
     os.close(log.handle)
     assert log.path.read_text() == "later\n"
+
+
+def test_a_controller_leaves_a_log_that_was_moved_when_it_is_reconfigured(tmp_path, monkeypatch):
+    log, path = LogFile(tmp_path / "daemon.log"), write_config(tmp_path)
+    monkeypatch.setattr(serving, "on_signals", lambda _: None)
+    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    application = Application(load(path), path)
+    serving.start_controller(application, log)
+    try:
+        for number, told in enumerate((application.reconfigure, application.follow)):
+            log.path.rename(tmp_path / f"daemon.log.{number}")
+            told()
+            assert log.path.exists()
+    finally:
+        application.stop()
+        os.close(log.handle)
+
+
+def test_a_node_daemon_leaves_a_log_that_was_moved_even_where_its_new_files_are_refused(tmp_path, monkeypatch):
+    log, daemon = LogFile(tmp_path / "daemon.log"), NodeDaemon(mock.Mock(side_effect=OSError))
+    monkeypatch.setattr(serving, "on_signals", lambda _: None)
+    monkeypatch.setattr(serving, "spare_address_space", lambda: None)
+    log.path.rename(tmp_path / "daemon.log.1")
+    with mock.patch.multiple(daemon, **dict.fromkeys(("system", "start", "wait", "stop"), mock.DEFAULT)):
+        serving.serve_node(daemon, log, daemon.reconfigure)
+    os.close(log.handle)
+    assert log.path.exists()

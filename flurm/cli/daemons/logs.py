@@ -238,3 +238,10 @@ def reopen(file: LogFile | None) -> None:
         log.error("log not opened anew", reason=str(error))
     else:
         log.info("log opened anew")
+
+
+def follow_name(file: LogFile | None) -> None:
+    """`reopen` a file that is no longer where it was."""
+    with contextlib.suppress(OSError):  # who may not look there could not open it either
+        if file is not None and not trusted_paths.is_at(file.path, file.handle):
+            reopen(file)

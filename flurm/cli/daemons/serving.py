@@ -37,6 +37,7 @@ def serve_node(daemon: NodeDaemon, log_file: logs.LogFile | None, served: Callab
         started.wait()
         daemon.reconfigure()
 
+    daemon.at_reconfigure = lambda: logs.follow_name(log_file)
     on_signals(
         {
             signal.SIGTERM: daemon.request_stop,
@@ -72,6 +73,7 @@ def start_controller(application: Application, log_file: logs.LogFile | None) ->
         logs.reopen(log_file)
         application.reopen_node_log()
 
+    application.at_reconfigure = lambda: logs.follow_name(log_file)
     on_signals({signal.SIGHUP: reconfigure})
     application.start()
     started.set()
