@@ -36,7 +36,7 @@ from actors.net.replays import SharedReplayCache
 from actors.programs.primary import PrimaryPrograms
 from flurm import __version__, client_conf, orders, preparing
 from flurm.bridge.orders import Order
-from flurm.bridge.users import ids_of
+from flurm.bridge.users import ids_of, keep_groups_for
 from flurm.config import Config, authority_of, load
 from flurm.config.accounting import keeper_of
 from flurm.config.nearby import CONTROL_SOCKET, USERS_SOCKET
@@ -135,6 +135,7 @@ class Application:
         if self._user is None:
             self.store = Store(Path(config.state_dir))
         reading = preparing.read(config)
+        keep_groups_for(config.group_update_time)
         ids = (self._user.uid, self._user.gid) if self._user is not None else None
         authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), ids=ids, serves_users=True)
         join_key = preparing.join_key_of(config) if config.join_port else b""

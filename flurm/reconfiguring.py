@@ -121,6 +121,7 @@ class Reconfiguring:
             LEVELS.set(reading.config.log_level)
         env.log_level_set = False
         env.config, env.reading = in_force(before, reading.config), reading
+        users.keep_groups_for(env.config.group_update_time)
         client_conf.write(env.config)
         for warning in reading.config.warnings:
             log.warning("configuration", oddity=warning)

@@ -171,6 +171,7 @@ def node_of(node: NodeConfig, index: int, now_s: int) -> Node:
         index=index,
         hostname=node.hostname or node.name,
         address=node.address or node.hostname or node.name,
+        bcast_address=node.bcast_address,
         port=node.port,
         cpus=node.cpus,
         boards=node.boards,

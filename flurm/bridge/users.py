@@ -39,6 +39,7 @@ __all__ = [
     "identity_of",
     "ids_of",
     "is_at_hand",
+    "keep_groups_for",
     "search_for_tokens",
     "uid_of",
     "user_name",
@@ -69,6 +70,8 @@ class _Kept:
 _kept: dict[tuple[Any, ...], _Kept] = {}
 _sought: dict[str | int, tuple[Future[Any], float]] = {}
 """Address or uid -> the search for it that is under way, and when it began."""
+_keep_s: dict[str, float] = {}
+"""The kinds of answers that are kept for another time than KEEP_S."""
 _renewals = threading.Semaphore(RENEWALS)
 _lock = threading.Lock()
 
@@ -188,6 +191,11 @@ def forget() -> None:
         _kept.clear()
 
 
+def keep_groups_for(seconds: float) -> None:
+    """GroupUpdateTime: how long it is believed from now on which groups a user is in; 0: as long as all else."""
+    _keep_s.update(dict.fromkeys(("groups", "gids"), seconds or KEEP_S))
+
+
 def _number(word: str) -> int | None:
     return int(word) if word.isdecimal() and len(word) <= 10 else None
 
@@ -272,7 +280,8 @@ def _remembered(key: tuple[Any, ...], look_up: Callable[[], T]) -> T:
     with waiting():
         value = look_up()
     took_s = time.monotonic() - now_s
-    keep_s = KEEP_S if value else min(max(UNKNOWN_S, SLOW_FACTOR * took_s), KEEP_S)
+    longest_s = _keep_s.get(key[0], KEEP_S)
+    keep_s = longest_s if value else min(max(UNKNOWN_S, SLOW_FACTOR * took_s), longest_s)
     with _lock:
         if len(_kept) >= _MOST:
             _kept.clear()
@@ -288,7 +297,7 @@ def _renew(key: tuple[Any, ...], known: _Kept, look_up: Callable[[], object]) ->
         _renewals.release()
     with _lock:
         if value and _kept.get(key) is known:  # not forgotten meanwhile
-            _kept[key] = _kept_for(value, KEEP_S)
+            _kept[key] = _kept_for(value, _keep_s.get(key[0], KEEP_S))
 
 
 def _kept_for(value: object, keep_s: float) -> _Kept:

@@ -43,6 +43,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     epilog: tuple[str, ...] = ()
     prolog_slurmctld: tuple[str, ...] = ()
     epilog_slurmctld: tuple[str, ...] = ()
+    group_update_time: int = 600
     slurmctld_addr: str | None = None
     primary_on_prog: str | None = None
     primary_off_prog: str | None = None

@@ -31,7 +31,7 @@ _PLACE = ("hostname", "address")
 _CONFIGURED = (
     "port", "cpus", "boards", "sockets", "cores_per_socket", "threads_per_core",
     "real_memory_mib", "tmp_disk_mib", "weight", "features", "active_features", "gres", "system_cores",
-    "system_memory_mib", "cpu_bind",
+    "system_memory_mib", "cpu_bind", "bcast_address",
 )  # fmt: skip
 
 

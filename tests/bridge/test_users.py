@@ -9,7 +9,7 @@ import pytest
 
 from flurm.bridge import users
 from flurm.client.accounting import asking
-from tests.application.controllers import until
+from tests.application.controllers import running, until
 
 
 def test_what_is_too_long_for_a_name_is_nobodys_and_takes_no_memory():
@@ -39,6 +39,30 @@ def test_who_was_unknown_is_soon_looked_for_again_unless_that_takes_long(monkeyp
     directory.clear()
     clock.now_s += 599
     assert users.uid_of("newcomer") == 5001
+
+
+@pytest.mark.keys("GroupUpdateTime")
+def test_who_joins_a_group_is_in_it_after_the_time_that_the_site_names(monkeypatch, tmp_path):
+    clock, groups = SimpleNamespace(now_s=0), {"old"}
+    monkeypatch.setattr(users, "_kept", {})
+    monkeypatch.setattr(users, "_keep_s", {}, raising=False)
+    monkeypatch.setattr(users, "time", SimpleNamespace(monotonic=lambda: clock.now_s))
+    monkeypatch.setattr(users, "_group_names", lambda _: frozenset(groups))
+
+    def is_known_after(seconds):
+        users.groups_of(5001)
+        groups.add(new := f"group{clock.now_s}")
+        clock.now_s += seconds
+        return new in users.groups_of(5001)
+
+    (site := tmp_path / "slurm.conf").write_text(
+        "ClusterName=test\nSlurmctldHost=localhost\nNodeName=n1\nPartitionName=all Nodes=n1\nGroupUpdateTime=60\n"
+    )
+    with running(tmp_path, slurm_conf=str(site)) as controller:
+        assert is_known_after(60)
+        site.write_text(site.read_text().replace("=60", "=0"))
+        controller.reconfigure()
+        assert not is_known_after(60)
 
 
 def test_a_login_name_of_digits_goes_before_the_uid_of_that_number(monkeypatch):

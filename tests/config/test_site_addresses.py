@@ -7,7 +7,10 @@ import pytest
 
 from actors.net.agent import _readers
 from actors.node_daemon.settings import Settings, settings_of
+from flurm.bridge.configure import node_of
 from flurm.bridge.jobs.asked import bound_wait_for_switches
+from flurm.bridge.shown.nodes import node_info
+from flurm.client.scontrol.show_cluster import node_text
 from flurm.config import Machine, load
 from flurm.config.auth import signer_of
 from flurm.config.munge_key import munge_socket_path
@@ -78,3 +81,10 @@ def test_small_jobs_pass_large_ones_where_the_site_backfills(kind, passes):
     policy = BUILT_IN[site.config.scheduler_plugin.removeprefix("flurm_sched_")]()
     decided = policy.plan(site.cluster, tuple(site.cluster.pending), site.now_s)
     assert ([each.job_id for each in decided.starts] == [small]) is passes
+
+
+def test_the_address_for_sbcast_is_shown_with_its_node(tmp_path):
+    (tmp_path / "slurm.conf").write_text("ClusterName=site\nSlurmctldHost=localhost\nNodeName=n1 BcastAddr=n1-ib\n")
+    (node,) = load(None, overrides={"slurm_conf": str(tmp_path / "slurm.conf")}).nodes
+    shown = node_text(node_info(node_of(node, 0, 0), None), [], one_line=True)
+    assert " NodeAddr=n1 NodeHostName=n1 BcastAddr=n1-ib " in shown

@@ -189,6 +189,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         name=node.name,
         node_hostname=node.hostname or node.name,
         node_addr=node.address or node.name,
+        bcast_address=node.bcast_address,
         port=node.port,
         next_state=NEXT_STATES.get(node.reboot.next_state, NO_VAL) if node.reboot is not None else NO_VAL,
         node_state=state_word(node),

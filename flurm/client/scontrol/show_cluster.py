@@ -65,7 +65,8 @@ def _node_lines(node: NodeInfo, partitions: Sequence[str]) -> Iterator[str]:
     if node.node_hostname or node.node_addr:
         port = f"Port={node.port} " if node.port != _SLURMD_PORT else ""
         version = f"Version={node.version}" if node.version else ""
-        yield f"NodeAddr={node.node_addr} NodeHostName={node.node_hostname} {port}{version}"
+        bcast = f"BcastAddr={node.bcast_address} " if node.bcast_address else ""
+        yield f"NodeAddr={node.node_addr} NodeHostName={node.node_hostname} {bcast}{port}{version}"
     if node.os:
         yield f"OS={node.os} "
     free = "N/A" if node.free_mem == NO_VAL64 else str(node.free_mem)

@@ -167,6 +167,10 @@ ACTED_ON = (
         Key("SlurmctldPrimaryOnProg", PROGRAM, "slurmctld_primary_on_prog", sets="primary_on_prog"),
     ),
     *block(
+        State.ACTS, "for so long a controller remembers who is in which group; 0 counts as 600",
+        Key("GroupUpdateTime", U16, "group_time", 600, sets="group_update_time"),
+    ),
+    *block(
         State.ACTS, "see power.md",
         Key("ReconfigFlags", RECONFIG_FLAGS, "reconfig_flags", ""),
         Key("ResumeFailProgram", PROGRAM, "resume_fail_program", sets="resume_fail_program"),

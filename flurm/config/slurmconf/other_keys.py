@@ -143,6 +143,11 @@ DIFFERING = (
         Key("AcctGatherNodeFreq", U16, "acct_gather_node_freq", 0, sets="acct_gather_node_freq"),
     ),
     *block(
+        State.DIFFERS, "the controller reads no external sensors",
+        Key("ExtSensorsFreq", U16, "ext_sensors_freq", 0),
+        Key("ExtSensorsType", TEXT, "ext_sensors_type", was("ext_sensors/none"), same=("ext_sensors/none",)),
+    ),
+    *block(
         State.DIFFERS, "Slurm's commands go by it, FLURM's own do not",
         Key("BcastParameters", TEXT, "bcast_parameters"),
         Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
@@ -174,8 +179,6 @@ TAKEN = (
         State.ACCEPTED, "of the node daemon: real slurmd reads it from its own file",
         Key("CoreSpecPlugin", TEXT, "core_spec_plugin", was("core_spec/none")),
         Key("EpilogMsgTime", U32, "epilog_msg_time", 2000),
-        Key("ExtSensorsFreq", U16, "ext_sensors_freq", 0),
-        Key("ExtSensorsType", TEXT, "ext_sensors_type", was("ext_sensors/none")),
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
         Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),
@@ -195,7 +198,6 @@ TAKEN = (
     *block(
         State.ACCEPTED, "FLURM has the like built in",
         Key("GroupUpdateForce", U16, "group_force", 1),
-        Key("GroupUpdateTime", U16, "group_time", 600),
         Key("HashPlugin", TEXT, "hash_plugin", "hash/k12", since="22.05"),
         Key("HttpParserType", TEXT, "http_parser_type", since="25.05"),
         Key("KeepAliveTime", U32),

@@ -69,6 +69,8 @@ class Node(Record, frozen=True):
     real_memory_mib: int = 1
     tmp_disk_mib: int = 0
     weight: int = 1
+    bcast_address: str | None = None
+    """Only shown: sbcast has it from its own slurm.conf."""
     cpu_bind: int = 0
     """What tasks are bound to whose step does not say, in Slurm's bits; 0: nothing is said."""
     features: tuple[str, ...] = ()
