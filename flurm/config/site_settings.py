@@ -155,6 +155,8 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     enable_user_top: bool = False
     kill_invalid_depend: bool = False
     disable_remote_singleton: bool = False
+    max_array_tasks: int = 0
+    max_script_size: int = 4 << 20
     max_switch_wait: int = 300
     no_ctld_in_addr_any: bool = False
     no_env_cache: bool = False

@@ -72,7 +72,7 @@ def command_of(record: JobDescription, context: Context) -> SubmitJob | Rejected
         return Rejected(Refusal.ENVIRONMENT_MISSING)
     has_buffers = context.cluster.settings.buffers is not None
     text = _bytes(directives.script_with(record.script, record.burst_buffer) if has_buffers else record.script)
-    if len(text) >= MAX_SCRIPT_BYTES:
+    if len(text) >= MAX_SCRIPT_BYTES or len(text) > context.config.max_script_size:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     environment = b"\0".join(_bytes(item) for item in record.environment if item is not None)
     (script_digest, environment_digest), new = context.introduce_blobs([text, environment])
@@ -95,7 +95,10 @@ def array_in(record: JobDescription, context: Context) -> ArrayRequest | Rejecte
     """The tasks that are asked for; None of a job that is no array."""
     if not record.array_inx:
         return None
-    return parse_array(record.array_inx, context.cluster.settings.max_array_size) or Rejected(Refusal.INVALID_ARRAY)
+    array = parse_array(record.array_inx, context.cluster.settings.max_array_size)
+    if array is not None and 0 < (most := context.config.max_array_tasks) < array.tasks.bit_count():
+        return Rejected(Refusal.INVALID_ARRAY, f"an array may have {most} tasks")
+    return array or Rejected(Refusal.INVALID_ARRAY)
 
 
 def submit_het_job(record: JobDescriptionList, context: Context) -> Mapped:

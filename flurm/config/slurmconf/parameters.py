@@ -48,6 +48,7 @@ SECONDS = Kind("seconds", v.integer(0, 999_999_999))
 COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
+_SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, 4 << 20))
 REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
@@ -119,6 +120,8 @@ PARAMETERS = (
           "sched_min_interval", State.ACCEPTED, "a pass over the whole queue follows every change, and locks nothing"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
     *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS, "it belongs into DependencyParameters"),
+    Parameter("SchedulerParameters", "max_array_tasks", COUNT, "max_array_tasks", "MaxArraySize holds"),
+    Parameter("SchedulerParameters", "max_script_size", _SCRIPT_SIZE, "max_script_size", "4 MiB hold"),
     Parameter("SchedulerParameters", "max_switch_wait", SECONDS, "max_switch_wait", "300 hold"),
     Parameter("SchedulerParameters", "no_env_cache", FLAG, "no_env_cache"),
     Parameter("SchedulerParameters", "nohold_on_prolog_fail", FLAG, "nohold_on_prolog_fail"),
