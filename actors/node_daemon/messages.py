@@ -15,12 +15,13 @@ STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_
 
 class Launch(msgspec.Struct, frozen=True):
     """Run a batch script or the tasks of a step, once; `allocated_s` is when the controller made
-    the launch. Answered with an Errno or 0, without waiting for the job's prolog."""
+    the launch. Answered with an Errno or 0; with `waits` once the job's prolog is over."""
 
     spec: LaunchSpec | SrunSpec
     allocated_s: int
     prolog: dict[str, str] = {}
     """The environment of the job's prolog."""
+    waits: bool = False
     ends_at_once: bool = False
     """Whether its controller would hear with the script's end that nothing of the job is left."""
 

@@ -15,6 +15,7 @@ from actors.node_daemon import displays
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
+from actors.node_daemon.steps import ANSWERS_WITHIN_S
 from flurm.node import from_wire, srun_from_wire
 from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
@@ -43,10 +44,9 @@ def holder(exchange: Exchange, system: NodeSystem) -> int | None:
 
 
 def launch_tasks(exchange: Exchange, system: NodeSystem) -> Response | Later:
-    """Start the tasks that a step has on this node. The answer does not wait for the job's prolog, as slurmd's does:
-    srun would give up on a late one, and on a line that breaks with this daemon. It may wait for the job's display."""
+    """Start the tasks that a step has on this node. The answer tells srun what becomes of a short prolog."""
     credential = _proven(exchange, system)
-    if credential is not None and credential.job_x11:
+    if system.env.settings.programs.prolog or (credential is not None and credential.job_x11):
         return Later(lambda: _launch(exchange, system, waits=True), lambda: _launch(exchange, system))
     return _launch(exchange, system)
 
@@ -97,8 +97,8 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
         version=record.cred_version or exchange.frame.version,
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
-    request = m.Launch(looked_up(spec), credential.ctime, prolog)
-    answer: int = system.call(m.STEPS, request, CALL_TIMEOUT_S)
+    request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)
+    answer: int = system.call(m.STEPS, request, CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0))
     return answer
 
 

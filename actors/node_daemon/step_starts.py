@@ -108,7 +108,7 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
     waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
     if drains := ran.failure is not None and ran.is_the_nodes_fault:
         steps.cast(m.REGISTRAR, PROLOG_FAILED)
-    if failed and all(key.step_id == EXTERN_STEP for key in waiting):  # the end of any other step brings it
+    if failed and _goes_back_at_once(waiting, state):
         steps.cast(m.REPORTER, step_ends.launch_failed(steps, ran.job_id, ran.restart_count))
     if is_reported:
         rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
@@ -117,14 +117,17 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
         job.waiting.discard(key)
         if ran.failure is None and not job.ending:
             state.launcher.begin(key)
+            state.untold.answer(key, 0)
         else:
             error = ran.failure or "ended before its prolog was over"
             ended = 0 if key.step_id == EXTERN_STEP else int(signal.SIGTERM)  # that one only ever ends with its job
             status, rc = (256, int(Errno.ESLURMD_PROLOG_FAILED)) if failed else (ended, 0)
             if failed and key.is_batch:  # without the reason, which may hold what the site's program printed
                 state.launcher.complain(key, f"the job did not begin: its prolog failed on {state.settings.node_name}")
-            if key.is_sruns:
-                rc = rc or int(Errno.ESLURMD_CREDENTIAL_REVOKED)
+            if key.is_sruns:  # its srun hears that now, or later where it has had its answer
+                # Of a job that is ending too: another node's prolog may have failed sooner.
+                rc = int(Errno.ESLURMD_CREDENTIAL_REVOKED if ran.failure is None else Errno.ESLURMD_PROLOG_FAILED)
+                state.untold.answer(key, rc)
             stage = PROLOG_STAGE if ran.is_the_nodes_fault else "plugins"
             refused = state.launcher.refuse(key, error, wait_status=status, slurm_rc=rc, stage=stage)
             step_ends.ended(steps, refused, state)
@@ -136,6 +139,14 @@ def await_prolog(key: StepKey, prolog: dict[str, str], job: Job, state: State) -
     """Hold a step back until its job's prolog has run, which begins now unless it has."""
     job.waiting.add(key)
     state.around.prepare((key.job_id, key.restart_count), prolog)
+
+
+def _goes_back_at_once(waiting: list[StepKey], state: State) -> bool:
+    """Whether a job is sent back as its prolog fails. That comes before the answer to an srun, as on slurmd, or the
+    script around it would end first. Otherwise the end of its script brings it, or that its srun has been told."""
+    if any(key.is_batch for key in waiting):
+        return False
+    return all(key.step_id == EXTERN_STEP for key in waiting) or any(map(state.untold.is_waiting, waiting))
 
 
 def _has_prolog(steps: Process, job_id: int, state: State) -> bool:

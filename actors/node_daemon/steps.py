@@ -48,6 +48,9 @@ from flurm.portable.machine import boot_id
 from protocol.constants import Signal
 
 SWEEP_S = 600.0
+ANSWERS_WITHIN_S = 2.0
+"""So long the answer to a launch waits to say what became of the prolog. Then it says yes, and srun hears of a failure
+as of any other: it would give up on a late answer, and on a line that breaks with this daemon."""
 
 log = structlog.get_logger(__name__)
 
@@ -66,7 +69,7 @@ class Steps(GenServer[NodeEnvironment]):
             lambda event: None if isinstance(event, StepStarted) else system.info(pid, event),
         )
         around = Around(lambda: system.env.settings.programs, lambda event: system.info(pid, event), settings.spool_dir)
-        untold = Untold(settings.spool_dir, self.cast)
+        untold = Untold(settings.spool_dir, self.cast, self.reply)
         state = State(launcher, around, settings, untold, PauseNotes(settings.spool_dir))
         try:
             launcher.start()
@@ -78,10 +81,15 @@ class Steps(GenServer[NodeEnvironment]):
             raise
         return Ok(state)
 
-    def handle_call(self, request: Any, sender: Sender, state: State) -> Reply:
+    def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
         match request:
             case m.Launch():
-                return Reply(step_starts.launch(self, request, state), state)
+                rc = step_starts.launch(self, request, state)
+                if rc or not (request.waits and request.spec.key in state.jobs[request.spec.job_id].waiting):
+                    return Reply(rc, state)
+                state.untold.wait(request.spec.key, sender)
+                self.send_after(ANSWERS_WITHIN_S, ("answer", request.spec.key))
+                return NoReply(state)
             case m.Prepare():
                 return Reply(step_starts.prepare(self, request, state), state)
             case m.PartOf(job_id, uid):
@@ -143,6 +151,8 @@ class Steps(GenServer[NodeEnvironment]):
                 step_starts.prolog_ran(self, message, state)
             case EpilogRan():
                 step_ends.epilog_ran(self, message, state)
+            case ("answer", key):
+                state.untold.answer(key, 0)
             case ("release", key):
                 state.untold.release(key)
             case "sweep":

@@ -18,6 +18,7 @@ from actors.node_daemon import messages as m
 from flurm.node import spool
 from flurm.node.error_numbers import ESLURMD_FORK_FAILED
 from flurm.node.spec import StepEnded, StepFailedToStart, StepKey, TasksTold
+from flurm.otp import Sender
 from protocol.errno import Errno
 
 __all__ = ["Untold"]
@@ -26,12 +27,15 @@ _PROLOG_FAILED = (Errno.ESLURMD_PROLOG_FAILED & 0xFF) << 8
 
 
 class Untold:
-    """For the steps process alone: `cast` sends to others."""
+    """For the steps process alone: `cast` sends to others, `reply` answers a launch that has waited."""
 
-    def __init__(self, spool_dir: str, cast: Callable[[str, Any], None]) -> None:
+    def __init__(self, spool_dir: str, cast: Callable[[str, Any], None], reply: Callable[[Sender, int], None]) -> None:
         self._spool_dir = Path(spool_dir)
         self._cast = cast
+        self._reply = reply
         self._told: dict[StepKey, list[TasksTold]] = {}
+        self._waiting: dict[StepKey, Sender] = {}
+        self._answered: set[StepKey] = set()
         self._held: set[StepKey] = set()
         """Steps that have ended, as their controller does not know yet."""
 
@@ -44,8 +48,24 @@ class Untold:
         ended = {task for each in told if each.wait_status is not None for task in each.ids}
         return {task: pid for each in told for task, pid in zip(each.ids, each.pids, strict=False) if task not in ended}
 
+    def wait(self, key: StepKey, sender: Sender) -> None:
+        """This launch is answered once the prolog of its job is over, or has proved to be a long one."""
+        self._waiting[key] = sender
+
+    def is_waiting(self, key: StepKey) -> bool:
+        """Whether its launch has no answer yet."""
+        return key in self._waiting
+
+    def answer(self, key: StepKey, rc: int) -> None:
+        """Answer it. srun needs no message then where its tasks are not launched."""
+        sender = self._waiting.pop(key, None)
+        if sender is not None:
+            self._reply(sender, rc)
+            if rc:
+                self._answered.add(key)
+
     def tells_of(self, key: StepKey, rc: int) -> bool:
-        """Whether that is why a step was not launched."""
+        """Whether that is why a step was not launched whose launch was answered with yes."""
         return any(each.rc == rc for each in self._told.get(key, ()))
 
     def tell(self, told: TasksTold) -> None:
@@ -62,7 +82,9 @@ class Untold:
         for each in told:
             self.tell(each)
         known = self._told.setdefault(key, [])
-        if not known:
+        if key in self._answered:
+            self._answered.discard(key)
+        elif not known:
             self._tell_never_launched(event)
         elif isinstance(event, StepEnded) and event.lost:
             ended = {task for each in known if each.wait_status is not None for task in each.ids}
@@ -88,8 +110,8 @@ class Untold:
 
     def _tell_never_launched(self, event: StepEnded | StepFailedToStart) -> None:
         """Slurm's srun takes its exit status from the ends of tasks alone, and leaves with 0 at the news that they were
-        not launched. So it hears first that they have ended, and then why. After a prolog that has failed it exits as
-        where slurmd refuses the launch for that."""
+        not launched. So it hears first that they have ended, and then why. After a prolog that has failed their status is
+        that of an srun whose launch is refused for it."""
         key, ids = event.key, self._tasks_of(event.key)
         status = _PROLOG_FAILED if event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED else event.wait_status or 1 << 8
         self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=status))

@@ -150,7 +150,7 @@ def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
 
 
 @thorough_only
-def test_an_srun_that_waits_for_a_prolog_outlasts_a_crash_of_the_daemon(site):
+def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(site):
     site.says("prolog", "$$", "exec sleep 600")
     site.start()
     srun = Srun(site.signer, step_of(7))
@@ -159,7 +159,7 @@ def test_an_srun_that_waits_for_a_prolog_outlasts_a_crash_of_the_daemon(site):
         answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("touch", f"{site.work}/ran"))
         first = int(site.said("prolog"))
         try:
-            assert answer.result(timeout=1.5).body.return_code == 0
+            assert answer.result().body.return_code == 0
         finally:
             site.stop(signal.SIGKILL)
             os.kill(first, signal.SIGKILL)
@@ -188,12 +188,32 @@ def test_and_hears_later_why_its_step_does_not_begin(site, is_cancelled, told):
 
 
 @thorough_only
-def test_a_prolog_that_fails_before_a_step_sends_its_job_back_too(site):
-    site.program("prolog", "exit 3")
+def test_srun_hears_of_a_failed_prolog_though_that_of_another_node_has_ended_the_job(site):
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said; exit 3")
+    site.start()
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun, ThreadPoolExecutor() as beside:
+        answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("true"))
+        assert site.said("prolog") == "begun"
+        site.terminate(7)
+        (site.place / "prolog.said").write_text("go\n")
+        assert (answer.result().body.return_code or srun.launched().return_code) == Errno.ESLURMD_PROLOG_FAILED
+
+
+@thorough_only
+@pytest.mark.parametrize("is_long", [False, True])
+def test_a_prolog_that_fails_before_a_step_sends_its_job_back_too(site, is_long):
+    if is_long:
+        site.says("prolog", "begun", f"read go < {site.place}/prolog.said; exit 3")
+    else:
+        site.program("prolog", "exit 3")
     site.start()
     node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
     with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
         node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true"))
+        if is_long:
+            assert site.said("prolog") == "begun"
+            (site.place / "prolog.said").write_text("go\n")
         assert site.controller.wait_for(MessageType.REQUEST_JOB_REQUEUE, 7).record.flags & JobStateFlag.LAUNCH_FAILED
 
 

@@ -167,8 +167,8 @@ def test_a_prolog_that_fails_launches_nothing(slurm):
     slurm.sandbox.write("/mnt/prolog-fails", "")
     _, said, status = srun(slurm, "srun -N2 -n2 hostname")
     slurm.sandbox.run(["rm", "/mnt/prolog-fails"])
-    assert "launch failed: Job prolog failed" in said
-    assert status in (182, 1), said  # the job may be ended for one node before the other has spoken
+    failed = "srun: error: Task launch for ... failed on node n{}: Job prolog failed\n"
+    assert (failed.format(1) + failed.format(2) in said, status) == (True, 182)
     slurm.client("for node in n1 n2; do scontrol update nodename=$node state=resume; done")
 
 
