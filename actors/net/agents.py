@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Literal
 
 from actors.net.agent import Course, Kind, Question, Sent, Task, is_wanted
+from actors.net.lateness import PAUSE_S
 from actors.surroundings import Surroundings
 from flurm.bridge import users
 from flurm.core.records.cluster import Cluster
@@ -77,12 +78,20 @@ class Agents:
                 self._line_up(task, attempt, cluster, tell)
 
     def _if_wanted(self, task: Task, attempt: int, tell: Tell) -> Cluster | None:
-        """The cluster in which a task that has waited is to be done. None where it is not: it has ended then."""
+        """The cluster in which a task that has waited is to be done. None where it is not: `tell` has heard why."""
         published = self._env.published
-        if published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0):
+        if not (published.in_charge and is_wanted(task, cluster := published.cluster, again=attempt > 0)):
+            tell(Sent(task, attempt, reached=False, done=True))
+        elif self._may_be_deposed():
+            tell(Sent(task, attempt, reached=True, done=False, error="another may lead", retry_after_s=PAUSE_S))
+        else:
             return cluster
-        tell(Sent(task, attempt, reached=False, done=True))
         return None
+
+    def _may_be_deposed(self) -> bool:
+        """A leader that has stood still finds its nodes' answers before it hears that another has ended their jobs."""
+        published = self._env.published
+        return self._env.clock.monotonic() >= published.recent_until_s and len(published.members.voters) > 1
 
     def _line_up(self, task: Task, attempt: int, cluster: Cluster, tell: Tell) -> None:
         if task.kind not in WITH_CREDENTIALS:

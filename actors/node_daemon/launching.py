@@ -44,7 +44,8 @@ def launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
     if displays.is_wanted(record.x11, credential.job_hostlist, settings.node_name):
         system.env.displays.open(job_id, facts.uid, record)
     extern = _extern_step(credential, system)
-    request = m.Prepare(job_id, facts.restart_count, facts.uid, _prolog(facts, settings), allocated_s, extern)
+    prolog = _prolog(facts, settings)
+    request = m.Prepare(job_id, facts.restart_count, facts.uid, prolog, allocated_s, extern, facts.start_s)
     if number := system.call(m.STEPS, request, CALL_TIMEOUT_S):
         system.env.displays.close(job_id)
     return code(number)

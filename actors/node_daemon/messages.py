@@ -75,6 +75,8 @@ class Prepare(msgspec.Struct, frozen=True):
     allocated_s: int
     extern: LaunchSpec | None = None
     """The job's extern step, to begin after the prolog."""
+    start_s: int = 0
+    """When the job's run began; 0 where the controller does not say."""
 
 
 class Terminate(msgspec.Struct, frozen=True):

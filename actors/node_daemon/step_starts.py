@@ -33,6 +33,8 @@ def launch(steps: Process, request: m.Launch, state: State) -> int:
         return repeated
     if request.allocated_s <= _revoked_s(spec.job_id, spec.restart_count, state):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
+    if spec.key.is_batch and _has_ended(spec.job_id, spec.restart_count, spec.start_s, state):
+        return Errno.ESLURMD_CREDENTIAL_REVOKED
     if _overtakes_an_end(request, state.jobs.get(spec.job_id)):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
     settings = configured(steps)
@@ -87,6 +89,8 @@ def prepare(steps: Process, request: m.Prepare, state: State) -> int:
     """A job has this node, whatever will run on it: its prolog, and the step that takes logins; 0, or why not."""
     revoked_s = _revoked_s(request.job_id, request.restart_count, state)
     if request.allocated_s < revoked_s or (request.extern and request.allocated_s == revoked_s):
+        return Errno.ESLURMD_CREDENTIAL_REVOKED
+    if _has_ended(request.job_id, request.restart_count, request.start_s, state):
         return Errno.ESLURMD_CREDENTIAL_REVOKED
     state.jobs.setdefault(request.job_id, Job(request.uid)).is_announced = True
     if has_prolog := _has_prolog(steps, request.job_id, state):
@@ -178,6 +182,13 @@ def _revoked_s(job_id: int, restart_count: int, state: State) -> int:
     """Launches of this run are void that were made until then. A later run is told by its number: clocks go back."""
     decided_s, next_run = state.revoked.get(job_id, (0, None))
     return 0 if next_run is not None and restart_count >= next_run else decided_s
+
+
+def _has_ended(job_id: int, restart_count: int, start_s: int, state: State) -> bool:
+    """Whether an order to end a job has named this very run. A controller that does not know yet that another leads may
+    launch it afterwards, with a new credential. A namesake has begun after that order."""
+    decided_s, next_run = state.revoked.get(job_id, (0, None))
+    return next_run is not None and restart_count < next_run and 0 < start_s < decided_s
 
 
 def _forget_namesake(key: StepKey, start_s: int, state: State) -> None:

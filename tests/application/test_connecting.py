@@ -221,7 +221,8 @@ def test_a_user_who_is_slow_to_look_up_keeps_no_other_waiting_and_what_is_cancel
         assert {(sent.done, sent.error) for sent in (told.get(timeout=5) for _ in jobs)} == {(True, "")}
 
 
-def test_a_node_has_few_orders_at_a_time_and_gets_none_that_was_called_off_meanwhile(monkeypatch):
+@pytest.mark.parametrize("has_stood_still", [False, True])
+def test_a_node_has_few_orders_at_a_time_and_gets_none_that_may_be_called_off(monkeypatch, has_stood_still):
     begun, told = queue.SimpleQueue(), []
 
     def course(task, attempt, cluster, env, tell):
@@ -237,10 +238,16 @@ def test_a_node_has_few_orders_at_a_time_and_gets_none_that_was_called_off_meanw
     tasks = [agent.Task(agent.Kind.LAUNCH, "n1", job) for job in jobs]
     before = world.cluster = put(world.cluster, world.job(jobs[3]).with_(launch="wanted"))
     world.kill(jobs[2])
-    with contextlib.closing(Agents(surroundings({"cluster": world.cluster, "in_charge": True}))) as made:
+    published = {"cluster": world.cluster, "in_charge": True, "members": SimpleNamespace(voters=("c1", "c2", "c3"))}
+    if has_stood_still:
+        published["recent_until_s"] = 0.0
+    with contextlib.closing(Agents(surroundings(published))) as made:
         for task in tasks:
             made.start(task, 0, before, told.append)
         first = [begun.get_nowait() for _ in range(begun.qsize())]
         assert [task for task, _ in first] == tasks[:2]
         first[0][1](agent.Sent(tasks[0], 0, reached=True, done=True))
-        assert ([sent.task for sent in told], begun.get_nowait()[0]) == ([tasks[0], tasks[2]], tasks[3])
+        if has_stood_still:
+            assert (told[-1].task, told[-1].done, begun.empty()) == (tasks[3], False, True)
+        else:
+            assert ([sent.task for sent in told], begun.get_nowait()[0]) == ([tasks[0], tasks[2]], tasks[3])

@@ -99,6 +99,16 @@ def test_a_job_runs_again_after_the_clocks_were_set_back_and_its_last_run_does_n
     assert cluster.ended(7).job_rc == 2 << 8
 
 
+@thorough_only
+@pytest.mark.parametrize(("begun_ago_s", "answer"), [(60, Errno.ESLURMD_CREDENTIAL_REVOKED), (0, 0)])
+def test_a_former_leader_cannot_launch_a_run_that_is_over_but_a_namesake_runs(cluster, begun_ago_s, answer):
+    order = kill(7, ago_s=30)
+    order.has_slurm_cred, order.slurm_cred = 1, launch(7, "", "/", USER.pw_uid, USER.pw_gid).cred
+    order.job_state = JobState.CANCELLED
+    cluster.node.code(MessageType.REQUEST_TERMINATE_JOB, order)
+    assert cluster.launch(7, "true", start_s=int(time.time()) - begun_ago_s) == answer
+
+
 def test_a_job_that_is_over_is_said_to_be_gone(cluster):
     cluster.launch(7, "true")
     cluster.ended(7)
