@@ -201,6 +201,8 @@ class Report(msgspec.Struct, frozen=True):
     done: object = None
     otherwise: Report | None = None
     """What to report instead where a controller refuses this."""
+    is_optional: bool = False
+    """Whether a refusal settles it."""
 
 
 class Ended(msgspec.Struct, frozen=True):

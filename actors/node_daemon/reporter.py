@@ -158,4 +158,5 @@ def deliver(report: m.Report, controllers: Controllers) -> Delivered:
         return Delivered(report.job_id, False, repr(error))
     code = return_code(answer)
     reason = refusal(code)
-    return Delivered(report.job_id, code in SETTLED, reason, refused=code in REFUSED)
+    is_settled = code in SETTLED or (report.is_optional and code in REFUSED)
+    return Delivered(report.job_id, is_settled, reason, refused=code in REFUSED)

@@ -133,8 +133,8 @@ def acknowledged(key: StepKey, nothing_left: bool, state: State) -> None:
 
 
 def srun_knows(steps: Process, key: StepKey, state: State) -> None:
-    """The srun of a step knows all. Where that is of a failed prolog the job goes back now: sooner, srun would hear of
-    the job's end and not of its reason."""
+    """The srun of a step knows all. Where that is of a failed prolog a job that could not be requeued ends now:
+    sooner, srun would hear of the job's end and not of its reason."""
     job = state.jobs.get(key.job_id)
     if job is not None and not job.ending and state.untold.tells_of(key, Errno.ESLURMD_PROLOG_FAILED):
         steps.cast(m.REPORTER, launch_failed(steps, key.job_id, key.restart_count))

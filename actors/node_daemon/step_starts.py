@@ -6,6 +6,7 @@ import errno
 import signal
 
 import structlog
+from msgspec import structs
 
 from actors.node_daemon import messages as m
 from actors.node_daemon import reports, step_ends
@@ -112,8 +113,8 @@ def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
     waiting = [key for key in job.waiting if key.restart_count == ran.restart_count]
     if drains := ran.failure is not None and ran.is_the_nodes_fault:
         steps.cast(m.REGISTRAR, PROLOG_FAILED)
-    if failed and _goes_back_at_once(waiting, state):
-        steps.cast(m.REPORTER, step_ends.launch_failed(steps, ran.job_id, ran.restart_count))
+    if failed and not any(key.is_batch for key in waiting):  # the end of a script brings it
+        _send_back(steps, ran, waiting, state)
     if is_reported:
         rc = Errno.ESLURMD_PROLOG_FAILED if drains else 0
         steps.cast(m.REPORTER, reports.prolog_complete(ran.job_id, state.settings.node_name, rc))
@@ -145,12 +146,13 @@ def await_prolog(key: StepKey, prolog: dict[str, str], job: Job, state: State) -
     state.around.prepare((key.job_id, key.restart_count), prolog)
 
 
-def _goes_back_at_once(waiting: list[StepKey], state: State) -> bool:
-    """Whether a job is sent back as its prolog fails. That comes before the answer to an srun, as on slurmd, or the
-    script around it would end first. Otherwise the end of its script brings it, or that its srun has been told."""
-    if any(key.is_batch for key in waiting):
-        return False
-    return all(key.step_id == EXTERN_STEP for key in waiting) or any(map(state.untold.is_waiting, waiting))
+def _send_back(steps: Process, ran: PrologRan, waiting: list[StepKey], state: State) -> None:
+    """Requeue a job before any srun hears that its prolog has failed, as slurmd does: the script around that srun would
+    end first. One that cannot be requeued is ended, but not before an srun that has had its answer is told why."""
+    report = step_ends.launch_failed(steps, ran.job_id, ran.restart_count)
+    if any(key.is_sruns and not state.untold.is_waiting(key) for key in waiting):
+        report = structs.replace(report, name=f"only {report.name}", otherwise=None, is_optional=True)
+    steps.cast(m.REPORTER, report)
 
 
 def _has_prolog(steps: Process, job_id: int, state: State) -> bool:

@@ -110,8 +110,8 @@ class Untold:
 
     def _tell_never_launched(self, event: StepEnded | StepFailedToStart) -> None:
         """Slurm's srun takes its exit status from the ends of tasks alone, and leaves with 0 at the news that they were
-        not launched. So it hears first that they have ended, and then why. After a prolog that has failed their status is
-        that of an srun whose launch is refused for it."""
+        not launched. So it hears first that they have ended, and then why. After a prolog that has failed their status
+        is that of an srun whose launch is refused for it."""
         key, ids = event.key, self._tasks_of(event.key)
         status = _PROLOG_FAILED if event.slurm_rc == Errno.ESLURMD_PROLOG_FAILED else event.wait_status or 1 << 8
         self.tell(TasksTold(key=key, number=0, ids=ids, wait_status=status))

@@ -201,6 +201,26 @@ def test_srun_hears_of_a_failed_prolog_though_that_of_another_node_has_ended_the
 
 
 @thorough_only
+def test_a_requeue_is_the_first_word_after_a_long_prolog_has_failed_and_an_end_the_last(site):
+    def answer(heard):
+        asked.append(heard.msg_type)
+        is_requeue = heard.msg_type == MessageType.REQUEST_JOB_REQUEUE
+        return MessageType.RESPONSE_SLURM_RC, ReturnCode(int(Errno.ESLURM_BATCH_ONLY) if is_requeue else 0)
+
+    asked = []
+    site.says("prolog", "begun", f"read go < {site.place}/prolog.said; exit 3")
+    site.start()
+    node = Node(site.node.address, Signer(site.signer.key, USER.pw_uid, USER.pw_uid))
+    with contextlib.closing(Srun(site.signer, step_of(7))) as srun:
+        assert node.ask(MessageType.REQUEST_LAUNCH_TASKS, srun.request("true")).body.return_code == 0
+        assert site.said("prolog") == "begun"
+        site.controller.answers = answer
+        (site.place / "prolog.said").write_text("go\n")
+        site.controller.wait_for(MessageType.REQUEST_KILL_JOB)
+    assert asked.index(MessageType.REQUEST_JOB_REQUEUE) < asked.index(MessageType.REQUEST_STEP_COMPLETE)
+
+
+@thorough_only
 @pytest.mark.parametrize("is_long", [False, True])
 def test_a_prolog_that_fails_before_a_step_sends_its_job_back_too(site, is_long):
     if is_long:
