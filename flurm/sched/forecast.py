@@ -104,6 +104,8 @@ def _in_partition(
     if misfit is not None and misfit.reason is not Reason.PARTITION_TIME_LIMIT:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     timeline = Timeline(cluster, now_s, Free.of(cluster, layout))
+    if not is_now:
+        timeline.soon_s = now_s  # what should have ended by then has
     timeline.keep_planned(cluster)
     eligible = eligible_for(layout, demand, partition)
     if demand.required:
@@ -113,10 +115,12 @@ def _in_partition(
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     start_s, allocation, _ = found
     waiting = Forecast(start_s, allocation.node_mask, name, allocation.held.cpus)
-    if start_s <= now_s or not is_now or cluster.scheduling.preempting.by == "none":
+    if start_s <= now_s or cluster.scheduling.preempting.by == "none":
         return waiting
     sooner = _by_preemption(cluster, timeline, job, shape_of(cluster, layout, wanted, partition, fence))
-    return sooner if sooner is not None and sooner.start_s < start_s else waiting
+    if sooner is None or sooner.start_s >= start_s:
+        return waiting
+    return sooner._replace(victims=tuple(each for each in sooner.victims if is_now or cluster.jobs[each].end_s > now_s))
 
 
 def _by_preemption(cluster: Cluster, timeline: Timeline, job: Job, shape: Shape) -> Forecast | None:

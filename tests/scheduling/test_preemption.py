@@ -42,7 +42,8 @@ def test_the_mode_of_its_partition_says_what_becomes_of_a_job(mode, states):
 @pytest.mark.parametrize(
     ("keys", "begins_s", "waits_s", "preempts"),
     [("PreemptMode=CANCEL", 0, 0, True), ("PreemptMode=SUSPEND", 0, 0, True), ("GraceTime=90", 0, 90, True),
-     ("PreemptMode=OFF", 0, 600, False), ("GraceTime=900", 0, 600, False), ("PreemptMode=CANCEL", 100, 600, False)],
+     ("PreemptMode=OFF", 0, 600, False), ("GraceTime=900", 0, 600, False), ("PreemptMode=CANCEL", 100, 100, True),
+     ("GraceTime=90", 100, 190, True), ("PreemptMode=OFF", 100, 600, False), ("PreemptMode=CANCEL", 700, 700, False)],
 )  # fmt: skip
 def test_a_forecast_counts_on_preemption_and_names_who_would_give_way(keys, begins_s, waits_s, preempts):
     site = tiers("CANCEL", f"PartitionName=low Nodes=ALL {keys}")
