@@ -27,6 +27,8 @@ def _for_people(found: dict[str, Any]) -> str:
     lines = [columns(found["rows"]) or "Nothing is planned."]
     if found["is_cut"]:
         lines.append(f"There was no time to look beyond {found['until']}.")
+    if too_late := found.get("too_late"):  # an older controller does not tell
+        lines.append(f"Too late for their deadlines: {', '.join(too_late)}")
     if found["waiting"]:
         lines.append(f"Still waiting at {found['until']}: {found['waiting']}")
     return "\n".join(lines)

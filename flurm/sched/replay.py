@@ -48,7 +48,7 @@ class Arrival(NamedTuple):
 
 
 class Replay:
-    """`runs` has each job as it was when a run of it ended."""
+    """`runs` has each job as it was when a run of it ended, `too_late` those whose deadline came first."""
 
     def __init__(
         self,
@@ -61,6 +61,7 @@ class Replay:
         settings = cluster.settings.with_(prolog_slurmctld=(), epilog_slurmctld=(), mail_program=None, min_job_age_s=1)
         self.cluster, self.now_s, self.plan = cluster.with_(settings=settings), now_s, Plan()
         self.runs: list[Job] = []
+        self.too_late: list[Job] = []
         self.refused: list[Rejected] = []
         self._policies, self._groups_of, self._dampening = (*policies, Backfill()), groups_of, dampening
         self._needs_s: dict[int, int] = {}
@@ -129,7 +130,9 @@ class Replay:
         now_s = self.now_s
         for job in [job for job, end_s in self._ends() if end_s <= now_s]:
             self.do(c.BatchEnded(job.id, job.batch_host or "", 0, now_s=now_s))
-        for command in deadlines.due(self.cluster, now_s).commands(now_s):
+        due = deadlines.due(self.cluster, now_s)
+        self.too_late += (job for job in map(self.cluster.jobs.__getitem__, due.past_deadline) if job.is_pending)
+        for command in due.commands(now_s):
             self.do(command)
         while commands := (*calendars.due(self.cluster, now_s), *reckoning.due(self.cluster, now_s, self._dampening)):
             for command in commands:

@@ -33,6 +33,11 @@ MOST_PROBES = 100
 ClosedAt = Callable[[int], int]
 
 
+def is_endless(job: Job) -> bool:
+    """Whether the end of a job that has started is only the year that stands for none."""
+    return job.time_limit_min == UNLIMITED and job.end_s >= job.start_s + YEAR_S
+
+
 def _nothing(_: int) -> int:
     return 0
 

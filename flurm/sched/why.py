@@ -7,16 +7,20 @@ from collections.abc import Mapping
 from itertools import islice, takewhile
 
 from flurm.core.jobs import arrays, dependencies, targets
-from flurm.core.jobs.defaults import time_limit_of
+from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
 from flurm.core.places import licenses
+from flurm.core.places.placement import wanted_of
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
-from flurm.core.policy.tally import Excess
+from flurm.core.policy.tally import Excess, Need, alone
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
 from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY
+from flurm.sched.shapes import duration_s
+from flurm.sched.timeline import YEAR_S, is_endless
 from flurm.sched.verdict import Verdict
 from flurm.sched.why_no_room import counted, no_room
 
@@ -33,8 +37,27 @@ def why(cluster: Cluster, job: Job, verdicts: Mapping[int, Verdict], now_s: int)
         verdict = verdicts.get(job.id) or Verdict(job.reason, job.reason_text, job.start_s)
         said = _in_the_queue(cluster, job, verdict, verdicts, now_s)
         if verdict.start_s > now_s and not _stays_ahead(cluster, verdict):
-            said += f"; it is expected to start at {_with_zone(verdict.start_s)}"
+            said += f"; {_when(cluster, job, verdict, now_s)}"
     return f"Job {arrays.shown_id(job)} {said}."
+
+
+def _when(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str:
+    if _is_behind_an_endless_job(cluster, job, verdict, now_s):
+        return "nobody knows when it starts: a job in its way has no time limit"
+    start = _with_zone(verdict.start_s)
+    if misses_its_deadline(cluster, job.spec, verdict.start_s):
+        return f"its turn is expected at {start}, too late for its deadline, {on_the_wall(job.spec.deadline_s)}"
+    return f"it is expected to start at {start}"
+
+
+def _is_behind_an_endless_job(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> bool:
+    """Plans give such a job a year, be it one that runs or one that is promised the place before."""
+    partition = cluster.partitions.get(verdict.partition or job.partition)
+    nodes = verdict.nodes & partition.node_mask if partition else 0  # some may have been removed since the pass
+    there = (cluster.jobs[each] for node in cluster.nodes_in(nodes) for each in node.jobs)
+    return any(is_endless(each) and each.end_s <= verdict.start_s for each in there) or (
+        verdict.start_s >= now_s + YEAR_S and not verdict.reservation
+    )
 
 
 def _stays_ahead(cluster: Cluster, verdict: Verdict) -> bool:
@@ -108,7 +131,7 @@ def _to_type(job: Job) -> str:
 
 def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str | None:
     if verdict.excess is not None:
-        return _of_limit(cluster, verdict.excess)
+        return _of_limit(cluster, _lasting(cluster, job, verdict.excess))
     if verdict.missing:
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.leaving:
@@ -122,10 +145,24 @@ def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str |
     if other is None or (window := other.at(now_s).window(now_s)) is None:
         return None
     minutes = (window[0] - now_s) // 60
-    hint = f" (--time={minutes} would end before)" if minutes > 0 else ""
+    option = "--time-min" if job.spec.time_min_min else "--time"
+    hint = f" ({option}={minutes} would end before)" if minutes > 0 else ""
     if _stays_ahead(cluster, verdict):
         return f"would run into reservation {other.name}, which stays {counted(minutes, 'minute')} ahead{hint}"
     return f"would run into reservation {other.name}, from {on_the_wall(window[0])} to {_with_zone(window[1])}{hint}"
+
+
+def _lasting(cluster: Cluster, job: Job, met: Excess) -> Excess:
+    """A pass stops at the first limit. Where other jobs fill that, one that this job breaks alone tells more."""
+    if not met.taken or job.parts or len(job.spec.partitions) > 1:
+        return met
+    spec, partition = job.spec, cluster.partitions[job.partition]
+    terms = terms_of(cluster, spec, partition.name)
+    amounts = tres.asked_for(cluster, with_usual_memory(cluster, spec, partition), partition.name)
+    minutes = min(duration_s(wanted_of(spec), partition) // 60, terms.relaxed(partition).max_time_min)
+    whole, least = Need(amounts, minutes), Need(amounts, spec.time_min_min or minutes)
+    broken = (alone(each, whole if each.limit.name == "max_wall_pj" else least) for each in terms.bounds)
+    return next(filter(None, broken), met)
 
 
 def _of_limit(cluster: Cluster, excess: Excess) -> str:
@@ -133,8 +170,7 @@ def _of_limit(cluster: Cluster, excess: Excess) -> str:
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
     limit = f"{bound.whose} has {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
-    alone = excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE
-    if alone:
+    if excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE:
         return f"cannot start as it is: it needs {excess.asked:.0f}{unit}, and {limit}"
     more = f", and it needs {excess.asked:.0f}{unit} more" if excess.asked else ""
     return f"waits because {limit}, with {excess.taken:.0f}{unit} taken{more}"

@@ -3,6 +3,7 @@
 from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.core.records.record import UNLIMITED
 from flurm.sched.replay import Replay
 from tests.buffers.site import Depot
 from tests.core.site import Site
@@ -74,3 +75,9 @@ def test_a_job_that_nobody_resumes_has_no_end():
     site.do(c.LaunchDone(job, 0, now_s=site.now_s))
     site.do(c.SuspendJob(0, Target(job), now_s=site.now_s))
     assert [row["end"] for row in timetable(site.cluster, site.now_s + 600, 1, ())["rows"]] == ["suspended"]
+
+
+def test_a_job_without_a_time_limit_has_no_end():
+    site = Site("PartitionName=long Nodes=ALL")
+    site.submit(time_limit_min=UNLIMITED, partitions=("long",))
+    assert [row["end"] for row in timetable(site.cluster, site.now_s, 1, ())["rows"]] == ["none"]

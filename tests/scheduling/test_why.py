@@ -6,7 +6,8 @@ from flurm.console.timetable import timetable
 from flurm.core import commands as c
 from flurm.core.jobs.dependencies import parse
 from flurm.core.jobs.targets import Target
-from flurm.core.records.registry import SharedResource
+from flurm.core.records.record import UNLIMITED
+from flurm.core.records.registry import CPU, SharedResource
 from flurm.sched.why import why
 from tests.scheduling.site import Site, spec_of
 
@@ -142,3 +143,48 @@ def test_a_partition_that_is_down_is_not_blamed_where_an_open_one_has_a_cause(pa
     site.run(licenses="a")
     assert "waits for the licenses a" in site.why(site.run(licenses="a", partitions=partitions))
     assert "partition old is down" in site.why(site.run(1, 60, partitions=("short", "old")))
+
+
+def test_a_start_is_not_foretold_by_the_end_of_a_job_that_has_none():
+    site = Site()
+    site.run(2, UNLIMITED), site.run(2, 30)
+    wide = site.run(4)
+    assert site.why(wide).endswith("MiB; nobody knows when it starts: a job in its way has no time limit.")
+    site.cancel(wide)
+    assert "it is expected to start at 2030-03-1" in site.why(site.run(2))
+
+
+@pytest.mark.parametrize(("minutes", "least", "is_late"), [(39, None, True), (40, None, False), (39, 5, False)])
+def test_a_start_that_is_too_late_for_the_deadline_is_not_promised(minutes, least, is_late):
+    site = Site()
+    site.run(4, 30)
+    job = site.run(1, 10, time_min_min=least, deadline_s=site.now_s + 60 * minutes)
+    said = site.why(job)
+    assert ("too late for its deadline" in said, "expected to start" in said) == (is_late, not is_late)
+    assert timetable(site.cluster, site.now_s, 1, ())["too_late"] == [str(job)] * is_late
+
+
+def test_a_job_with_a_least_time_is_told_to_lower_that_to_get_before_a_reservation():
+    site = Site()
+    site.reserve(in_s=1800, flags="MAINT", nodes="ALL")
+    assert "(--time-min=30 would end before)" in site.why(site.run(1, 50, time_min_min=40))
+
+
+@pytest.mark.parametrize(
+    ("limit", "asked", "said"),
+    [
+        ({"max_wall_pj": 20}, {"minutes": 30}, "cannot start as it is: it needs 30 minutes"),
+        ({"max_wall_pj": 20}, {"minutes": 30, "time_min_min": 5}, "cannot start as it is: it needs 30 minutes"),
+        ({"max_wall_pj": 20}, {"minutes": 20}, "waits because"),
+        ({"max_tres_pj": {CPU: 2}}, {"cpus": 3}, "cannot start as it is: it needs 3,"),
+        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30}, "cannot start as it is: it needs 30,"),
+        ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30, "time_min_min": 5}, "waits because"),
+    ],
+)
+def test_a_limit_that_will_pass_does_not_hide_one_that_stays(limit, asked, said):
+    site = Site("AccountingStorageEnforce=limits")
+    site.limit("physics", "alice", grp_jobs=1, **limit)
+    first, job = site.run(), site.run(**asked)
+    assert site.why(job).startswith(f"Job {job} {said}")
+    site.cancel(first)
+    assert site.states(job) == ("RUNNING" if said == "waits because" else "PENDING")
