@@ -66,7 +66,7 @@ class Who(StrEnum):
     OWNER = "the job's owner, operators"
     OWNER_ALONE = "the job's owner"
     HIMSELF = "each for himself; root and SlurmUser for all"
-    RESERVERS = "operators; with USER_DELETE, its users"
+    RESERVERS = "operators; with USER_DELETE or user_resv_delete, its users"
     COORDINATORS = "operators; coordinators of the job's account"
     OPERATORS = "operators"
     ADMINISTRATORS = "administrators"

@@ -25,6 +25,8 @@ _LONGEST_LIST = 16 * 1024
 
 def set_trigger(record: wire.TriggerMessage, context: Context) -> Mapped:
     """REQUEST_TRIGGER_SET: strigger --set."""
+    if context.config.disable_triggers:
+        return Rejected(Refusal.DISABLED)
     asked = _only(record)
     if asked is None:
         return Rejected(Refusal.INVALID_ARGUMENT)

@@ -145,18 +145,24 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     slurmd_pid_file: str = "/run/slurmd.pid"
 
     allow_user_triggers: bool = False
+    allow_zero_lic: bool = False
     config_overrides: bool = False
     cred_expire: int = 120
+    disable_job_shrink: bool = False
     disable_send_gids: bool = False
+    disable_triggers: bool = False
     enable_configless: bool = False
     enable_ipv6: bool = False
     enable_nss_slurm: bool = False
     enable_stepmgr: bool = False
     enable_user_top: bool = False
+    ignore_constraint_validation: bool = False
+    ignore_prefer_validation: bool = False
     kill_invalid_depend: bool = False
     disable_remote_singleton: bool = False
     max_array_tasks: int = 0
     max_script_size: int = 4 << 20
+    max_submit_line_size: int = 1 << 20
     max_switch_wait: int = 300
     no_ctld_in_addr_any: bool = False
     no_env_cache: bool = False
@@ -171,6 +177,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     requeue_setup_env_fail: bool = False
     shutdown_on_reboot: bool = False
     use_client_ids: bool = False
+    user_resv_delete: bool = False
 
     @property
     def prolog_limit_s(self) -> int:

@@ -20,7 +20,7 @@ from flurm.core.jobs.step_tasks import ARBITRARY, way_of
 from flurm.core.jobs.targets import parse_tasks
 from flurm.core.places import asks
 from flurm.core.places.features import is_expression
-from flurm.core.places.licenses import are_valid, configured
+from flurm.core.places.licenses import may_be_asked
 from flurm.core.records.bits import bits_of
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Dependency
@@ -61,7 +61,7 @@ _OF_A_TASK = re.compile(r"cpu[:=]|gres[:/]|none$|$", re.IGNORECASE)
 
 def asked(record: JobDescription, context: Context) -> Changes | Rejected:
     """The JobSpec fields that a description gives a value for, or why nobody can have them."""
-    if is_too_long(record):
+    if is_too_long(record) or len(record.submit_line or "") > context.config.max_submit_line_size:
         return Rejected(Refusal.PATHNAME_TOO_LONG)
     fields = given(record)
     refusal = unbuilt.refusal(record, context.cluster.settings) or _fold_nodes(fields, record.task_dist)
@@ -75,7 +75,7 @@ def asked(record: JobDescription, context: Context) -> Changes | Rejected:
         return Rejected(Refusal.BATCH_CONSTRAINT)
     if fields.get("reservation") and not context.cluster.reservations:
         return Rejected(Refusal.RESERVATION_INVALID)
-    if fields.get("licenses") and not are_valid(str(fields["licenses"]), configured(context.cluster)):
+    if fields.get("licenses") and not may_be_asked(context.cluster, str(fields["licenses"])):
         return Rejected(Refusal.INVALID_LICENSES)
     if not fields.keys().isdisjoint(asks.TEXTS) and (code := _refusal_of_gres(fields, context)):
         return Rejected(code)

@@ -17,14 +17,13 @@ from flurm.bridge.orders import Notify
 from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
-from flurm.core.jobs.acceptance import check_move, known_features
+from flurm.core.jobs.acceptance import check_move, may_prefer
 from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
 from flurm.core.jobs.updates import with_changes
 from flurm.core.outcome import is_operator, is_super_user, may_touch
-from flurm.core.places import features
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -120,7 +119,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
         return Rejected(Refusal.JOB_NOT_FEDERATED)
     if changes.get("burst_buffer") or ("burst_buffer" in changes and any(job.buffer_stage for job in jobs)):
         return Rejected(Refusal.NOT_SUPPORTED)
-    if changes.get("prefer") and features.check(str(changes["prefer"]), known_features(context.cluster)):
+    if changes.get("prefer") and not may_prefer(context.cluster, str(changes["prefer"])):
         return Rejected(Refusal.INVALID_PREFER)
     if "cluster_features" in changes and not all(job.tie for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)

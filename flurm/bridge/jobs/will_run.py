@@ -13,6 +13,7 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs import acceptance, entitlement
 from flurm.core.jobs.arrays import shown_id
 from flurm.core.outcome import may_touch
+from flurm.core.places import licenses
 from flurm.core.records.enums import Refusal
 from flurm.core.records.jobs import Job
 from flurm.sched.admission import with_members
@@ -79,6 +80,8 @@ def _forecast(record: wire.JobDescription, context: Context) -> wire.WillRunResp
     if (refusal := acceptance.check(cluster, command.with_(array=array))) is not None:
         return refusal
     spec = entitlement.completed(cluster, command.spec)
+    if not licenses.are_valid(spec.licenses, licenses.configured(cluster)):  # taken under allow_zero_lic, to wait
+        return Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
     found = will_run(with_members(cluster, [spec.user_id], users.groups_of), spec, context.now_s)
     if isinstance(found, Refusal):
         return Rejected(found)

@@ -49,6 +49,7 @@ COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
 _SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, 4 << 20))
+_LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
 REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
@@ -110,7 +111,8 @@ PARAMETERS = (
     Parameter("ReconfigFlags", "KeepPartState", FLAG, "keep_part_state"),
     Parameter("ReconfigFlags", "KeepPowerSaveSettings", FLAG, "keep_power_save_settings"),
     *(Parameter("SchedulerParameters", name, FLAG, name)
-      for name in ("assoc_limit_stop", "preempt_youngest_first")),
+      for name in ("allow_zero_lic", "assoc_limit_stop", "disable_job_shrink", "ignore_constraint_validation",
+                   "ignore_prefer_validation", "preempt_youngest_first")),
     *(Parameter("SchedulerParameters", name, COUNT, name, "the default holds") for name in (
         "bb_array_stage_cnt",
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
@@ -122,6 +124,7 @@ PARAMETERS = (
     *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS, "it belongs into DependencyParameters"),
     Parameter("SchedulerParameters", "max_array_tasks", COUNT, "max_array_tasks", "MaxArraySize holds"),
     Parameter("SchedulerParameters", "max_script_size", _SCRIPT_SIZE, "max_script_size", "4 MiB hold"),
+    Parameter("SchedulerParameters", "max_submit_line_size", _LINE_SIZE, "max_submit_line_size", "1 MiB holds"),
     Parameter("SchedulerParameters", "max_switch_wait", SECONDS, "max_switch_wait", "300 hold"),
     Parameter("SchedulerParameters", "no_env_cache", FLAG, "no_env_cache"),
     Parameter("SchedulerParameters", "nohold_on_prolog_fail", FLAG, "nohold_on_prolog_fail"),
@@ -132,7 +135,7 @@ PARAMETERS = (
     Parameter("ScronParameters", "explicit_scancel", FLAG, "scron_explicit_scancel"),
     Parameter("SlurmctldParameters", "allow_user_triggers", FLAG, "allow_user_triggers"),
     *(Parameter("SlurmctldParameters", name, FLAG, name)
-      for name in ("cloud_dns", "cloud_reg_addrs", "idle_on_node_suspend")),
+      for name in ("cloud_dns", "cloud_reg_addrs", "disable_triggers", "idle_on_node_suspend", "user_resv_delete")),
     Parameter("SlurmctldParameters", "max_powered_nodes", COUNT, "max_powered_nodes", "any number may be"),
     *_all("SlurmctldParameters", "power_save_interval power_save_min_interval", State.ACCEPTED,
           "nodes are looked at every second"),

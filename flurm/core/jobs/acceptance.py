@@ -10,7 +10,7 @@ from flurm.core.jobs.defaults import lacks_its_least_time, misses_its_deadline, 
 from flurm.core.outcome import is_super_user
 from flurm.core.places import placement
 from flurm.core.places.features import check as check_features
-from flurm.core.places.features import names_in
+from flurm.core.places.features import is_expression, names_in
 from flurm.core.places.known import known_layout, known_misfit
 from flurm.core.places.names import names_unknown_nodes
 from flurm.core.policy.terms import terms_of
@@ -44,11 +44,10 @@ def _check_parts(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 def _check_wishes(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     """What is asked for beside the rest: nodes that would be nicer, the batch script's own, an end in time."""
     spec = command.spec
-    known = known_features(cluster) if spec.prefer or spec.batch_features else frozenset()
-    if spec.prefer and check_features(spec.prefer, known):
+    if spec.prefer and not may_prefer(cluster, spec.prefer):
         return Rejected(Refusal.INVALID_PREFER)
     if spec.batch_features and (
-        check_features(spec.batch_features, known) or not names_in(spec.batch_features) <= names_in(spec.features)
+        not may_require(cluster, spec.batch_features) or not names_in(spec.batch_features) <= names_in(spec.features)
     ):
         return Rejected(Refusal.BATCH_CONSTRAINT)
     out_of_reach = command.strict and misses_its_deadline(cluster, spec, max(command.now_s, spec.begin_s))
@@ -82,8 +81,8 @@ def check_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         refusal = test(cluster, command)
         if refusal is not None:
             return refusal
-    if spec.features and (refused := check_features(spec.features, known_features(cluster))):
-        return Rejected(refused)
+    if spec.features and not may_require(cluster, spec.features):
+        return Rejected(Refusal.INVALID_FEATURE)
     if len(cluster.jobs) >= cluster.settings.max_job_count:
         return Rejected(Refusal.MAX_JOBS)
     return None
@@ -92,6 +91,20 @@ def check_rules(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 def known_features(cluster: Cluster) -> frozenset[str]:
     """Every feature of any node."""
     return frozenset(feature for node in cluster.nodes.values() for feature in node.features)
+
+
+def may_require(cluster: Cluster, features: str) -> bool:
+    """Whether a job may have this --constraint."""
+    return is_expression(features) if cluster.settings.takes_any_constraint else _are_known(cluster, features)
+
+
+def may_prefer(cluster: Cluster, features: str) -> bool:
+    """Whether a job may have this --prefer."""
+    return is_expression(features) if cluster.settings.takes_any_preference else _are_known(cluster, features)
+
+
+def _are_known(cluster: Cluster, features: str) -> bool:
+    return check_features(features, known_features(cluster)) is None
 
 
 def _check_partitions(cluster: Cluster, command: SubmitJob) -> Rejected | None:
@@ -173,6 +186,8 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
     if names_unknown_nodes(cluster, spec.excluded_nodes):
         return Rejected(Refusal.INVALID_NODE_NAME)
+    if cluster.settings.takes_any_constraint:  # its nodes may be yet to come
+        spec = spec.with_(features=None, batch_features=None)
     held = command.hold or spec.requested_priority == 0
     wanted = placement.wanted_of(spec)
     enforced = cluster.settings.enforce_part_limits

@@ -57,7 +57,7 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
 
 def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     """Why the parts of a heterogeneous job are kept out, each of which would be taken alone."""
-    if not any(licenses.are_valid(licenses.of_all(way), licenses.configured(cluster)) for way in licenses.ways(specs)):
+    if not any(licenses.may_be_asked(cluster, licenses.of_all(way)) for way in licenses.ways(specs)):
         return Rejected(Refusal.INVALID_LICENSES, "the parts together ask for more licenses than there are")
     ways = licenses.ways(completed(cluster, each) for each in specs)
     bound = _bars_all(tally.beyond_reach_together(cluster, [_timed(cluster, part) for part in way]) for way in ways)

@@ -7,14 +7,13 @@ import msgspec
 from flurm.core.commands import UpdateJob
 from flurm.core.effects import Rejected, ScheduleSoon
 from flurm.core.jobs import accounts, arrays, dependencies, entitlement, futile, lifecycle, shrinking
-from flurm.core.jobs.acceptance import known_features
+from flurm.core.jobs.acceptance import may_require
 from flurm.core.jobs.following import followed
 from flurm.core.jobs.on_target import on_target, with_missing
 from flurm.core.jobs.submission import first_priority, waiting_reason
 from flurm.core.jobs.top import NICEST
 from flurm.core.outcome import Outcome, is_operator, may_act_as, may_touch, rejected
 from flurm.core.places import asks, licenses
-from flurm.core.places.features import check as check_features
 from flurm.core.places.names import BadNodeList, expand
 from flurm.core.places.wanted import Wanted
 from flurm.core.policy import waivers
@@ -176,6 +175,8 @@ def _update_with_size(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome
     names = shrinking.to_give_back(job, command.spec_changes)
     if isinstance(names, Refusal):
         return rejected(cluster, names)
+    if names and not cluster.settings.jobs_may_shrink:
+        return rejected(cluster, Refusal.NOT_SUPPORTED)
     rest = {name: value for name, value in command.spec_changes.items() if name not in shrinking.SIZES}
     outcome = _update_one(cluster, job, command.with_(spec_changes=rest))
     if isinstance(outcome.reply, Rejected) or not names:
@@ -200,8 +201,8 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
     if dependencies.are_too_many(cluster, command.dependencies or ()):
         return Rejected(Refusal.DEPENDENCY)
     features = changes.get("features")
-    if features and (refused := check_features(str(features), known_features(cluster))):
-        return Rejected(refused)
+    if features and not may_require(cluster, str(features)):
+        return Rejected(Refusal.INVALID_FEATURE)
     nice = changes.get("nice")
     if isinstance(nice, int) and nice < 0 and not operator:
         return Rejected(Refusal.ACCESS_DENIED)

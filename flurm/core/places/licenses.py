@@ -77,14 +77,20 @@ def of_all(specs: Iterable[JobSpec]) -> str:
     return ",".join(spec.licenses or "" for spec in specs)
 
 
-def are_valid(asked: str | None, there: str | None) -> bool:
+def are_valid(asked: str | None, there: str | None, *, in_any_number: bool = False) -> bool:
     """Whether all that is asked for is configured, and in such numbers."""
     try:
         asked_for, total = [*map(parse, alternatives(asked))], parse(there)
     except ValueError:
         return False
-    fit = all(count <= total.get(name, -1) for each in asked_for for name, count in each.items())
+    counts = (item for each in asked_for for item in each.items())
+    fit = all(name in total and (in_any_number or count <= total[name]) for name, count in counts)
     return fit and len(asked_for) <= MOST_WAYS
+
+
+def may_be_asked(cluster: Cluster, text: str | None) -> bool:
+    """Whether a job may ask for these; under allow_zero_lic it may wait for more than there are now."""
+    return are_valid(text, configured(cluster), in_any_number=cluster.settings.takes_any_license_count)
 
 
 def remote(cluster: Cluster) -> dict[str, int]:

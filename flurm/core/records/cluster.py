@@ -98,6 +98,13 @@ class Settings(Record, frozen=True):
     """Whether a job is ready only when each of its nodes has said that its Prolog is over."""
     prolog_repeats_from: int = 0
     """A slurmd with a lower protocol version may leave the Prolog out for a job that it has had just before."""
+    users_delete_reservations: bool = False
+    """Whether every reservation is as one with USER_DELETE."""
+    jobs_may_shrink: bool = True
+    takes_any_constraint: bool = False
+    takes_any_preference: bool = False
+    takes_any_license_count: bool = False
+    """Whether a job may ask for, or prefer, features that no node has yet, and for more of a license than there is."""
 
 
 class Accounting(Record, frozen=True):

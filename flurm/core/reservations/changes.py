@@ -60,9 +60,10 @@ def reserve(cluster: Cluster, command: Reserve) -> Outcome:
 
 
 def unreserve(cluster: Cluster, command: Unreserve) -> Outcome:
-    """Delete one that no job needs; with USER_DELETE its users may."""
+    """Delete one that no job needs; its users may with USER_DELETE, or where the site lets them."""
     known = cluster.reservations.get(command.name)
-    if not is_operator(cluster, command.user_id) and not (known and known.has("USER_DEL") and command.is_his):
+    users_may = cluster.settings.users_delete_reservations or (known and known.has("USER_DEL"))
+    if not is_operator(cluster, command.user_id) and not (users_may and command.is_his):
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if known is None:
         return rejected(cluster, Refusal.RESERVATION_INVALID)
