@@ -118,8 +118,11 @@ PARAMETERS = (
         "bf_job_part_count_reserve", "bf_max_job_part", "bf_max_job_test", "bf_max_job_user", "bf_min_age_reserve",
         "bf_min_prio_reserve", "bf_window", "preempt_reorder_count", "sched_max_job_start")),
     *_all("SchedulerParameters", "batch_sched_delay bf_continue bf_interval bf_max_time bf_resolution "
-          "bf_yield_interval bf_yield_sleep default_queue_depth max_rpc_cnt max_sched_time sched_interval "
-          "sched_min_interval", State.ACCEPTED, "a pass over the whole queue follows every change, and locks nothing"),
+          "bf_yield_interval bf_yield_sleep default_queue_depth defer defer_batch max_rpc_cnt max_sched_time "
+          "partition_job_depth sched_interval sched_min_interval", State.ACCEPTED,
+          "a pass over the whole queue follows every change, and locks nothing"),
+    *_all("SchedulerParameters", "salloc_wait_nodes", State.ACCEPTED,
+          "Slurm's salloc goes by it, and FLURM's always waits"),
     Parameter("SchedulerParameters", "enable_user_top", FLAG, "enable_user_top"),
     *_all("SchedulerParameters", "kill_invalid_depend", State.DIFFERS, "it belongs into DependencyParameters"),
     Parameter("SchedulerParameters", "max_array_tasks", COUNT, "max_array_tasks", "MaxArraySize holds"),
