@@ -2,6 +2,7 @@
 
 import pytest
 
+from flurm.config.slurmconf.parameters import verdict, words_of
 from flurm.core.effects import Done, Rejected, Submitted
 from flurm.core.records.enums import Refusal
 from flurm.core.records.triggers import TriggerKind, TriggerResource
@@ -91,3 +92,9 @@ def test_a_site_may_take_no_triggers():
     )
     found = site.ask(MessageType.REQUEST_TRIGGER_SET, wire.TriggerMessage([trigger]), 0)
     assert found == Rejected(Refusal.DISABLED)
+
+
+def test_a_word_of_slurm_that_does_not_act_is_not_taken_for_a_slip_of_the_pen():
+    words = words_of("SchedulerParameters", "bf_max_job_start=100,sbatch_wait_nodes,bf_windw=60")
+    told = [verdict("SchedulerParameters", word, row)[1] for word, row, _ in words]
+    assert ["did you mean" in each for each in told] == [False, False, True]

@@ -185,9 +185,18 @@ def settings_in(key: str, text: str, odd: list[str]) -> dict[str, object]:
     return found
 
 
+_OF_SLURM_ALONE = frozenset({
+    "bf_hetjob_prio", "bf_max_job_array_resv", "bf_max_job_assoc", "bf_max_job_start", "bf_max_job_user_part",
+    "bf_running_job_reserve", "bf_window_linear", "bf_yield_rpc_cnt", "disable_hetjob_steps", "enable_async_reply",
+    "interactive_step_set_cpu_freq", "max_job_bf", "sbatch_wait_nodes",
+})  # fmt: skip
+"""Words without a row that are spelt right, however near they are to one that has a row and means something else."""
+
+
 def verdict(key: str, word: str, row: Parameter | None) -> tuple[State, str]:
     """What FLURM makes of a word, and why."""
     if row is not None:
         return row.state, row.note
-    hint = nearest(word.partition("=")[0], [each.name for each in PARAMETERS if each.key == key])
+    name, known = word.partition("=")[0], [each.name for each in PARAMETERS if each.key == key]
+    hint = None if name.strip().lower() in _OF_SLURM_ALONE else nearest(name, known)
     return State.DIFFERS, "FLURM does not act on it" + (f"; did you mean {hint}?" if hint else "")
