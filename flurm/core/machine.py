@@ -136,6 +136,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a reboot that waits outlasts `state=down`; nodes keep why they were down or failing (`flurm.core.nodes.reboots`);
 - a step that ends with its job gives it the exit status that its nodes have told before (`flurm.core.jobs.steps`);
 - FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);
+- a site may take unknown features, forbid shrinking, and let users delete reservations (`Settings`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
