@@ -28,9 +28,10 @@ OURS_DIFFERS = {
 }
 UNSAID = re.compile(
     r"_fork_command: |.*Job step aborted.*\n"
-    r"|srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n"
+    r"|srun: (.*Terminat(ed|ing) StepId|Warning: can't run 1 processes on 2).*\n|HASH_VAL .*\n"
 )
-"""Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for."""
+"""Names of Slurm's functions; that a step was ended, beside how; a warning about nodes that nobody asked for;
+whether the hashes of two slurm.conf agree, which ours does not reckon."""
 LATER = ",ExcNodes:"
 """A column that 22.05 complains of and ours shows, as later releases do (test_newer_options.py)."""
 LATER_AMONG_OTHERS = " %S %i "
