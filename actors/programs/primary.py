@@ -77,8 +77,8 @@ class PrimaryPrograms:
         try:
             with self._failures.watching(WORK, program):
                 fault = run_one([program], environment, LIMIT_S)
-        except OSError as error:
-            fault = f"{program} cannot be run: {error.strerror}"
+        except RuntimeError as error:  # no thread was to be had
+            fault = f"{program} cannot be run: {error}"
         if fault:
             log.error("program failed", program=program, reason=fault)
             self._failures.tell(WORK, fault)

@@ -62,6 +62,19 @@ def test_a_failure_is_shown_and_keeps_no_later_program_from_running(host):
     assert host.told() == ["on", "off"]
 
 
+def test_one_for_which_there_is_no_thread_keeps_no_later_program_from_running(host, monkeypatch):
+    def no_thread(*_):
+        raise RuntimeError("can't start new thread")
+
+    programs = programs_of(host, failures := Failures(time.monotonic))
+    with monkeypatch.context() as short:
+        short.setattr(primary, "run_one", no_thread)
+        programs.tell(leads=True)
+        until(failures.lasting)
+    programs.close()
+    assert host.told() == ["off"]
+
+
 def test_one_that_hangs_keeps_no_controller_from_ending(host, monkeypatch):
     monkeypatch.setattr(primary, "LEAVING_S", 0.05)
     programs = programs_of(host)
