@@ -8,7 +8,10 @@ from __future__ import annotations
 
 import msgspec
 
-__all__ = ["SiteSettings"]
+__all__ = ["MAX_SCRIPT_BYTES", "SiteSettings"]
+
+MAX_SCRIPT_BYTES = 4 << 20
+"""A script has fewer, whatever max_script_size says."""
 
 
 class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
@@ -161,7 +164,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     kill_invalid_depend: bool = False
     disable_remote_singleton: bool = False
     max_array_tasks: int = 0
-    max_script_size: int = 4 << 20
+    max_script_size: int = MAX_SCRIPT_BYTES
     max_submit_line_size: int = 1 << 20
     max_switch_wait: int = 300
     no_ctld_in_addr_any: bool = False

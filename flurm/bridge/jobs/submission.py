@@ -21,6 +21,7 @@ from flurm.bridge.jobs.owner import owner_of
 from flurm.bridge.jobs.sampling import is_too_seldom
 from flurm.bridge.nodes.identities import login_of
 from flurm.bridge.reservations import refusal_by_groups
+from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.core.commands import SubmitJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.targets import ArrayRequest, parse_array
@@ -40,8 +41,6 @@ __all__ = [
     "without_script",
 ]
 
-MAX_SCRIPT_BYTES = 4 << 20
-"""max_script_size of slurm.conf(5)."""
 MOST_PARTS = 128
 _Maker = Callable[[JobDescription, Context], SubmitJob | Rejected]
 _KILL, _KEEP = int(JobFlag.KILL_INV_DEP), int(JobFlag.NO_KILL_INV_DEP)

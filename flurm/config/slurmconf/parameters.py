@@ -10,6 +10,7 @@ import msgspec
 
 import flurm.config.values as v
 from flurm.config.errors import nearest
+from flurm.config.site_settings import MAX_SCRIPT_BYTES
 from flurm.config.slurmconf.keys import State
 from flurm.config.slurmconf.kinds import TEXT, Kind
 
@@ -48,7 +49,7 @@ SECONDS = Kind("seconds", v.integer(0, 999_999_999))
 COUNT = Kind("number", v.integer(0, 0xFFFFFFFF))
 LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
-_SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, 4 << 20))
+_SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
 REFUSED = Kind("refused", _refused)
 
