@@ -21,7 +21,6 @@ import os
 import selectors
 import socket
 import threading
-import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
@@ -33,6 +32,7 @@ from flurm.node import cgroups, ends, outputs, private_dirs, spool
 from flurm.node.environment import USUAL_PROPAGATION, Propagation
 from flurm.node.extern_plan import ExternSpec, make_extern_plan
 from flurm.node.held_orders import HeldOrders
+from flurm.node.manager_line import ManagerLine, reach
 from flurm.node.plan import NO_PROGRAMS, StepPrograms, make_plan
 from flurm.node.resting import Resting, wake
 from flurm.node.run_program import patiently
@@ -46,7 +46,6 @@ from flurm.node.spec import (
     SignalTarget,
     StepEnded,
     StepFailedToStart,
-    StepGivesUp,
     StepKey,
     StepStarted,
     WaitingStep,
@@ -56,17 +55,13 @@ from flurm.node.srun_spec import SrunSpec
 from flurm.node.step_socket import remove_if_dead
 from flurm.node.zygote_process import ZygoteProcess
 from flurm.portable import IS_LINUX
-from flurm.portable.sockets import NO_SIGNAL, connect_in
 from flurm.threads import helper
 from protocol.step_socket import name_of
 
 log = structlog.get_logger(__name__)
 
 KILL_WAIT_S = 30
-_CONNECT_PATIENCE_S = 5.0
 _MAX_ATTEMPTS = 3
-_MOST_UNSENT = 64 * 1024
-"""Bytes of orders that a busy manager has not taken; what users send is dropped then, a signal is not."""
 
 
 Which = Callable[[StepKey], bool]
@@ -74,24 +69,6 @@ Which = Callable[[StepKey], bool]
 
 def _any_step(key: StepKey) -> bool:
     return True
-
-
-class _Step:
-    """A step that is not known to have ended: its connection, and what was heard over it. With the `uid` of its user,
-    its manager may be given another."""
-
-    def __init__(self, key: StepKey, channel: socket.socket, attempts: int, uid: int | None) -> None:
-        self.key = key
-        self.uid = uid
-        self.channel = channel
-        self.received = b""
-        self.unsent = bytearray()
-        self.script_pid = self.manager_pid = 0
-        self.announced = self.rests = False
-        self.status: dict[str, Any] | None = None
-        self.attempts = attempts
-        self.has_left = False
-        """Whether the connection is closed, or no longer this step's."""
 
 
 class Launcher:
@@ -114,7 +91,7 @@ class Launcher:
         self._host = socket.gethostname().partition(".")[0]
         root = cgroups.delegated_root() if use_cgroups else None
         self._cgroup_root = str(root) if root else ""
-        self._steps: dict[StepKey, _Step] = {}
+        self._steps: dict[StepKey, ManagerLine] = {}
         self._resting = Resting()
         self._held = HeldOrders(self.spool_dir)
         self._lock = threading.RLock()
@@ -317,16 +294,9 @@ class Launcher:
         if not (directory / spool.STARTED).exists():
             self._request_manager(key)
             return True
-        deadline = time.monotonic() + _CONNECT_PATIENCE_S
-        while spool.has_manager(directory):
-            channel = _connect(directory)
-            if channel is not None:
-                self._follow(key, channel)
-                return True
-            if time.monotonic() > deadline:
-                raise RuntimeError(f"the manager of {key.name} does not answer on {directory / spool.CONTROL}")
-            time.sleep(0.01)
-        return False
+        if (channel := reach(directory)) is not None:
+            self._follow(key, channel)
+        return channel is not None
 
     def for_pmi(self, job_id: int, data: bytes, *, of: Which) -> bool:
         """Gives the PMI server of a step what srun has for it; False where no such step runs."""
@@ -356,7 +326,7 @@ class Launcher:
         self._follow(key, ours, attempts, uid)
 
     def _follow(self, key: StepKey, channel: socket.socket, attempts: int = 1, uid: int | None = None) -> None:
-        step = _Step(key, channel, attempts, uid)
+        step = ManagerLine(key, channel, attempts, uid)
         self._steps[key] = step
         self._selector.register(channel, selectors.EVENT_READ, step)
         self._look_anew()
@@ -373,32 +343,25 @@ class Launcher:
         with self._lock:
             steps = [step for step in self._steps.values() if step.key.job_id == job_id and of(step.key)]
             if command["do"] in ("notify", "pmi", "attach"):
-                steps = [step for step in steps if len(step.unsent) < _MOST_UNSENT]
+                steps = [step for step in steps if not step.is_clogged]
             for step in steps:
                 step.unsent += line
             reached = [self._send(step) for step in steps]
             is_held = self._held.hold(command, lambda key: key.job_id == job_id and of(key))
             return is_held or any(reached)
 
-    def _send(self, step: _Step) -> bool:
+    def _send(self, step: ManagerLine) -> bool:
         """Sends what a manager takes now; the listening thread sends the rest. False where there is no manager."""
         with self._lock:
             if step.has_left:
                 return False
-            try:
-                while step.unsent:
-                    del step.unsent[: step.channel.send(step.unsent, NO_SIGNAL | socket.MSG_DONTWAIT)]
-            except BlockingIOError:
-                pass
-            except OSError:
-                step.unsent.clear()
-                return False
-            finally:
-                events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
-                self._selector.modify(step.channel, events, step)
-                self._look_anew()
-            wake(step.manager_pid)
-            return True
+            is_there = step.flush()
+            events = selectors.EVENT_READ | (selectors.EVENT_WRITE if step.unsent else 0)
+            self._selector.modify(step.channel, events, step)
+            self._look_anew()
+            if is_there:
+                wake(step.manager_pid)
+            return is_there
 
     def _listen(self) -> None:
         while not self._stopping:
@@ -415,13 +378,13 @@ class Launcher:
                     log.exception("lost sight of a step, the next recover finds it", step=ready.data.key.name)
                     self._drop(ready.data)
 
-    def _drop(self, step: _Step) -> None:
+    def _drop(self, step: ManagerLine) -> None:
         with self._lock:
             self._leave(step)
             if self._steps.get(step.key) is step:
                 del self._steps[step.key]
 
-    def _leave(self, step: _Step) -> None:
+    def _leave(self, step: ManagerLine) -> None:
         """Takes its connection from a step: no order that is meant for it may reach the manager's next one."""
         if step.has_left:
             return
@@ -432,30 +395,13 @@ class Launcher:
         else:
             step.channel.close()
 
-    def _hear(self, step: _Step) -> None:
-        try:
-            data = step.channel.recv(65536)
-        except OSError:
-            data = b""
-        *lines, step.received = (step.received + data).split(b"\n")
-        for line in lines:
-            event = json.loads(line)
-            if event["event"] == "started" and not step.announced:
-                step.script_pid, step.announced = event["pid"], True
-                step.manager_pid = event.get("manager", 0)
-                self._announce(StepStarted(step.key, event["pid"]))
-            elif event["event"] == "tasks":
-                self._announce(ends.tasks_told(step.key, event))
-            elif event["event"] == "gives up":
-                self._announce(StepGivesUp(step.key))
-            elif event["event"] == "ended":
-                step.status = event["status"]
-            elif event["event"] == "rests":
-                step.rests = True
+    def _hear(self, step: ManagerLine) -> None:
+        for event in step.heard(data := step.read()):
+            self._announce(event)
         if not data or step.status:
             self._lose(step)
 
-    def _lose(self, step: _Step) -> None:
+    def _lose(self, step: ManagerLine) -> None:
         """The step has ended, was never begun, or has lost its manager."""
         directory = self.spool_dir / step.key.name
         with self._lock:
@@ -491,14 +437,3 @@ def _remove_folders(notes: list[Path]) -> None:
                 patiently(partial(private_dirs.remove, note))
 
     helper("removes a job's private folders", work).start()
-
-
-def _connect(directory: Path) -> socket.socket | None:
-    """Connects to a manager's socket, however long the spool's path is."""
-    channel = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    try:
-        connect_in(channel, directory, spool.CONTROL)
-    except OSError:
-        channel.close()
-        return None
-    return channel
