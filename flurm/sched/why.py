@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import heapq
 import time
 from collections.abc import Mapping
 from itertools import islice, takewhile
@@ -10,13 +11,15 @@ from flurm.core.jobs import arrays, dependencies, targets
 from flurm.core.jobs.defaults import misses_its_deadline, time_limit_of, with_usual_memory
 from flurm.core.places import licenses
 from flurm.core.places.placement import wanted_of
+from flurm.core.places.wanted import takes_whole_nodes
 from flurm.core.policy import tres
 from flurm.core.policy.limits import Measure, name_of
 from flurm.core.policy.tally import Excess, Need, alone
 from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState, Reason
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.shapes import duration_s
@@ -158,11 +161,20 @@ def _lasting(cluster: Cluster, job: Job, met: Excess) -> Excess:
         return met
     spec, partition = job.spec, cluster.partitions[job.partition]
     terms = terms_of(cluster, spec, partition.name)
-    amounts = tres.asked_for(cluster, with_usual_memory(cluster, spec, partition), partition.name)
+    amounts = _least_of(cluster, with_usual_memory(cluster, spec, partition), partition)
     minutes = min(duration_s(wanted_of(spec), partition) // 60, terms.relaxed(partition).max_time_min)
     whole, least = Need(amounts, minutes), Need(amounts, spec.time_min_min or minutes)
     broken = (alone(each, whole if each.limit.name == "max_wall_pj" else least) for each in terms.bounds)
     return next(filter(None, broken), met)
+
+
+def _least_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> tres.Amounts:
+    """What a job counts for wherever it starts: with whole nodes, the CPUs of the smallest."""
+    amounts = tres.asked_for(cluster, spec, partition.name)
+    if not takes_whole_nodes(spec, partition):
+        return amounts
+    sizes = (min(node.job_cpus, partition.max_cpus_per_node) for node in cluster.nodes_in(partition.node_mask))
+    return {**amounts, CPU: max(amounts[CPU], sum(heapq.nsmallest(spec.min_nodes, sizes)))}
 
 
 def _of_limit(cluster: Cluster, excess: Excess) -> str:
