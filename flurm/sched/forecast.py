@@ -14,6 +14,7 @@ from typing import NamedTuple
 from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
+from flurm.core.places.tenancy import Tenants, wants_to_be_alone
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -56,19 +57,13 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
         length_s = duration_s(wanted_of(job.spec), cluster.partitions[name])
         from_s = _licensed_s(cluster, job.spec, calendar, fence, max(opens_s, job.spec.begin_s), length_s)
         found = _in_partition(cluster, layout, job, name, from_s, fence, is_now=from_s <= now_s)
-        if isinstance(found, Forecast) and _is_over(fence, found.start_s):
+        if isinstance(found, Forecast) and fence.is_over(found.start_s):
             found = Refusal.RESERVATION_INVALID
         if isinstance(found, Refusal):
             refusal = found
         elif best is None or found.start_s < best.start_s:
             best = found
     return refusal if best is None else best
-
-
-def _is_over(fence: Fence, moment_s: int) -> bool:
-    """Whether the reservation that a job is in has no time left for it then."""
-    own = fence.own
-    return own is not None and not own.reservation.has("FLEX") and own.reservation.window(moment_s) is None
 
 
 def _licensed_s(cluster: Cluster, spec: JobSpec, calendar: Calendar, fence: Fence, from_s: int, length_s: int) -> int:
@@ -110,22 +105,24 @@ def _in_partition(
     eligible = eligible_for(layout, demand, partition)
     if demand.required:
         eligible &= demand.required
-    found = timeline.earliest(demand, eligible & fence.within, duration_s(wanted, partition), fence=fence)
+    preemptor, shape = Preemptor(cluster, timeline), shape_of(cluster, layout, wanted, partition, fence)
+    ignored, is_alone = preemptor.not_waited_for(job, shape), wants_to_be_alone(wanted, partition)
+    closed_at = Tenants(cluster, timeline.soon_s).closed_to(job.spec.user_id, alone=is_alone)
+    found = timeline.earliest(demand, eligible & fence.within, duration_s(wanted, partition), closed_at, fence, ignored)
     if found is None:
         return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
     start_s, allocation, _ = found
     waiting = Forecast(start_s, allocation.node_mask, name, allocation.held.cpus)
     if start_s <= now_s or cluster.scheduling.preempting.by == "none":
         return waiting
-    sooner = _by_preemption(cluster, timeline, job, shape_of(cluster, layout, wanted, partition, fence))
+    sooner = _by_preemption(preemptor, timeline, job, shape, closed_at(now_s))
     if sooner is None or sooner.start_s >= start_s:
         return waiting
     return sooner._replace(victims=tuple(each for each in sooner.victims if is_now or cluster.jobs[each].end_s > now_s))
 
 
-def _by_preemption(cluster: Cluster, timeline: Timeline, job: Job, shape: Shape) -> Forecast | None:
-    preemptor = Preemptor(cluster, timeline)
-    room = None if shape.standing else preemptor.room_for(job, shape, shape.eligible & timeline.free.usable)
+def _by_preemption(preemptor: Preemptor, timeline: Timeline, job: Job, shape: Shape, closed: int) -> Forecast | None:
+    room = None if shape.standing else preemptor.room_for(job, shape, shape.eligible & timeline.free.usable & ~closed)
     if room is None:
         return None
     preemptor.clear(room, job)

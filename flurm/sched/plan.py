@@ -16,7 +16,7 @@ already says what was found.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -48,6 +48,17 @@ from flurm.sched.waiting import BEHIND, Waiting
 __all__ = ["Pass", "Plan", "plan"]
 
 T = TypeVar("T")
+
+
+class NoRoom(NamedTuple):
+    """All that keeps a job from a start in one place is that it does not fit."""
+
+    shape: Shape
+    standing: Standing
+
+
+Tried = Verdict | NoRoom | None
+"""None: the job has started."""
 START_TOLERANCE_S = 60
 """An expected start that moved by no more than this is not worth a change of the record."""
 LOOK_AGAIN_S = 30
@@ -161,7 +172,8 @@ class Pass:
         if (found := self._screen.prepare_line(entry)) is None:
             return self.try_to_start(entry.job, None)
         job, (shape, standing) = entry.job, found
-        verdict = self._settled_for(job, shape) or self._find_a_place(job, None, shape, standing)
+        tried = self._settled_for(job, shape) or self._find_a_place(job, None, shape, standing)
+        verdict = self._wait(job, tried) if isinstance(tried, NoRoom) else tried
         if (settled := self._settled_for(job, shape)) is not None:
             self._settled[entry.line, entry.payer.most_nodes] = settled
         return verdict
@@ -200,7 +212,7 @@ class Pass:
             verdict = self._start_parts_in(parts, [its[min(turn, len(its) - 1)] if its else None for its in named])
             if verdict is None:
                 return None
-            if first is None or verdict.weight > first.weight:
+            if first is None or verdict.tells_more_than(first):
                 first = verdict
         return first
 
@@ -253,9 +265,9 @@ class Pass:
         return self._allowed[array.job_id]
 
     def try_to_start(self, job: Job, task_id: int | None) -> Verdict | None:
-        """Start the job in the first of its partitions and reservations where it fits; else the first verdict of
-        the most weight."""
-        spec, first = job.spec, None
+        """Start the job in the first of its partitions and reservations where it fits; else the verdict that tells
+        most. It is promised nothing before it has tried them all, or it would be in its own way."""
+        spec, tries = job.spec, list[tuple[str, Verdict | NoRoom]]()
         for name in spec.partitions if len(spec.partitions) == 1 else partitions_to_try(self.cluster, job):
             if (partition := self._partitions.get(name)) is None:
                 continue
@@ -263,15 +275,24 @@ class Pass:
                 if self._try_in(job, task_id, partition, drawing.name) is None:
                     return None
             for reservation in names_in(spec) if spec.reservation else (None,):
-                verdict = self._try_in(job, task_id, partition, reservation)
-                if verdict is None or verdict.leaving or verdict.reason is Reason.BURST_BUFFER_STAGE_IN:
-                    return verdict
-                if first is None or verdict.weight > first.weight:
-                    is_other = name != job.partition and len(spec.partitions) > 1
-                    first = replace(verdict, partition=name) if is_other else verdict
-        return first or Verdict(Reason.PARTITION_DOWN)
+                found = self._try_in(job, task_id, partition, reservation)
+                if found is None or (isinstance(found, Verdict) and found.has_its_place):
+                    return found
+                tries.append((name, found))
+        best = None
+        for name, found in tries:
+            verdict = found if isinstance(found, Verdict) else self._wait(job, found)
+            if best is None or verdict.tells_more_than(best):
+                is_other = name != job.partition and len(spec.partitions) > 1
+                best = replace(verdict, partition=name) if is_other else verdict
+        return best or Verdict(Reason.PARTITION_DOWN)
 
-    def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Verdict | None:
+    def _wait(self, job: Job, lack: NoRoom) -> Verdict:
+        shape = self._to_wait_for(job.spec, *lack)
+        closed_at, ignored = self._screen.closed_to(shape), self._preemptor.not_waited_for(job, shape)
+        return self._waiting.verdict(job, shape, lack.standing.least_priority, closed_at, ignored)
+
+    def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Tried:
         choice = _choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
         if isinstance(choice, Verdict):
             return choice
@@ -284,7 +305,7 @@ class Pass:
             return None
         return shape.settled
 
-    def _find_a_place(self, job: Job, task_id: int | None, shape: Shape, standing: Standing) -> Verdict | None:
+    def _find_a_place(self, job: Job, task_id: int | None, shape: Shape, standing: Standing) -> Tried:
         if (shape.partition.name, shape.reservation) in self._waiting.blocked and not self._waiting.may_overtake(
             job, shape
         ):
@@ -299,10 +320,7 @@ class Pass:
             return BEHIND  # it was only drawn there
         room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None
         if room is None:
-            if (verdict := self._prospects.bar(job, shape, standing)) is not None:
-                return verdict
-            shape = self._to_wait_for(job.spec, shape, standing)
-            return self._waiting.verdict(job, shape, standing.least_priority, self._screen.closed_to(shape))
+            return self._prospects.bar(job, shape, standing) or NoRoom(shape, standing)
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
         if (verdict := self._screen.over_a_limit(job, shape, standing, room.allocation)) is not None:

@@ -22,6 +22,7 @@ from flurm.core.policy.precedence import CANCEL, OFF, SUSPEND
 from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
+from flurm.sched.releases import awaits_its_cores
 from flurm.sched.shapes import Shape
 from flurm.sched.timeline import Timeline
 
@@ -80,6 +81,7 @@ class Preemptor:
         self.decided: dict[int, Preemption] = {}
         self.wakes_s: set[int] = set()
         self._below: dict[Kind, list[Victim]] = {}
+        self._not_waited_for: dict[tuple[int, str | None], frozenset[int]] = {}
         self._is_mighty: dict[Kind, bool] = {}
         self._in_vain: set[tuple[Shape, str | None]] = set()
         self._gone: set[int] = set()
@@ -116,6 +118,17 @@ class Preemptor:
             leaving = (self._may_have(job, shape, each.job) for each in self._leaving)
             self._is_mighty[kind] = bool(self._outranked(job, shape)) or any(leaving)
         return self._is_mighty[kind] and (shape, kind[1]) not in self._in_vain
+
+    def not_waited_for(self, job: Job, shape: Shape) -> frozenset[int]:
+        """The suspended jobs whose cores such a job can have before they end: it outranks them, or shares theirs."""
+        if not self._timeline.contested:
+            return frozenset()
+        shared_in = shape.demand.shared_in if shape.demand.most_on_a_core > 1 else None
+        if (key := (id(below := self._outranked(job, shape)), shared_in)) not in self._not_waited_for:
+            suspended = self._timeline.holders.by(awaits_its_cores)[True].values() if shared_in else ()
+            sharing = [each.id for each in suspended if each.allocation and each.allocation.shared_in == shared_in]
+            self._not_waited_for[key] = frozenset([*sharing, *(each.job.id for each in below)])
+        return self._not_waited_for[key]
 
     def room_for(self, job: Job, shape: Shape, nodes: int) -> Room | None:
         """Where a job could be that does not fit as things are, off promised nodes; nothing is decided yet."""

@@ -42,6 +42,11 @@ class Fence(NamedTuple):
         """The nodes that it may ever have."""
         return -1 if self.own is None or self.own.reservation.has("FLEX", "ANY_NODES") else self.own.nodes
 
+    def is_over(self, moment_s: int) -> bool:
+        """Whether the reservation that a job is in has no time left for it then."""
+        own = self.own
+        return own is not None and not own.reservation.has("FLEX") and own.reservation.window(moment_s) is None
+
     def met(self, start_s: int, end_s: int) -> list[Booked]:
         """The others that a run would reach into."""
         return [each for each in self.others if each.reservation.meets(start_s, end_s)]

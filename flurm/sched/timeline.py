@@ -8,7 +8,7 @@ whoever runs into its time may not use its cores.
 from __future__ import annotations
 
 from bisect import bisect_right, insort
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Container, Iterator
 from functools import reduce
 from operator import or_
 from typing import NamedTuple
@@ -20,7 +20,7 @@ from flurm.core.records.bits import bits_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job, NodeShare
 from flurm.core.records.record import UNLIMITED
-from flurm.sched.releases import Releases, goes_on
+from flurm.sched.releases import Releases, awaits_its_cores
 from flurm.sched.reserved import OPEN, Fence
 
 YEAR_S = 365 * 24 * 3600
@@ -74,8 +74,8 @@ class Timeline:
         self.contested: set[int] = set()
         """Nodes where suspended jobs wait for their cores, which are kept for them."""
         self.holders = holders or Holders(cluster)
-        for job in self.holders.by(_contests).get(True, {}).values():
-            for share in job.allocation.shares if job.allocation and job.allocation.is_idle else ():
+        for job in self.holders.by(awaits_its_cores).get(True, {}).values():
+            for share in job.allocation.shares if job.allocation else ():
                 free.close(share.node, share.cores)
                 self.contested.add(share.node)
 
@@ -153,25 +153,29 @@ class Timeline:
         return shadow
 
     def earliest(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None, fence: Fence = OPEN
-    ) -> tuple[int, Allocation, Free] | None:
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt | None = None, fence: Fence = OPEN,
+        ignored: Container[int] = (),
+    ) -> tuple[int, Allocation, Free] | None:  # fmt: skip
         """When and where the demand fits first, and what is free then; None where it never does. `closed_at` has the
-        candidates that are out of the question at a moment."""
-        for moment, open_, then, window in self.chances(demand, candidates, duration_s, closed_at or _nothing, fence):
+        candidates that are out of the question at a moment; `ignored` are the ids of suspended jobs that it does
+        not wait for."""
+        chances = self.chances(demand, candidates, duration_s, closed_at or _nothing, fence, ignored)
+        for moment, open_, then, window in chances:
             if (allocation := fence.place(demand, window, open_, moment, moment + duration_s)) is not None:
                 return moment, allocation, then
         return None
 
     def chances(
-        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _nothing, fence: Fence = OPEN
-    ) -> Iterator[tuple[int, int, Free, Free]]:
+        self, demand: Demand, candidates: int, duration_s: int, closed_at: ClosedAt = _nothing, fence: Fence = OPEN,
+        ignored: Container[int] = (),
+    ) -> Iterator[tuple[int, int, Free, Free]]:  # fmt: skip
         """The moments at which it may fit: with the open candidates, what is free then, and what stays so."""
         releases = self._release_times()
-        free, passed = self._first_fit(demand, candidates, releases, closed_at)
+        free, passed = self._first_fit(demand, candidates, closed_at, ignored)
         room: AllCores | None = None
         for moment in self._probes(releases.moments, passed, fence):
             before, passed = passed, bisect_right(releases.moments, moment)
-            releases.give(free, before, passed)
+            releases.give(free, before, passed, ignored)
             if room is not None:
                 room.note(free, (each for at_s in releases.moments[before:passed] for each in releases.at(at_s)))
             met = [each for each in self.promises if each.start_s < moment + duration_s and each.end_s > moment]
@@ -197,8 +201,11 @@ class Timeline:
             probes = sorted({*probes, *(end_s for each in (first_s, probes[-1]) for _, end_s in fence.windows(each))})
         yield from probes[1:]
 
-    def _first_fit(self, demand: Demand, candidates: int, releases: Releases, closed_at: ClosedAt) -> tuple[Free, int]:
+    def _first_fit(
+        self, demand: Demand, candidates: int, closed_at: ClosedAt, ignored: Container[int]
+    ) -> tuple[Free, int]:
         """What is free when the demand fits first, promises aside, and how many moments of release have passed then."""
+        releases = self._release_times()
         free, moments = self.free.copy(), releases.moments
         if not moments or fits(demand, free, candidates & ~closed_at(self.now_s)):
             return free, 0
@@ -206,12 +213,12 @@ class Timeline:
         while low < high:
             middle = min((low + high) // 2, 2 * low + 16)  # mostly it is among the first
             probe = free.copy()
-            releases.give(probe, low - 1, middle)
+            releases.give(probe, low - 1, middle, ignored)
             if fits(demand, probe, candidates & ~closed_at(moments[middle - 1])):
                 high = middle
             else:
                 free, low = probe, middle + 1
-        releases.give(free, low - 1, low)
+        releases.give(free, low - 1, low, ignored)
         return free, low
 
     def _is_too_full(self, demand: Demand, free: Free, candidates: int, moment: int) -> bool:
@@ -229,10 +236,6 @@ class Timeline:
             for end_s, allocation in self._started:
                 self._releases.add(end_s, allocation)
         return self._releases
-
-
-def _contests(job: Job) -> bool:
-    return bool(job.pause.since_s) and goes_on(job)
 
 
 def _window(free: Free, met: list[Promise], start_s: int) -> tuple[Free, Free]:

@@ -51,6 +51,17 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
             return 0
         return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2
 
+    @property
+    def has_its_place(self) -> bool:
+        """Whether room is being made for it, or its data are on their way."""
+        return bool(self.leaving) or self.reason is Reason.BURST_BUFFER_STAGE_IN
+
+    def tells_more_than(self, other: Verdict) -> bool:
+        """Of two of one weight, the one with the earlier start does."""
+        if self.weight != other.weight:
+            return self.weight > other.weight
+        return bool(self.start_s) and not 0 < other.start_s <= self.start_s
+
 
 class Plan(msgspec.Struct, frozen=True):
     """What a pass decided. `wake_s`: when the queue changes though nothing happens (begin times), if ever."""

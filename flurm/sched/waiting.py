@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections import Counter
+from collections.abc import Container
 from functools import cached_property, reduce
 from operator import or_
 
@@ -55,7 +56,9 @@ class Waiting:
         self._tried.update((None, shape.partition.name, job.spec.user_id))
         return True
 
-    def verdict(self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None) -> Verdict:
+    def verdict(
+        self, job: Job, shape: Shape, least_priority: int, closed_at: ClosedAt | None, ignored: Container[int] = ()
+    ) -> Verdict:
         """Why it waits, and until when."""
         if not shape.is_looked_into:
             shape.is_looked_into, shape.unavailable = True, shapes.unavailable(shape, self.idle, self._timeline.now_s)
@@ -77,7 +80,7 @@ class Waiting:
         if self._promised[lane, found.reservation] >= self._depth:
             shape.settled = shape.unavailable or BEHIND
             return found
-        return self._promise(job, shape, found, closed_at) if self._deserves(job, least_priority) else found
+        return self._promise(job, shape, found, closed_at, ignored) if self._deserves(job, least_priority) else found
 
     def verdict_together(self, job: Job, every: list[Shape]) -> Verdict:
         """Why the parts of a heterogeneous job wait, which block all their lanes; they are promised one moment."""
@@ -94,6 +97,8 @@ class Waiting:
         self._promised.update((lane, None) for lane in lanes)
         widest, longest_s = max(every, key=lambda e: e.demand.cpus), max(each.duration_s for each in every)
         for at_s, _, then, window in timeline.chances(widest.demand, widest.eligible, longest_s, fence=widest.fence):
+            if any(shape.fence.is_over(at_s) for shape in every):
+                break
             if places := together.places(every, eligible, window, at_s):
                 for shape, place in zip(every, places, strict=True):
                     timeline.promise(job.id, at_s, shape.duration_s, place, then)
@@ -106,11 +111,13 @@ class Waiting:
         is_old = 0 < least_age_s <= self._timeline.now_s - job.eligible_s and least_priority < UNLIMITED
         return is_old or (job.priority >= least_priority if least_priority else not least_age_s)
 
-    def _promise(self, job: Job, shape: Shape, verdict: Verdict, closed_at: ClosedAt | None) -> Verdict:
+    def _promise(
+        self, job: Job, shape: Shape, verdict: Verdict, closed_at: ClosedAt | None, ignored: Container[int]
+    ) -> Verdict:
         timeline, window_s = self._timeline, self._rules.window_s
         self._promised[(shape.partition.name, shape.reservation), verdict.reservation] += 1
-        found = timeline.earliest(shape.demand, shape.eligible, shape.duration_s, closed_at, shape.fence)
-        if found is None or (window_s and found[0] > timeline.now_s + window_s):
+        found = timeline.earliest(shape.demand, shape.eligible, shape.duration_s, closed_at, shape.fence, ignored)
+        if found is None or (window_s and found[0] > timeline.now_s + window_s) or shape.fence.is_over(found[0]):
             return verdict
         start_s, allocation, then = found
         if shape.alone:

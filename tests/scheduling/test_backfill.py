@@ -4,8 +4,9 @@ import pytest
 
 from flurm.core.policy.terms import NO_RESERVE
 from flurm.core.records.registry import CPU
+from flurm.sched.forecast import will_run
 from flurm.sched.plan import plan
-from tests.scheduling.site import BOB, Site
+from tests.scheduling.site import ALICE, BOB, Site, spec_of
 
 
 def started(site, *jobs):
@@ -82,3 +83,21 @@ def test_a_job_makes_do_with_the_time_until_a_promise():
     site.run(4)
     modest, greedy = site.run(1, 60, time_min_min=20), site.run(1, 60, time_min_min=31)
     assert (site.job(modest).time_limit_min, site.states(greedy)) == (30, "PENDING")
+
+
+@pytest.mark.parametrize("depth", [1, 0])
+def test_a_job_is_not_kept_out_of_its_second_partition_by_its_own_promise_in_the_first(depth):
+    site = Site("PartitionName=small Nodes=n1 PriorityTier=2", f"SchedulerParameters=bf_job_part_count_reserve={depth}")
+    site.run(1, 10, required_nodes="n1"), site.run(1, 30, required_nodes="n2")
+    job = site.run(2, 20, partitions=("small", "debug"))
+    assert (site.states(job), site.job(job).partition) == ("RUNNING", "debug")
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "user", "waits_s"),
+    [(2, None, BOB, 600), (None, 2, BOB, 600), (2, None, ALICE, 0), (None, 2, ALICE, 0), (None, None, BOB, 0)],
+)
+def test_a_forecast_waits_for_a_user_who_is_to_be_alone_on_the_node(first, second, user, waits_s):
+    site = Site(nodes=1)
+    site.run(exclusive=first)
+    assert will_run(site.cluster, spec_of(user=user, exclusive=second), site.now_s).start_s == site.now_s + waits_s

@@ -53,6 +53,40 @@ def test_a_forecast_counts_on_preemption_and_names_who_would_give_way(keys, begi
     assert (found.start_s - site.now_s, found.victims) == (waits_s, (low,) if preempts else ())
 
 
+@pytest.mark.parametrize(
+    ("before", "partition", "cpus", "waits_min"),
+    [
+        ([("debug", 4, 50), ("high", 2, 10)], "debug", 1, 60),
+        ([("debug", 4, 50), ("high", 4, 10)], "debug", 4, 60),
+        ([("debug", 4, 50), ("high", 4, 10)], "high", 4, 10),
+        ([("debug", 4, 50), ("high", 2, 10), ("high", 2, 20)], "debug", 1, 70),
+        ([("debug", 1, 50), ("high", 4, 10)], "debug", 3, 10),
+        ([("debug", 1, 50), ("high", 4, 10)], "debug", 4, 60),
+        ([("debug", 4, 50), ("high", 4, 10), ("top", 4, 5)], "debug", 1, 65),
+        ([("debug", 4, 50), ("high", 4, 10), ("top", 4, 5)], "high", 1, 15),
+        ([("debug", 4, 50), ("high", 4, 10), ("top", 4, 5)], "top", 1, 5),
+    ],
+)
+def test_the_cores_of_a_suspended_job_are_foretold_only_to_who_outranks_it(before, partition, cpus, waits_min):
+    site = tiers("SUSPEND", "PartitionName=top Nodes=ALL PriorityTier=3")
+    for name, size, minutes in before:
+        site.run(size, minutes, partition=name)
+    tested_s = will_run(site.cluster, spec_of(cpus, partition=partition), site.now_s).start_s
+    job, expected_s = site.run(cpus, partition=partition), site.now_s + 60 * waits_min
+    promised_s = site.plan.verdicts[job].start_s
+    site.wait(60 * waits_min + 60)
+    assert (tested_s, promised_s, site.job(job).start_s) == (expected_s,) * 3
+
+
+def test_a_job_that_would_share_the_cores_of_a_suspended_one_is_not_told_to_wait_for_its_end():
+    site = tiers("SUSPEND,GANG", "PartitionName=shared Nodes=ALL OverSubscribe=FORCE:2")
+    site.run(4, 50, partition="shared"), site.run(4, 10, partition="high")
+    job, expected_s = site.run(4, partition="shared"), site.now_s + 600
+    assert site.plan.verdicts[job].start_s == expected_s
+    site.wait(600)
+    assert site.job(job).start_s == expected_s
+
+
 def test_it_names_no_job_that_is_private():
     site = tiers("CANCEL", "PrivateData=jobs")
     low = site.run(4)

@@ -6,10 +6,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.records.bits import bits_of
 from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU, NODE
+from flurm.sched.forecast import Forecast, will_run
 from flurm.sched.replay import Arrival
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, Site, spec_of
 from tests.thorough import THOROUGH
@@ -103,6 +105,25 @@ def test_a_promise_is_kept_when_jobs_run_to_their_limits(jobs, depth, at_min):
     for _ in site.moments(jobs):
         promised_s = {job: each.start_s for job, each in site.plan.verdicts.items() if each.start_s} | promised_s
     assert {job: site.job(job).start_s - s for job, s in promised_s.items() if site.job(job).start_s > s} == {}
+
+
+@seeded
+@given(
+    st.lists(arrivals(("debug", "high", "top", "own")), min_size=5, max_size=15), st.sampled_from(["CANCEL", "SUSPEND"])
+)
+def test_a_job_that_waits_alone_starts_no_later_than_it_was_told_before_and_after_its_submission(jobs, mode):
+    site = Site(
+        "PreemptType=preempt/partition_prio", f"PreemptMode={mode}", "PartitionName=high Nodes=n[1-2] PriorityTier=2",
+        "PartitionName=top Nodes=n1 PriorityTier=3", "PartitionName=own Nodes=n[2-3] ExclusiveUser=YES", **SIZE,
+    )  # fmt: skip
+    for each in jobs:
+        tested = will_run(site.cluster, each.spec, site.now_s)
+        if isinstance(tested, Forecast):
+            job = site.do(c.SubmitJob(each.spec, now_s=site.now_s)).job_id
+            site.wait()
+            promised_s = site.plan.verdicts[job].start_s if site.job(job).is_pending else site.now_s
+            site.wait(min(promised_s, tested.start_s) - site.now_s)
+            assert not site.job(job).is_pending
 
 
 @pytest.mark.parametrize("flags", ["FAIR_TREE", "NO_FAIR_TREE", "DEPTH_OBLIVIOUS"])

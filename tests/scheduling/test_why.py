@@ -65,6 +65,27 @@ def test_a_job_with_several_partitions_is_told_of_the_one_in_which_it_has_its_tu
     assert "behind 1 job in partition debug" in site.why(site.run())
 
 
+@pytest.mark.parametrize("partitions", [("one", "two"), ("two", "one")])
+def test_a_job_with_several_partitions_is_told_its_earliest_start(partitions):
+    site = Site("PartitionName=one Nodes=n1", "PartitionName=two Nodes=n2")
+    site.run(2, 30, partition="one"), site.run(2, 10, partition="two")
+    job, expected_s = site.run(partitions=partitions), site.now_s + 600
+    assert site.plan.verdicts[job].start_s == expected_s and "is next in partition two," in site.why(job)
+    site.wait(600)
+    assert (site.states(job), site.job(job).start_s) == ("RUNNING", expected_s)
+
+
+@pytest.mark.parametrize("are_parts", [False, True])
+def test_no_start_is_promised_in_a_reservation_that_is_over_by_then(are_parts):
+    site, asked = Site(), spec_of(reservation="r")
+    site.run(4, 30)
+    site.reserve(minutes=20, flags="IGN_JOBS", nodes="n[1-2]")
+    first = c.SubmitJob(asked, now_s=site.now_s)
+    job = site.do(first.with_(followers=(first,) * are_parts)).job_id
+    site.wait()
+    assert site.plan.verdicts[job].blocks and "expected" not in site.why(job)
+
+
 def test_a_part_is_not_blamed_for_what_another_asks():
     site = Site(SHORT)
     first = with_parts(site, spec_of(), spec_of(1, 60, partition="short"))
@@ -177,6 +198,8 @@ def test_a_job_with_a_least_time_is_told_to_lower_that_to_get_before_a_reservati
         ({"max_wall_pj": 20}, {"minutes": 30, "time_min_min": 5}, "cannot start as it is: it needs 30 minutes"),
         ({"max_wall_pj": 20}, {"minutes": 20}, "waits because"),
         ({"max_tres_pj": {CPU: 2}}, {"cpus": 3}, "cannot start as it is: it needs 3,"),
+        ({"grp_tres": {CPU: 3}}, {"min_nodes": 2, "exclusive": 0}, "cannot start as it is: it needs 4,"),
+        ({"grp_tres": {CPU: 3}}, {"exclusive": 0}, "waits because"),
         ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30}, "cannot start as it is: it needs 30,"),
         ({"max_tres_mins_pj": {CPU: 20}}, {"minutes": 30, "time_min_min": 5}, "waits because"),
     ],
