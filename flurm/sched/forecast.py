@@ -8,6 +8,7 @@ where it wants more of them.
 
 from __future__ import annotations
 
+from itertools import product
 from operator import itemgetter
 from typing import NamedTuple
 
@@ -39,20 +40,20 @@ class Forecast(NamedTuple):
 
 
 def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast | Refusal:
-    """The earliest start of a request over its partitions, or why it has none."""
+    """The earliest start of a request over its partitions and reservations, or why it has none."""
     if isinstance(request, JobSpec) and names_unknown_nodes(cluster, request.excluded_nodes):
         return Refusal.INVALID_NODE_NAME
     job = request if isinstance(request, Job) else Job(0, request, partition=_default(cluster))
     if job.spec.time_min_min:
         job = job.with_(spec=job.spec.with_(time_limit_min=job.spec.time_min_min))
     layout = Layout(cluster)
-    calendar, reservation = Calendar(cluster, now_s), next(iter(names_in(job.spec)), None)
-    fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
+    calendar = Calendar(cluster, now_s)
     best: Forecast | None = None
     refusal = Refusal.INVALID_PARTITION_NAME
-    for name in partitions_to_try(cluster, job):
+    for name, reservation in product(partitions_to_try(cluster, job), names_in(job.spec) or (None,)):
         if name not in cluster.partitions:
             continue
+        fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
         opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
         length_s = duration_s(wanted_of(job.spec), cluster.partitions[name])
         from_s = _licensed_s(cluster, job.spec, calendar, fence, max(opens_s, job.spec.begin_s), length_s)

@@ -317,3 +317,12 @@ def test_a_longer_one_is_drawn_in_where_jobs_may_run_over():
     site = Site("ResvOverRun=10")
     site.reserve(nodes="n1", flags="MAGNETIC", minutes=60)
     assert [site.job(site.run(1, minutes)).is_drawn for minutes in (71, 70)] == [False, True]
+
+
+@pytest.mark.parametrize("named", ["small,big", "big,small"])
+def test_it_is_enough_that_one_of_its_reservations_has_as_many_nodes_as_a_job_needs(named):
+    site = Site(nodes=3)
+    site.reserve("small", nodes="n1"), site.reserve("big", nodes="n[2-3]")
+    assert will_run(site.cluster, spec_of(2, min_nodes=2, reservation=named), site.now_s).start_s == site.now_s
+    assert site.submit(3, min_nodes=3, reservation=named) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    assert site.job(site.run(2, min_nodes=2, reservation=named)).node_names == ("n2", "n3")

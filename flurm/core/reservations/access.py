@@ -85,11 +85,11 @@ def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
         if all(cluster.partitions[name].requires_reservation for name in spec.partitions):
             return Refusal.ACCESS_DENIED
         return Refusal.INVALID_QOS if terms_of(cluster, spec, spec.partitions[0]).qos.flags & REQ_RESV else None
+    has_room = False
     for each in map(cluster.reservations.get, names_in(spec)):
         if each is None:
             return Refusal.RESERVATION_INVALID
         if not any(admits(cluster, each, spec, name) for name in spec.partitions):
             return Refusal.RESERVATION_ACCESS
-        if spec.min_nodes > len(each.nodes) and not each.has("FLEX", "ANY_NODES"):
-            return Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
-    return None
+        has_room |= spec.min_nodes <= len(each.nodes) or each.has("FLEX", "ANY_NODES")
+    return None if has_room else Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
