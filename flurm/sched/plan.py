@@ -313,9 +313,14 @@ class Pass:
         if 0 < self._rules.most_starts <= len(self.starts):
             return BEHIND
         if shape.settled is None:
+            over = None
             for way in self._ways(job.spec, shape, standing):
                 if (allocation := self._place_now(way)) is not None:
-                    return self._start_within_limits(job, task_id, way, standing, allocation)
+                    over = self._start_within_limits(job, task_id, way, standing, allocation)
+                    if over is None or not job.spec.prefer:
+                        return over
+            if over is not None:
+                return over
         if shape.reservation is not None and not job.spec.reservation:
             return BEHIND  # it was only drawn there
         room = self._preemptor.room_for(job, shape, self._candidates(shape)) if self._may_preempt else None

@@ -1,14 +1,17 @@
 """Limits held against a place, which may be more than a job asked for: whole nodes or cores, all memory, all cards.
 
-A job that has found a place may start there, or on a thinner one. A job that has found none is tried in the same way on
-idle nodes: if a limit would keep it back even then, that is what it waits for, and no nodes are emptied for it.
+A job that has found a place may start there, on a thinner one, or on nodes of another kind. A job that has found none
+is tried in the same way on idle nodes: if a limit would keep it back even then, that is what it waits for, and no nodes
+are emptied for it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
+
+from msgspec.structs import replace
 
 from flurm.core.policy.terms import Terms
 from flurm.core.records.cluster import Cluster
@@ -24,6 +27,7 @@ from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
 Part = tuple[Job, Shape, Standing]
+Found = tuple[Shape, Allocation] | Verdict
 Placer = Callable[[Shape, int], Allocation | None]
 """A place for a shape among the nodes of a mask."""
 PartsPlacer = Callable[[list[Shape]], list[Allocation] | None]
@@ -35,10 +39,37 @@ class Prospects:
     def __init__(self, cluster: Cluster, now_s: int, screen: Screen, waiting: Waiting) -> None:
         self._cluster, self._now_s, self._screen, self._waiting = cluster, now_s, screen, waiting
         self._on_idle_nodes: dict[tuple[Shape, Terms], Verdict | None] = {}
+        self._on_free_nodes: dict[tuple[Shape, Terms], Verdict] = {}
 
-    def within_limits(
-        self, job: Job, shape: Shape, standing: Standing, allocation: Allocation, placer: Placer
-    ) -> tuple[Shape, Allocation] | Verdict:
+    def within_limits(self, job: Job, shape: Shape, standing: Standing, place: Allocation, placer: Placer) -> Found:
+        """This place, or another that is free now."""
+        found = self._thin_enough(job, shape, standing, place, placer)
+        if not (isinstance(found, Verdict) and found.excess):
+            return found
+        if (key := (shape, standing.terms)) not in self._on_free_nodes:
+            other = self._on_another_kind(job, shape, standing, place, placer, found)
+            if not isinstance(other, Verdict):
+                return other
+            if _is_for_good(other):
+                other = self.bar(job, shape, standing) or replace(other, fits_smaller_nodes=True)
+            self._on_free_nodes[key] = other
+        return self._on_free_nodes[key] if _is_for_good(found) else found
+
+    def _on_another_kind(
+        self, job: Job, shape: Shape, standing: Standing, place: Allocation, placer: Placer, verdict: Verdict
+    ) -> Found:
+        """Whole nodes of another kind may be less than those of a place of which this is the verdict."""
+        kinds, left = self._waiting.idle.layout.kinds, -1
+        while True:
+            left &= ~reduce(or_, (mask for _, mask in kinds if mask & place.node_mask), place.node_mask)
+            if (other := placer(shape, left)) is None:
+                return verdict
+            place, found = other, self._thin_enough(job, shape, standing, other, partial(_among, placer, left))
+            if not isinstance(found, Verdict):
+                return found
+            verdict = found if _is_for_good(verdict) and not _is_for_good(found) else verdict
+
+    def _thin_enough(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation, placer: Placer) -> Found:
         """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
         may have no further node on those that its group has."""
         screen = self._screen
@@ -91,22 +122,27 @@ class Prospects:
         return found if isinstance(found, Verdict) and self._keeps_no_place(found) else None
 
     def _bar_on_every_kind(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
-        """Whole nodes of another kind may be less than the first that are found."""
-        idle, left, first = self._waiting.idle, shape.eligible, None
-        fence, end_s = Fence(shape.fence.own), self._now_s + shape.duration_s
+        idle, fence, end_s = self._waiting.idle, Fence(shape.fence.own), self._now_s + shape.duration_s
 
         def placer(way: Shape, among: int) -> Allocation | None:
-            return fence.place(way.demand, idle, left & among, self._now_s, end_s)
+            return fence.place(way.demand, idle, shape.eligible & among, self._now_s, end_s)
 
-        while (place := placer(shape, -1)) is not None:
-            found = self.within_limits(job, shape, standing, place, placer)
-            if not (isinstance(found, Verdict) and self._keeps_no_place(found)):
-                return None
-            first = first or found
-            left &= ~reduce(or_, (mask for _, mask in idle.layout.kinds if mask & place.node_mask), place.node_mask)
-        return first
+        if (place := placer(shape, -1)) is None:
+            return None
+        if isinstance(found := self._thin_enough(job, shape, standing, place, placer), Verdict) and found.excess:
+            found = self._on_another_kind(job, shape, standing, place, placer, found)
+        return found if isinstance(found, Verdict) and self._keeps_no_place(found) else None
 
     def _keeps_no_place(self, verdict: Verdict) -> bool:
         """With assoc_limit_stop one is kept for a job that only the jobs of its group are in the way of."""
         excess = verdict.excess
         return excess is not None and not (self._cluster.scheduling.backfilling.limits_block and excess.taken)
+
+
+def _among(placer: Placer, nodes: int, shape: Shape, among: int) -> Allocation | None:
+    return placer(shape, nodes & among)
+
+
+def _is_for_good(verdict: Verdict) -> bool:
+    """Whether the place would be too much even if the job's group had nothing else."""
+    return verdict.excess is not None and verdict.excess.asked > verdict.excess.bound.most

@@ -1,4 +1,4 @@
-"""Another way to place a job whose first place breaks a limit: with less of each node, or with other types of cards."""
+"""Another way to place a job whose first place breaks a limit: less of each node, other types of cards, fewer nodes."""
 
 from dataclasses import replace
 
@@ -19,6 +19,8 @@ from flurm.sched.shapes import Shape
 def thinned(cluster: Cluster, shape: Shape, excess: Excess, place: Allocation) -> Shape:
     """A shape that asks for less of what the place has too much of; the same one where that is of no help."""
     demand = _within(cluster, shape.demand, excess, place)
+    if demand == shape.demand:
+        demand = _on_fewer_nodes(demand, excess, len(place.shares))
     if demand == shape.demand:
         return shape
     if demand not in shape.thinner:
@@ -44,6 +46,14 @@ def _within(cluster: Cluster, demand: Demand, excess: Excess, place: Allocation)
     room = cap._replace(per_node=max(0, bound.most - int(excess.taken)) if is_counted else 0)
     more = next((each for each in (room, cap) if each not in caps.gres), None)  # several nodes may add up to more
     return demand if more is None else msgspec.structs.replace(demand, caps=caps._replace(gres=(*caps.gres, more)))
+
+
+def _on_fewer_nodes(demand: Demand, excess: Excess, count: int) -> Demand:
+    """Of a job that leaves their number open: as many as the limit has room for, were they alike."""
+    if count <= demand.min_nodes or excess.bound.limit.measure not in (Measure.SIZE, Measure.HELD) or not excess.asked:
+        return demand
+    most = max(demand.min_nodes, min(count - 1, int(count * (excess.bound.most - excess.taken) // excess.asked)))
+    return msgspec.structs.replace(demand, max_nodes=most, target_nodes=min(demand.target_nodes, most))
 
 
 def _with_cpus(cluster: Cluster, demand: Demand, most: int, place: Allocation) -> Demand:

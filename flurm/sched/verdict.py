@@ -30,6 +30,8 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     blocks: bool = False
     """Whether those behind it in the partition have to respect it."""
     excess: Excess | None = None
+    fits_smaller_nodes: bool = False
+    """The excess comes of the size of the nodes that are free; busy ones would do."""
     reservation: str | None = None
     """The one that it waits for, or that is in its way."""
     missing: str = ""
@@ -47,7 +49,7 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
         one that is closed, and one where it can never run least."""
         if self.blocks:
             return 3
-        if self.reason in _NEVER_THERE or (self.excess and not self.excess.taken):
+        if self.reason in _NEVER_THERE or (self.excess and not (self.excess.taken or self.fits_smaller_nodes)):
             return 0
         return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2
 

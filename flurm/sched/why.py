@@ -134,7 +134,7 @@ def _to_type(job: Job) -> str:
 
 def _by_cause(cluster: Cluster, job: Job, verdict: Verdict, now_s: int) -> str | None:
     if verdict.excess is not None:
-        return _of_limit(cluster, _lasting(cluster, job, verdict.excess))
+        return _of_limit(cluster, _lasting(cluster, job, verdict.excess), verdict.fits_smaller_nodes)
     if verdict.missing:
         return f"needs nodes that are out of service: {verdict.missing}"
     if verdict.leaving:
@@ -177,11 +177,13 @@ def _least_of(cluster: Cluster, spec: JobSpec, partition: Partition) -> tres.Amo
     return {**amounts, CPU: max(amounts[CPU], sum(heapq.nsmallest(spec.min_nodes, sizes)))}
 
 
-def _of_limit(cluster: Cluster, excess: Excess) -> str:
+def _of_limit(cluster: Cluster, excess: Excess, fits_smaller_nodes: bool) -> str:
     bound, name = excess.bound, name_of(cluster.registry, excess.bound.tres)
     is_time = not name and bound.limit.measure in (Measure.MINUTES, Measure.MINUTES_SPENT)
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
     limit = f"{bound.whose} has {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
+    if fits_smaller_nodes:
+        return f"waits for smaller nodes: on those that are free it needs {excess.asked:.0f}{unit}, and {limit}"
     if excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE:
         return f"cannot start as it is: it needs {excess.asked:.0f}{unit}, and {limit}"
     more = f", and it needs {excess.asked:.0f}{unit} more" if excess.asked else ""

@@ -5,7 +5,7 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.records.registry import CPU, MEMORY
 from tests.resources.gpu_site import GpuSite
-from tests.scheduling.site import Site, spec_of
+from tests.scheduling.site import BOB, Site, spec_of
 
 LIMITS = "AccountingStorageEnforce=limits"
 TWO_NODES, ONE_EACH = {"min_nodes": 2, "max_nodes": 2}, {"tres_per_task": "gres/gpu:1"}
@@ -80,3 +80,50 @@ def test_jobs_go_on_to_other_types_when_their_account_has_all_that_it_may_of_one
     jobs = [site.run(tres_per_job="gres/gpu:1") for _ in range(6)]
     assert [cards(site, each) for each in jobs] == ["a", "b", "b", "b", "b", None]
     assert site.reason(jobs[-1]) == "AssocGrpGRES"
+
+
+def with_a_large_node(**limit):
+    site = Site(
+        LIMITS,
+        "NodeName=large CPUs=8 RealMemory=8000 Features=fast",
+        "NodeName=z CPUs=4 RealMemory=4000 Weight=9",
+        nodes=1,
+    )
+    site.limit("physics", **limit)
+    return site
+
+
+@pytest.mark.parametrize("wish", [{}, {"prefer": "fast"}])
+@pytest.mark.parametrize(
+    ("limit", "asked"),
+    [({"max_tres_pj": {CPU: 4}}, {"exclusive": 0}), ({"grp_tres": {CPU: 4}}, {"exclusive": 0}),
+     ({"max_tres_pj": {MEMORY: 4000}}, {"memory_per_node_mib": 0})],
+)  # fmt: skip
+def test_who_takes_all_of_a_node_gets_one_that_is_small_enough(limit, asked, wish):
+    site = with_a_large_node(**limit)
+    assert site.job(site.run(3, max_nodes=1, **asked, **wish)).node_names == ("z",)
+
+
+def test_who_waits_for_a_node_that_is_small_enough_is_not_told_that_he_never_starts():
+    site = with_a_large_node(max_tres_pj={CPU: 4})
+    other, job = site.run(user=BOB, required_nodes="z"), site.run(3, max_nodes=1, exclusive=0)
+    assert "waits for smaller nodes: on those that are free it needs 8, and" in site.why(job)
+    assert "cannot start as it is" in site.why(site.run(3, exclusive=0, features="fast"))
+    site.cancel(other)
+    assert site.job(job).node_names == ("z",)
+
+
+@pytest.mark.parametrize(
+    ("limit", "asked", "nodes"),
+    [
+        ({"max_tres_pj": {CPU: 7}}, {"exclusive": 0}, 3),
+        ({"grp_tres": {CPU: 7}}, {"exclusive": 0}, 2),
+        ({"grp_tres": {MEMORY: 1500}}, {"memory_per_node_mib": 400}, 3),
+        ({"max_tres_pj": {CPU: 3}}, {"exclusive": 0}, 0),
+    ],
+)
+def test_who_names_a_range_of_nodes_gets_as_many_as_his_limits_allow(limit, asked, nodes):
+    site = Site(LIMITS, nodes=6)
+    site.limit("physics", **limit)
+    site.run(2)
+    assert len(site.job(site.run(2, num_tasks=None, min_nodes=2, max_nodes=5, **asked)).node_names) == nodes
