@@ -2,6 +2,7 @@
 
 All of it is done as the user. The task writes a bundle of its own into the step's scratch folder: the user's
 config.json, with the task's command and environment, on the user's root file system. Then it becomes the runtime.
+With IgnoreFileConfigJson there is no such copy: what the user has named may be an image or a URL, and is left as it is.
 Standard library only.
 """
 
@@ -27,16 +28,16 @@ def enclosed(
     plan: dict[str, Any], task_id: int, argv: list[str], environment: dict[str, str]
 ) -> tuple[list[str], dict[str, str]]:
     """The command line and environment that run a task in its container. Raises OSError, ValueError."""
-    runtime, bundle = plan["container"]["runtime"], Path(plan["container"]["bundle"]).absolute()
+    runtime, named = plan["container"]["runtime"], plan["container"]["bundle"]
     if "fault" in runtime:
         raise ValueError(runtime["fault"])
-    inside = _without(environment | {"SLURM_CONTAINER": str(bundle)}, runtime.get("EnvExclude"))
+    root = str(Path(named).absolute()) if _has_config(runtime) else named
+    inside = _without(environment | {"SLURM_CONTAINER": root}, runtime.get("EnvExclude"))
     variables = [f"{name}={value}" for name, value in inside.items()]
     own = Path(plan["scratch"], str(task_id))
     own.mkdir()
-    root = str(bundle)
-    if runtime.get("IgnoreFileConfigJson", "").lower() not in ("true", "yes", "1"):
-        config = _config(bundle, argv, variables, is_script="tasks" not in plan)
+    if _has_config(runtime):
+        config = _config(Path(root), argv, variables, is_script="tasks" not in plan)
         (own / "config.json").write_text(json.dumps(config))
         root = config["root"]["path"]
     if end := _ENDS.get(runtime.get("CreateEnvFile", "").lower()):
@@ -50,6 +51,10 @@ def delete(plan: dict[str, Any], task_id: int) -> None:
     if pattern := plan["container"]["runtime"].get("RunTimeDelete"):
         line = _expanded(pattern, plan, task_id, plan["container"]["bundle"], [])
         subprocess.run(["/bin/sh", "-c", line], env=plan["environment"], check=False)
+
+
+def _has_config(runtime: dict[str, str]) -> bool:
+    return runtime.get("IgnoreFileConfigJson", "").lower() not in ("true", "yes", "up", "1")
 
 
 def _in_the_shells_place(pattern: str, environment: dict[str, str]) -> str:
@@ -84,9 +89,10 @@ def _without(environment: dict[str, str], pattern: str | None) -> dict[str, str]
 def _expanded(pattern: str, plan: dict[str, Any], task_id: int, root: str, argv: list[str]) -> str:
     """A command of oci.conf with what its letters stand for."""
     own = f"{plan['scratch']}/{task_id}"
+    bundle = own if _has_config(plan["container"]["runtime"]) else root
     values = {
-        "b": own, "m": own, "e": f"{own}/environment", "r": root, "j": plan["job_id"], "s": plan["step"], "t": task_id,
-        "n": plan["node"], "p": os.getpid(), "u": plan["user"], "U": plan["uid"],
+        "b": bundle, "m": own, "e": f"{own}/environment", "r": root, "j": plan["job_id"], "s": plan["step"],
+        "t": task_id, "n": plan["node"], "p": os.getpid(), "u": plan["user"], "U": plan["uid"],
     }  # fmt: skip
     words = {letter: shlex.quote(str(value)) for letter, value in values.items()} | {"@": shlex.join(argv), "%": "%"}
     return re.sub(r"%(.)", lambda found: words.get(found[1], found[0]), pattern)

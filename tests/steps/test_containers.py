@@ -49,7 +49,7 @@ def test_a_signal_for_the_script_reaches_it_in_the_bundle(site, box):
 
 def test_oci_conf_says_how_and_a_container_that_was_killed_is_deleted(site, box):
     conf = """\
-RunTimeRun="echo %u %t %r %@ [$OUTSIDE] $(grep -c SIDE= %e); echo %b > own; kill -9 $$"
+RunTimeRun="echo %u %t %r %@ [$OUTSIDE] $(grep -c SIDE= %e); echo %m > own; kill -9 $$"
 RunTimeDelete="touch /mnt/alice/deleted.%t"
 CreateEnvFile=newline
 EnvExclude="^INSIDE="
@@ -60,6 +60,19 @@ IgnoreFileConfigJson=true
     done = site.tries(f"OUTSIDE=1 INSIDE=1 srun {box} /bin/true '$x; y'")
     assert (done.stdout, done.exit) == ("alice 0 /mnt/alice/box /bin/true $x; y [] 1\n", 137), done
     site.does("[ -e deleted.0 ] && [ ! -e $(cat own) ]")
+
+
+def test_a_runtime_that_needs_no_config_json_gets_the_image_as_it_was_named(site, box):
+    conf = """\
+RunTimeRun="echo %b %r $(grep ^SLURM_CONTAINER= %e)"
+RunTimeDelete="echo %b > /mnt/alice/deleted"
+CreateEnvFile=newline
+IgnoreFileConfigJson=true
+"""
+    site.write("/etc/slurm/oci.conf", conf)
+    image = "docker://debian:12"
+    assert site.does(f"srun --container {image} true") == f"{image} {image} SLURM_CONTAINER={image}\n"
+    site.until(f"grep -qsx {image} deleted")
 
 
 @pytest.mark.parametrize(
