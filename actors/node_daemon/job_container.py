@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from pathlib import Path
 
 from flurm.config.errors import ConfigError
 from flurm.config.records import Config
-from flurm.config.slurmconf import read
+from flurm.config.slurmconf import Setting, read
 from flurm.config.slurmconf.companions import JOB_CONTAINER_CONF
 from flurm.node.cards.conf import listed
 
@@ -23,8 +24,11 @@ def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[st
     path, said = Path(conf_dir, JOB_CONTAINER_CONF.file), dict[str, str]()
     if path.exists():
         parsed = read(str(path), JOB_CONTAINER_CONF).checked()
-        own = (each.settings for each in parsed.records.get("NodeName", ()) if node in listed(each.name))
+        lines = parsed.records.get("NodeName", ())
+        own = [each.settings for each in lines if node in listed(each.name)]
         said = {key: each.value for settings in (parsed.last(), *own) for key, each in settings.items()}
+        if not own and "BasePath" not in said and any(_has_base(each.settings) for each in lines):
+            return {}  # the file is for other nodes
     base = said.get("BasePath", "").replace("%n", node).replace("%h", host)
     folders = [] if base.lower() == "none" else said.get("Dirs", _USUAL).split(",")
     if folders and base and said.get("AutoBasePath", "").lower() in ("yes", "true", "1"):
@@ -36,3 +40,7 @@ def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[st
         if Path(config.spool_dir_of(node, host)).is_relative_to(each):
             raise ConfigError("jobs would not find the spool, which lies there", file=str(path), key="Dirs", value=each)
     return {each: base if base and each != _SHARED_MEMORY else each for each in folders}
+
+
+def _has_base(settings: Mapping[str, Setting]) -> bool:
+    return "BasePath" in settings and settings["BasePath"].value.lower() != "none"

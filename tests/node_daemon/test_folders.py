@@ -57,3 +57,18 @@ def test_further_settings_may_follow_the_base_path_on_its_line(tmp_path):
     (tmp_path / "job_container.conf").write_text("BasePath=/local Dirs=/tmp,/var/tmp CloneNSEpilog_Wait=5\n")
     config = site(tmp_path, "NamespaceType=namespace/tmpfs\nSlurmdSpoolDir=/var/spool/slurmd")
     assert settings_of(config, own_uid=0).private_dirs == {"/tmp": "/local", "/var/tmp": "/local"}
+
+
+@pytest.mark.parametrize(
+    ("text", "folders"),
+    [
+        ("NodeName=n2 BasePath=/local", {}),
+        ("NodeName=n[1-2] BasePath=/local", {"/tmp": "/local", "/dev/shm": "/dev/shm"}),
+        ("BasePath=/all\nNodeName=n2 BasePath=/local", {"/tmp": "/all", "/dev/shm": "/dev/shm"}),
+        ("NodeName=n2 BasePath=none", {"/tmp": "/tmp", "/dev/shm": "/dev/shm"}),
+    ],
+)
+def test_a_file_that_is_for_other_nodes_alone_leaves_this_one_its_tmp(tmp_path, text, folders):
+    (tmp_path / "job_container.conf").write_text(f"{text}\n")
+    config = site(tmp_path, "NamespaceType=namespace/tmpfs\nSlurmdSpoolDir=/var/spool/slurmd")
+    assert settings_of(config, own_uid=0).private_dirs == folders
