@@ -12,6 +12,7 @@ from flurm.bridge.nodes.features import has_active_features
 from flurm.bridge.nodes.sets import sets_after, without_sets
 from flurm.bridge.orders import ReadAccounts, Reconfigure, SetDebugFlags, SetLogLevel, Show, Shutdown, TakeOver
 from flurm.config import ConfigError
+from flurm.config.cpu_binds import names_two_ways
 from flurm.config.debug_levels import nearest_level
 from flurm.config.from_slurm import node_line
 from flurm.config.records import NodeConfig
@@ -91,6 +92,8 @@ _NODE_ORDERS = {
 
 def update_node(record: wire.NodeUpdate, context: Context) -> Mapped:
     """REQUEST_UPDATE_NODE: scontrol update nodename."""
+    if names_two_ways(record.cpu_bind):
+        return _TWO_WAYS
     if not (names := without_sets(record.node_names, context)):
         return Rejected(Refusal.INVALID_NODE_NAME)
     if refusal := unbuilt.refusal(record, context.cluster.settings):
@@ -138,6 +141,7 @@ def reboot_nodes(record: wire.RebootRequest, context: Context) -> Mapped:
     )
 
 
+_TWO_WAYS = Rejected(Refusal.INVALID_ARGUMENT, "CpuBind: expected one of none, socket, ldom, core, thread and off")
 _NEXT_STATES: dict[int, str] = {int(NodeState.DOWN): "down", int(NodeStateFlag.RESUME): "resume"}
 
 
@@ -287,6 +291,8 @@ _TRES = re.compile(r"(cpu|mem|energy|node|billing|vmem|pages)=|(gres|license|bb|
 
 
 def _refusal_of_partition(record: wire.PartitionUpdate, context: Context) -> Rejected | None:
+    if names_two_ways(record.cpu_bind):
+        return _TWO_WAYS
     defaults = filter(None, (record.job_defaults_str or "").lower().replace("(null)", "").split(","))
     if not all(map(_JOB_DEFAULT.fullmatch, defaults)):
         return Rejected(Refusal.INVALID_JOB_DEFAULTS)

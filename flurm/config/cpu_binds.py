@@ -2,7 +2,7 @@
 
 from protocol.constants import CpuBind
 
-__all__ = ["binding_in_words", "bits_of_binding", "with_usual_binding"]
+__all__ = ["binding_in_words", "bits_of_binding", "names_two_ways", "with_usual_binding"]
 
 _WORDS = {
     "verbose": CpuBind.VERBOSE, "threads": CpuBind.TO_THREADS, "cores": CpuBind.TO_CORES,
@@ -20,6 +20,11 @@ def bits_of_binding(text: str | None) -> int:
     bits = [int(_SPELLINGS.get(word, 0)) for word in (text or "").lower().split(",")]
     ways = [bit for bit in bits if bit != CpuBind.VERBOSE]
     return sum(set(bits)) if all(bits) and len(ways) <= 1 else 0
+
+
+def names_two_ways(bits: int) -> bool:
+    """Whether they contradict each other; `off` takes any other back."""
+    return not bits & CpuBind.OFF and (bits & sum(_WORDS.values()) & ~int(CpuBind.VERBOSE)).bit_count() > 1
 
 
 def with_usual_binding(wish: int, usual: int) -> int:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from flurm.bridge import configure
+from flurm.bridge import administration, configure
 from flurm.bridge.jobs.binding import usual_binding
 from flurm.config import load
 from flurm.config.cpu_binds import binding_in_words, bits_of_binding, with_usual_binding
@@ -10,6 +10,8 @@ from flurm.core import machine
 from flurm.core.apply import apply
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Job, JobSpec
+from protocol import messages as wire
+from protocol.constants import CpuBind
 from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
@@ -57,6 +59,18 @@ def test_nodes_come_before_the_partition_and_that_before_the_site(tmp_path, of_s
 @pytest.mark.parametrize(("wish", "bound"), [("", "none"), ("v", "verbose,none"), ("core", "cores")])
 def test_a_step_that_names_a_way_has_it(wish, bound):
     assert binding_in_words(with_usual_binding(bits_of_binding(wish), bits_of_binding("none"))) == bound
+
+
+@pytest.mark.parametrize(
+    ("change", "record"),
+    [
+        (administration.update_node, wire.NodeUpdate),
+        (administration.update_partition, wire.PartitionUpdate),
+        (administration.create_partition, wire.PartitionUpdate),
+    ],
+)
+def test_a_change_to_two_ways_is_refused(change, record):
+    assert "one of" in change(record(cpu_bind=int(CpuBind.TO_CORES | CpuBind.TO_SOCKETS)), None).text
 
 
 @thorough_only
