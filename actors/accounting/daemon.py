@@ -191,6 +191,8 @@ class Daemon(Keeper):
             log.error("the configuration stays as it was", reason=str(error))
             raise TurnedDown(Errno.SLURM_ERROR, str(error)) from error
         self._config = in_force(self._config, read)
+        for warning in read.warnings:
+            log.warning(warning)
         if read.accounting_url != self.books.url:
             log.warning("another database, user or password counts only after a restart")
 

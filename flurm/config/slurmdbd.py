@@ -20,8 +20,9 @@ from flurm.config.slurmconf.kinds import LEVEL, TEXT, U16, YES_NO, Kind
 from protocol.constants import SLURMDBD_PORT
 from protocol.dbd_constants import PurgeFlag
 
-__all__ = ["SLURMDBD_CONF", "DaemonConfig", "load_slurmdbd_conf"]
+__all__ = ["SLURMDBD_CONF", "WITHOUT_EFFECT", "DaemonConfig", "load_slurmdbd_conf"]
 
+WITHOUT_EFFECT = "without effect"
 _AS_IN_SLURM_CONF = (
     "AuthAltParameters",
     "AuthAltTypes",
@@ -38,10 +39,11 @@ _TLS = {
     "SSL_KEY": "ssl_key",
     "SSL_CIPHER": "ssl_cipher",
 }
+_OFF = ("", "no", "false", "down", "0", "none", "tls/none")
 
 
 def _texts(names: str) -> list[Key]:
-    return [Key(name, TEXT) for name in names.split()]
+    return [Key(name, TEXT, same=_OFF) for name in names.split()]
 
 
 SLURMDBD_CONF = Grammar(
@@ -57,12 +59,12 @@ SLURMDBD_CONF = Grammar(
             *(Key(archive, YES_NO) for _, archive in KINDS.values()),
         ),
         *block(
-            State.ACCEPTED, "",
+            State.ACCEPTED, "flurmdbd does that in its own way",
             *_texts("CommitDelay DebugFlags DebugLevelSyslog HashPlugin LogTimeFormat MaxPurgeLimit MessageTimeout"),
             *_texts("PluginDir StorageType TCPTimeout TrackWCKey"),
         ),
         *block(
-            State.DIFFERS, "",
+            State.DIFFERS, WITHOUT_EFFECT,
             *_texts("AllowNoDefAcct AllResourcesAbsolute ArchiveJobEnv ArchiveJobScript ArchiveScript DefaultQOS"),
             *_texts("DisableArchiveCommands DisableCoordDBD DisableRollups MaxQueryTimeRange Parameters"),
             *_texts("PurgeJobEnvAfter PurgeJobScriptAfter StorageBackupHost StoragePassScript TLSParameters TLSType"),
@@ -87,9 +89,7 @@ class DaemonConfig(NamedTuple):
 def load_slurmdbd_conf(given: str | None = None) -> DaemonConfig:
     """That file, or the one beside slurm.conf. What it has no word for stands in flurm.toml. Raises ConfigError."""
     path = Path(given or slurm_conf_path(None).with_name(SLURMDBD_CONF.file))
-    parsed = read(str(path), SLURMDBD_CONF)
-    if parsed.faults:
-        raise parsed.faults[0]
+    parsed = read(str(path), SLURMDBD_CONF).checked()
     said: dict[str, Any] = {}
     shared: dict[str, Any] = {}
     warnings: list[str] = []
@@ -99,12 +99,12 @@ def load_slurmdbd_conf(given: str | None = None) -> DaemonConfig:
         try:
             said[key.name] = key.kind.parse(each.value) if each.value else None
             shared |= settings_of(key, each.value, warnings) if key.name in _AS_IN_SLURM_CONF else {}
-            if key.state is State.DIFFERS and each.value.lower() not in ("", "no", "tls/none"):
+            if key.state is State.DIFFERS and each.value.lower() not in key.same:
                 if key.name in _REFUSED:
                     raise ValueError("flurmdbd does not have that: take the line out")
-                warnings.append(f"{path}: {key.name} is without effect")
+                warnings.append(f"{path}: {key.name} is {WITHOUT_EFFECT}")
         except ValueError as error:
-            raise ConfigError(str(error), file=str(path), key=key.name, value=each.value) from None
+            raise each.wrong(str(error)) from None
     said = {name: value for name, value in said.items() if value is not None}
     if "DbdHost" not in said:
         raise ConfigError("expected the name of the host that runs the daemon", file=str(path), key="DbdHost")

@@ -51,6 +51,11 @@ def test_what_is_wrong_with_it_is_said(tmp_path, text, mode, said):
         read(tmp_path, text, mode)
 
 
+@pytest.mark.parametrize("line", ["DisableCoordDBD=false", "DisableCoordDBD=0", "TLSType=none", "DisableRollups=False"])
+def test_what_is_switched_off_is_not_missed(tmp_path, line):
+    assert read(tmp_path, f"DbdHost=a\n{line}\n").warnings == ()
+
+
 def test_the_page_names_every_key_that_makes_a_difference():
     page = (REPO / "docs/flurmdbd.md").read_text()
     assert [key.name for key in SLURMDBD_CONF.keys if key.state is not State.ACCEPTED and key.name not in page] == []

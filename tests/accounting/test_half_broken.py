@@ -92,6 +92,12 @@ def test_flurmdbd_says_that_another_password_takes_a_restart(tmp_path):
     assert "restart" in str(said) and "secret" not in str(said)
 
 
+def test_flurmdbd_names_a_key_without_effect_that_it_reads_at_a_reconfiguration(tmp_path):
+    with daemon_in(tmp_path, warnings=("DefaultQOS is without effect",)) as daemon, capture_logs() as said:
+        daemon.reconfigure()
+    assert [each["event"] for each in said] == ["DefaultQOS is without effect"]
+
+
 def test_a_database_of_slurmdbd_that_comes_up_late_is_not_taken_for_an_empty_one(tmp_path):
     sql(tmp_path / "db", "CREATE TABLE acct_coord_table (name)")
     with daemon_in(tmp_path) as daemon, pytest.raises(Away, match="flurm import"):
