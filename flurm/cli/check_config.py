@@ -1,7 +1,7 @@
 """`flurm check-config FILE`: what is wrong with a slurm.conf, and what will differ under FLURM.
 
 Every mistake is told at once, with file, line, key and the nearest right name, the files beside it included. Exit
-status: 0 where FLURM would start on it, 1 where not.
+status: 0 where FLURM would start on it, 1 where not. A FILE named slurmdbd.conf is checked for flurmdbd.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from flurm.config.load import load
 from flurm.config.machine import this_machine
 from flurm.config.reconfigure import check_texts
 from flurm.config.records import Config
-from flurm.config.slurmconf import State, read_slurm_conf
-from flurm.config.slurmconf.companions import GRES_CONF
-from flurm.config.slurmconf.report import companions_of, findings
+from flurm.config.slurmconf import State, read, read_slurm_conf
+from flurm.config.slurmconf.companions import COMPANIONS, GRES_CONF
+from flurm.config.slurmconf.report import Finding, companions_of, findings, findings_in
+from flurm.config.slurmdbd import SLURMDBD_CONF, WITHOUT_EFFECT, load_slurmdbd_conf
 from flurm.node.cards.conf import faults_in
 
 _NO_START = "until that is mended no controller starts here"
+_Verdict = tuple[list[ConfigError], list[str], list[Finding]]
+"""What is wrong, what is odd, and what is not acted on."""
 
 
 @click.command("check-config", help=__doc__)
@@ -39,6 +42,28 @@ def command(file: str, as_json: bool) -> None:
         raise click.UsageError("FILE is empty: name a slurm.conf")
     if file.endswith(".toml"):
         raise click.UsageError(f"this checks a slurm.conf; for a flurm.toml there is `flurm doctor --config {file}`")
+    if (path := Path(file)).name in {each.file for each in COMPANIONS}:
+        raise click.UsageError(
+            f"it is checked with its slurm.conf: `flurm check-config {path.with_name('slurm.conf')}`"
+        )
+    errors, warnings, found = _of_slurmdbd_conf(file) if path.name == SLURMDBD_CONF.file else _of_slurm_conf(file)
+    if as_json:
+        click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))
+    else:
+        _print(file, errors, warnings, found)
+    sys.exit(1 if errors else 0)
+
+
+def _of_slurmdbd_conf(file: str) -> _Verdict:
+    found = findings_in(read(file, SLURMDBD_CONF), SLURMDBD_CONF)
+    try:
+        warnings = load_slurmdbd_conf(file).config.warnings
+    except ConfigError as error:
+        return list(error.all), [], [each for each in found if each.key != error.key]
+    return [], [each for each in warnings if not each.endswith(WITHOUT_EFFECT)], found
+
+
+def _of_slurm_conf(file: str) -> _Verdict:
     conf = read_slurm_conf(file)
     warnings: list[str] = []
     errors: list[ConfigError] = []
@@ -55,12 +80,7 @@ def command(file: str, as_json: bool) -> None:
         if beside.path.endswith(GRES_CONF.file):
             warnings += [f"{each}; flurmd does not start on it" for each in faults_in(beside)]
     warnings = [each for each in dict.fromkeys(warnings) if each not in map(str, errors)]
-    found = findings(conf, companions)
-    if as_json:
-        click.echo(json.dumps(_as_json(errors, warnings, found), indent=2))
-    else:
-        _print(file, errors, warnings, found)
-    sys.exit(1 if errors else 0)
+    return errors, warnings, findings(conf, companions)
 
 
 def _said_at_start(file: str) -> list[str]:

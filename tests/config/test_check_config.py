@@ -32,6 +32,11 @@ def told(folder, file, text):
         ("slurm.conf", "TaskPluginParam=Autobind=cores"),
         ("slurm.conf", "JobAcctGatherParams=UsePss"),
         ("slurm.conf", "MetricsType=metrics/openmetrics"),
+        ("slurm.conf", "ProctrackType=proctrack/pgid"),
+        ("slurm.conf", "SbcastParameters=DestDir=/tmp"),
+        ("slurm.conf", "DataParserParameters=v0.0.40"),
+        ("cgroup.conf", "CgroupPlugin=cgroup/v1"),
+        ("cgroup.conf", "CgroupPlugin=disabled"),
         ("cgroup.conf", "MaxRAMPercent=90"),
         ("cgroup.conf", "ConstrainCores=no"),
         ("job_container.conf", "NodeName=a InitScript=/etc/mounts"),
@@ -52,7 +57,8 @@ def test_what_would_treat_jobs_otherwise_is_said_to_differ(tmp_path, file, line)
         ("slurm.conf", "KillOnBadExit=1\nMpiDefault=pmix\nLaunchParameters=use_interactive_step"),
         ("slurm.conf", "NamespaceType=namespace/tmpfs"),
         ("slurm.conf", "SlurmctldDebug=10"),
-        ("cgroup.conf", "ConstrainCores=yes\nMaxRAMPercent=100"),
+        ("slurm.conf", "ProctrackType=proctrack/cgroup"),
+        ("cgroup.conf", "ConstrainCores=yes\nMaxRAMPercent=100\nCgroupPlugin=autodetect"),
     ],
 )
 def test_nothing_is_said_of_what_holds_here_too(tmp_path, file, line):
@@ -69,6 +75,40 @@ def test_a_key_that_slurm_takes_is_not_unknown(tmp_path, file, line):
 def test_a_power_action_is_refused_with_what_to_do_instead(tmp_path):
     (error,) = told(tmp_path, "slurm.conf", "PowerAction=nap Location=slurmd Program=/bin/true")["errors"]
     assert "give the programs themselves to ResumeProgram" in error["expected"]
+
+
+def test_a_site_hears_that_its_containers_need_runtimerun(tmp_path):
+    assert "none without" in told(tmp_path, "oci.conf", "RunTimeCreate=make")["differs"][0]
+
+
+def checked_slurmdbd_conf(folder, text):
+    (path := folder / "slurmdbd.conf").write_text(f"DbdHost=a\nStoragePass=secret\n{text}\n")
+    path.chmod(0o600)
+    return CliRunner().invoke(command, [str(path)])
+
+
+def test_a_slurmdbd_conf_is_checked_as_flurmdbd_reads_it(tmp_path):
+    done = checked_slurmdbd_conf(tmp_path, "DefaultQOS=normal\nPurgeJobAfter=12")
+    path = tmp_path / "slurmdbd.conf"
+    assert (done.exit_code, done.output.splitlines()) == (
+        0,
+        [
+            "1 differs under FLURM:",
+            f"  {path}:3: DefaultQOS = 'normal': without effect",
+            f"{path}: FLURM starts on it.",
+        ],
+    )
+
+
+def test_the_mistakes_in_a_slurmdbd_conf_are_told_without_its_password(tmp_path):
+    done = checked_slurmdbd_conf(tmp_path, "PurgeJobsAfter=12\nDbdPort=x")
+    assert done.exit_code == 1 and done.output.startswith("2 wrong:") and "secret" not in done.output
+
+
+def test_a_file_beside_slurm_conf_is_not_taken_for_it(tmp_path):
+    (tmp_path / "cgroup.conf").write_text("ConstrainCores=yes\n")
+    done = CliRunner().invoke(command, [str(tmp_path / "cgroup.conf")])
+    assert done.exit_code == 2 and f"flurm check-config {tmp_path}/slurm.conf" in done.output
 
 
 def test_a_mistake_in_cgroup_conf_is_told_once(tmp_path):

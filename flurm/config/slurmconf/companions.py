@@ -61,10 +61,16 @@ CGROUP_CONF = Grammar(
         State.DIFFERS, "flurmd keeps jobs to their cores unless TaskPlugin is none", ("yes",), yes_no="ConstrainCores"
     )
     + _keys(
+        State.DIFFERS,
+        "flurmd has cgroup v2 wherever its unit delegates it, and else none: see resources.md",
+        ("autodetect", "cgroup/v2"),
+        text="CgroupPlugin",
+    )
+    + _keys(
         State.ACCEPTED,
         _SLURMD,
         text="""
-            AllowedDevicesFile CgroupMountpoint CgroupPlugin CgroupReleaseAgentDir CgroupSlice EnableExtraControllers
+            AllowedDevicesFile CgroupMountpoint CgroupReleaseAgentDir CgroupSlice EnableExtraControllers
             MemoryLimitEnforcement MemoryLimitThreshold SystemdTimeout
             """,
         yes_no="CgroupAutomount CgroupJobIdPaths EnableControllers IgnoreSystemd IgnoreSystemdOnFailure TaskAffinity",
@@ -91,10 +97,11 @@ OCI_CONF = Grammar(
             text="CreateEnvFile EnvExclude RunTimeDelete RunTimeEnvExclude RunTimeRun",
             yes_no="IgnoreFileConfigJson",
         ),
+        *_keys(State.DIFFERS, _NOT_FLURMD, text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeKill"),
         *_keys(
             State.DIFFERS,
-            _NOT_FLURMD,
-            text="ContainerPath DisableCleanup DisableHooks MountSpoolDir RunTimeCreate RunTimeKill RunTimeStart",
+            "flurmd runs containers by RunTimeRun, and none without it",
+            text="RunTimeCreate RunTimeStart",
         ),
         *_keys(
             State.ACCEPTED, _SLURMD, text="DebugFlags FileDebug RunTimeQuery SrunArgs SrunPath StdIODebug SyslogDebug"

@@ -152,6 +152,12 @@ DIFFERING = (
         Key("BcastParameters", TEXT, "bcast_parameters"),
         Key("CliFilterParameters", TEXT, "cli_filter_params", since="25.05"),
         Key("CliFilterPlugins", TEXT, "cli_filter_plugins", same=("cli_filter/none",), short="cli_filter/none"),
+        Key("DataParserParameters", TEXT, "data_parser_parameters", since="23.11"),
+        Key("SbcastParameters", TEXT),
+    ),
+    *block(
+        State.DIFFERS, "flurmd ends all processes with their step, also detached ones, as under proctrack/cgroup",
+        Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc", same=("proctrack/cgroup", "cgroup")),
     ),
     *block(
         State.DIFFERS, "metrics are FLURM's own, under other names and at http_port: see operations.md",
@@ -181,18 +187,15 @@ TAKEN = (
         Key("EpilogMsgTime", U32, "epilog_msg_time", 2000),
         Key("GetEnvTimeout", U16, "get_env_timeout", 2),
         Key("JobAcctGatherType", TEXT, "job_acct_gather_type", was("jobacct_gather/none")),
-        Key("ProctrackType", TEXT, "proctrack_type", "proctrack/linuxproc"),
         Key("SlurmdHttpAuthParameters", TEXT, "slurmd_http_auth_params", since="25.05"),
         Key("SlurmdSyslogDebug", LEVEL, "slurmd_syslog_debug", 10, told=NEVER),
     ),
     *block(
         State.ACCEPTED, "of the client commands: they read it from their own file, or are told it",
         Key("BcastExclude", TEXT, "bcast_exclude", "/lib,/usr/lib,/lib64,/usr/lib64"),
-        Key("DataParserParameters", TEXT, "data_parser_parameters", since="23.11"),
         Key("EioTimeout", U16, "eio_timeout", 60),
         Key("LaunchType", TEXT, "launch_type", "launch/slurm"),
         Key("SallocDefaultCommand", TEXT),
-        Key("SbcastParameters", TEXT),
         Key("TreeWidth", U16, default=Since(50, "23.11", 16), sets="tree_width", told=ALWAYS),
     ),
     *block(

@@ -32,12 +32,15 @@ class Finding(msgspec.Struct, frozen=True):
 def findings(conf: Parsed, beside: Mapping[Grammar, Parsed]) -> list[Finding]:
     """Return what FLURM does not act on in a slurm.conf and the files beside it, keys that make a difference first,
     each key and each word once."""
-    every = [each for grammar, file in {SLURM_CONF: conf, **beside}.items() for each in _once(_all(file, grammar))]
+    every = [each for grammar, file in {SLURM_CONF: conf, **beside}.items() for each in findings_in(file, grammar)]
     unread = ((Path(conf.path).with_name(name), note) for name, note in UNREAD.items())
     every += [Finding(str(path), "not read", "", 1, State.DIFFERS, note) for path, note in unread if path.is_file()]
-    return sorted(
-        (each for each in every if each.state is not State.ACTS), key=lambda each: each.state is State.ACCEPTED
-    )
+    return sorted(every, key=lambda each: each.state is State.ACCEPTED)
+
+
+def findings_in(file: Parsed, grammar: Grammar) -> list[Finding]:
+    """Return those of one file."""
+    return [each for each in _once(_all(file, grammar)) if each.state is not State.ACTS]
 
 
 def _once(every: Iterator[Finding]) -> list[Finding]:
