@@ -5,6 +5,7 @@ from __future__ import annotations
 from flurm.bridge.states import with_use
 from flurm.client.connection import Controller
 from flurm.client.errors import Refused
+from flurm.config.records import NodeConfig
 from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.messages import NodeInfo, NodeInfoRequest, NodeInfoResponse, NodeInfoSingleRequest
@@ -22,13 +23,13 @@ def load_nodes(controller: Controller, flags: int = int(ShowFlag.ALL)) -> list[N
     return nodes
 
 
-def address_of(controller: Controller, name: str) -> tuple[str, int]:
-    """Where a node's daemon listens. Raises Refused."""
+def address_of(controller: Controller, name: str, *, for_files: bool = False) -> tuple[str, int]:
+    """Where a node's daemon listens; `for_files`: at its BcastAddr, if it has one. Raises Refused."""
     node = None if controller.is_remote else controller.config.node(name)
     if node is not None and node.state.upper() not in ("CLOUD", "FUTURE"):
-        return node.address or node.hostname or name, node.port
+        return _host_of(node, for_files), node.port
     told = told_of(controller, name)
-    return told.node_addr or told.node_hostname or name, told.port
+    return (for_files and told.bcast_address) or told.node_addr or told.node_hostname or name, told.port
 
 
 def told_of(controller: Controller, name: str) -> NodeInfo:
@@ -38,3 +39,7 @@ def told_of(controller: Controller, name: str) -> NodeInfo:
     if not found or found[0] is None:
         raise Refused(Errno.ESLURM_INVALID_NODE_NAME)
     return found[0]
+
+
+def _host_of(node: NodeConfig, for_files: bool) -> str:
+    return (for_files and node.bcast_address) or node.address or node.hostname or node.name

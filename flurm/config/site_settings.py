@@ -160,6 +160,7 @@ class SiteSettings(msgspec.Struct, frozen=True, kw_only=True):
     enable_stepmgr: bool = False
     enable_user_top: bool = False
     ignore_constraint_validation: bool = False
+    test_exec: bool = False
     ignore_prefer_validation: bool = False
     kill_invalid_depend: bool = False
     disable_remote_singleton: bool = False

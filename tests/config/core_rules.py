@@ -13,13 +13,15 @@ RULES = ("flurm/core", "flurm/sched", "flurm/bridge", "actors")
 COPYING = ("flurm/bridge/configure.py", "flurm/bridge/administration.py", "flurm/bridge/importing")
 SHOWING = "flurm/bridge/shown"
 """Here only what decides whether something is shown counts."""
+FOR_CLIENTS = {"bcast_address"}
+"""Shown, so that commands go by it."""
 HANDED = {"config": "Config", "partition": "PartitionConfig", "node": "NodeConfig"}
 
 
 def unruled() -> set[tuple[str, str]]:
     """(record, attribute) of settings whose field in the core no rule looks at."""
     looked_at = {name for folder in RULES for path in (ROOT / folder).rglob("*.py") for name in _looked_at(path)}
-    return {(record, name) for record, name, field in _handed_on() if field not in looked_at}
+    return {(record, name) for record, name, field in _handed_on() if field not in looked_at | FOR_CLIENTS}
 
 
 def _handed_on() -> Iterator[tuple[str, str, str]]:

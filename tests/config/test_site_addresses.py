@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from types import SimpleNamespace
+
 import msgspec
 import pytest
 
@@ -10,6 +12,7 @@ from actors.node_daemon.settings import Settings, settings_of
 from flurm.bridge.configure import node_of
 from flurm.bridge.jobs.asked import bound_wait_for_switches
 from flurm.bridge.shown.nodes import node_info
+from flurm.client.nodes import address_of
 from flurm.client.scontrol.show_cluster import node_text
 from flurm.config import Machine, load
 from flurm.config.auth import signer_of
@@ -88,3 +91,11 @@ def test_the_address_for_sbcast_is_shown_with_its_node(tmp_path):
     (node,) = load(None, overrides={"slurm_conf": str(tmp_path / "slurm.conf")}).nodes
     shown = node_text(node_info(node_of(node, 0, 0), None), [], one_line=True)
     assert " NodeAddr=n1 NodeHostName=n1 BcastAddr=n1-ib " in shown
+
+
+@pytest.mark.keys("NodeName.BcastAddr")
+def test_files_alone_go_to_the_address_for_sbcast(tmp_path):
+    (tmp_path / "slurm.conf").write_text("SlurmctldHost=localhost\nNodeName=n1 BcastAddr=n1-ib\nNodeName=n2\n")
+    asker = SimpleNamespace(is_remote=False, config=load(None, overrides={"slurm_conf": str(tmp_path / "slurm.conf")}))
+    hosts = [address_of(asker, name, for_files=for_files)[0] for name in ("n1", "n2") for for_files in (True, False)]
+    assert hosts == ["n1-ib", "n1", "n2", "n2"]

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from tests.slurm.cluster import RELEASES, RealCluster
-from tests.slurm.flurm_cluster import FlurmCluster
+from tests.slurm.flurm_cluster import PROGRAMS, FlurmCluster
 from tests.slurm.test_clients import why_not
 from tests.thorough import thorough_only
 
@@ -81,3 +81,16 @@ def test_a_display_is_its_users_alone_and_ends_with_its_job():
         cluster.client("scancel -u alice")
         cluster.await_idle()
         assert "refused" in cluster.client(knock, "alice").stderr
+
+
+@pytest.mark.keys("LaunchParameters.test_exec")
+def test_our_srun_asks_for_no_job_whose_program_it_cannot_execute():
+    need("22.05")
+    with FlurmCluster("22.05", ("LaunchParameters=test_exec",)) as cluster:
+        cluster.client("mount -t tmpfs tmpfs /etc/munge")  # root's own commands would take this machine's key
+        for program in ("nowhere", "./true", "/etc/passwd", "/etc"):
+            done = cluster.client(f"{PROGRAMS}/flurm srun {program}")
+            assert (done.stderr, done.exit) == (f"srun: fatal: Can not execute {program}\n", 1)
+        assert cluster.client("squeue -h -t all").stdout == ""
+        for words in ("true", "-D /usr/bin ./true", "-D /usr bin/true"):
+            assert cluster.client(f"{PROGRAMS}/flurm srun {words}").exit == 0, words

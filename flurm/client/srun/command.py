@@ -93,8 +93,11 @@ class _Srun:
         self._mpi = (options.get("mpi") or config.mpi_default or "none").partition("_v")[0]
         if self._mpi not in mpi.PLUGINS:
             raise voice.failure(f"Invalid MPI type '{self._mpi}', --mpi=list for acceptable types")
-        for part in every:
+        for part, job in zip(every, jobs, strict=True):
             launch.cpu_bind_of(part.options, voice)
+            is_tested = config.test_exec and not {"multi_prog", "container"} & part.options.keys()
+            if is_tested and not launch.is_executable(part.command[0], job.work_dir or "."):
+                raise CommandError(f"srun: fatal: Can not execute {part.command[0]}")
         self._patience_s = number(options, "immediate", voice)
         site = {"kill_on_bad_exit": str(int(config.kill_on_bad_exit)), "wait": str(config.wait_time), **options}
         self._manners = Manners(

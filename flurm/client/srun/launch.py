@@ -18,7 +18,7 @@ from flurm.node.multi_prog import command_of, tasks_named
 from protocol import messages as wire
 from protocol.constants import NO_VAL16, CpuBindType, JobFlag, LaunchFlag
 
-__all__ = ["cpu_bind_of", "launch_request", "program_of", "with_tasks_of_programs"]
+__all__ = ["cpu_bind_of", "is_executable", "launch_request", "program_of", "with_tasks_of_programs"]
 
 _BINDS = {
     "q": 0, "quiet": 0, "v": CpuBindType.VERBOSE, "verbose": CpuBindType.VERBOSE, "no": CpuBindType.NONE,
@@ -93,6 +93,11 @@ def program_of(command: list[str], options: Options, tasks: int, voice: Voice) -
     if "bcast" in options or ("export" in options and "container" not in options):
         return [shutil.which(command[0]) or command[0], *command[1:]]
     return command
+
+
+def is_executable(program: str, work_dir: str) -> bool:
+    """Whether a task could execute it, were its node like this machine."""
+    return bool(shutil.which(Path(work_dir, program)) or ("/" not in program and shutil.which(program)))
 
 
 def _implied_binding(options: Options) -> str | None:

@@ -14,6 +14,7 @@ from flurm.client.nodes import address_of, load_nodes, told_of
 from flurm.net import rpc
 from flurm.threads import pool
 from protocol import versions
+from protocol.constants import MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.schema import Record
@@ -69,8 +70,9 @@ class Nodes:
         until_s = time.monotonic() + (timeout_s := timeout_s or controller.timeout_s)
         while True:
             try:
+                address = address_of(controller, name, for_files=msg_type == MessageType.REQUEST_FILE_BCAST)
                 body = rpc.call(
-                    address_of(controller, name), msg_type, record, version=self.version, signer=controller.signer,
+                    address, msg_type, record, version=self.version, signer=controller.signer,
                     timeout_s=timeout_s, connect_s=controller.timeout_s,
                 ).body  # fmt: skip
             except (rpc.Unreachable, ProtocolError, Refused):

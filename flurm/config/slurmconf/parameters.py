@@ -96,6 +96,7 @@ PARAMETERS = (
     *_all("JobAcctGatherParams", "NoShared UsePss no_file_cache", State.DIFFERS, "flurmd measures in its own way"),
     *_all("LaunchParameters", "use_interactive_step"),
     Parameter("LaunchParameters", "disable_send_gids", FLAG, "disable_send_gids"),
+    Parameter("LaunchParameters", "test_exec", FLAG, "test_exec"),
     Parameter("LaunchParameters", "enable_nss_slurm", FLAG, "enable_nss_slurm", state=State.DIFFERS,
               note="a real slurmd answers nss_slurm, flurmd does not"),
     Parameter("PreemptParameters", "reorder_count", COUNT, "preempt_reorder_count", "1 holds"),

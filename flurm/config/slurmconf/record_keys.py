@@ -28,8 +28,7 @@ _told = partial(Key, state=State.ACCEPTED, note="told to nodes and clients, no r
 NODE_NAME = RecordKind("NodeName", (
     _acts("NodeHostname", TEXT, sets="hostname"),
     _acts("NodeAddr", TEXT, sets="address"),
-    Key("BcastAddr", TEXT, sets="bcast_address", state=State.DIFFERS,
-        note="Slurm's sbcast sends there, FLURM's own to NodeAddr"),
+    _acts("BcastAddr", TEXT, sets="bcast_address"),
     _acts("Port", TEXT, sets="port", told=ALWAYS),
     _acts("CPUs", U16, sets="cpus", told=ALWAYS),
     _acts("Procs", U16, sets="cpus"),
