@@ -86,6 +86,8 @@ class UpdateJob(Command, frozen=True):
     """What it has gained by waiting is forgotten (ResetAccrueTime)."""
     strict: bool = False
     """Refuse dependencies on how jobs have ended that are not known."""
+    end_s: int = 0
+    """When those that run are to end (EndTime): each gets the time limit that follows for it."""
 
 
 class KillJob(Command, frozen=True):

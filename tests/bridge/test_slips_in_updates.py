@@ -118,3 +118,32 @@ def test_a_job_in_its_grace_time_is_not_promised_another_end():
     replies = update(site, job, time_limit=80), update(site, job, end_time=site.now_s + 3600)
     assert [getattr(each, "code", None) for each in replies] == [Refusal.JOB_FINISHED] * 2
     assert update(site, job, comment="going") == Done()
+
+
+def test_an_end_is_kept_to_the_second():
+    site = Site()
+    job = site.run(minutes=600)
+    update(site, job, end_time=site.now_s + 617)
+    assert (site.job(job).end_s, site.job(job).time_limit_min) == (site.now_s + 617, 11)
+
+
+def test_a_user_may_bring_an_end_forward_and_not_put_it_off():
+    site = Site()
+    job = site.run(minutes=600)
+    assert update(site, job, ALICE, end_time=site.now_s + 617) == Done()
+    assert update(site, job, ALICE, end_time=site.now_s + 618).code is Refusal.ACCESS_DENIED
+
+
+def test_tasks_that_began_at_different_times_get_the_same_end():
+    site = Site()
+    job = site.run(minutes=600, array=parse_array("0-1%1"))
+    site.wait(300)
+    update(site, job, array_inx="2")
+    site.wait(1)
+    update(site, job, end_time=site.now_s + 600)
+    assert [site.job(each).end_s for each in (job, job + 1)] == [site.now_s + 600] * 2
+
+
+def test_an_end_for_an_unknown_job_is_refused_for_that():
+    site = Site()
+    assert update(site, 999, end_time=site.now_s + 600).code is Refusal.INVALID_JOB_ID

@@ -22,7 +22,7 @@ from flurm.core.jobs.arrays import records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
-from flurm.core.jobs.updates import with_changes
+from flurm.core.jobs.updates import limit_until, with_changes
 from flurm.core.outcome import is_operator, is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
@@ -77,6 +77,7 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         array_limit=new_values.throttle(record),
         resets_age=bool(record.bitflags & JobFlag.RESET_ACCRUE_TIME),
         strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
+        end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
     )
     return _check_move(context.cluster, command) or for_jobs(command)
 
@@ -107,11 +108,11 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
     jobs = records_named(context.cluster, target)
     if jobs and (slip := new_values.refusal(record, target, jobs, context)):
         return slip
-    if record.end_time:
-        limit_min = new_values.limit_until(jobs, record.end_time)
-        if limit_min is None:
+    if record.end_time and jobs:
+        running = next((job for job in jobs if job.state is JobState.RUNNING), None)
+        if running is None:
             return Rejected(Refusal.JOB_NOT_RUNNING)
-        changes["time_limit_min"] = limit_min
+        changes["time_limit_min"] = limit_until(running, record.end_time)
     operator = is_operator(context.cluster, context.uid)
     if not operator and _is_for_operators(changes, jobs):
         return Rejected(Refusal.ACCESS_DENIED)

@@ -13,11 +13,10 @@ from flurm.core.outcome import may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
-from flurm.core.records.record import UNLIMITED
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["limit_until", "refusal", "throttle"]
+__all__ = ["refusal", "throttle"]
 
 _THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
 _MOST_TASKS = 0x7FFFFFFF
@@ -27,7 +26,7 @@ def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Co
     """Of an update of these records. Who may not change them learns nothing here: he is refused for that."""
     if not may_touch(context.cluster, jobs[0], context.uid):
         return None
-    if 0 < record.end_time < context.now_s and jobs[0].state is JobState.RUNNING:
+    if 0 < record.end_time < context.now_s and any(job.state is JobState.RUNNING for job in jobs):
         return Rejected(Refusal.INVALID_TIME_VALUE)
     if (record.end_time or record.time_limit != NO_VAL) and all(map(_is_giving_way, jobs)):
         return Rejected(Refusal.JOB_FINISHED, "the job is being preempted: it ends with its grace time")
@@ -46,14 +45,6 @@ def throttle(record: JobDescription) -> int | None:
     """How many tasks of an array are to run at a time, 0 for all; None where nothing is said."""
     found = _THROTTLE.fullmatch(record.array_inx or "")
     return min(int(found[1]), _MOST_TASKS) if found else None
-
-
-def limit_until(jobs: list[Job], end_s: int) -> int | None:
-    """The minutes that a job has run by the end that is wanted, None where it does not run."""
-    if not jobs or (job := jobs[0]).state is not JobState.RUNNING:
-        return None
-    run_s = job.pause.ran_s + end_s - (job.pause.since_s or job.start_s)
-    return min(max(1, (run_s + 59) // 60), UNLIMITED - 2)
 
 
 def _is_giving_way(job: Job) -> bool:

@@ -55,6 +55,12 @@ def update(cluster: Cluster, command: UpdateJob) -> Outcome:
     return outcome._replace(cluster=cluster, effects=(*outcome.effects, ScheduleSoon()))
 
 
+def limit_until(job: Job, end_s: int) -> int:
+    """The minutes that a running job will have run by then, a part of one counting as whole."""
+    run_s = job.pause.ran_s + end_s - (job.pause.since_s or job.start_s)
+    return min(max(1, (run_s + 59) // 60), UNLIMITED - 2)
+
+
 def _one_turn(cluster: Cluster, job: Job, before: Cluster) -> Cluster:
     """The records of an array that are released together get one priority, and so start by their tasks' numbers."""
     follows = job.array is not None and not job.priority and cluster.next_priority != before.next_priority
@@ -86,6 +92,10 @@ def _update_one(cluster: Cluster, job: Job, command: UpdateJob) -> Outcome:
         return rejected(cluster, Refusal.USER_ID_MISSING)
     if job.state.is_finished:
         return rejected(cluster, Refusal.JOB_FINISHED)
+    if command.end_s:
+        if job.state is not JobState.RUNNING:
+            return rejected(cluster, Refusal.JOB_NOT_RUNNING)
+        command = command.with_(spec_changes=command.spec_changes | {"time_limit_min": limit_until(job, command.end_s)})
     if shrinking.is_asked_for(cluster, job, command.spec_changes):
         return _update_with_size(cluster, job, command)
     if job.state is not JobState.PENDING and cluster.machine_version >= 2:
@@ -213,6 +223,8 @@ def _check_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Rejected |
     limit = changes.get("time_limit_min")
     if isinstance(limit, int) and not operator and not _may_set_limit(cluster, job, limit):
         return Rejected(Refusal.ACCESS_DENIED)
+    if command.end_s > job.end_s and not operator:
+        return Rejected(Refusal.ACCESS_DENIED)
     if job.is_pending and job.priority == 0 and command.priority not in (None, 0, UNLIMITED):
         return Rejected(Refusal.JOB_HELD)
     if command.priority is not None and not operator and not _may_set_priority(job, command):
@@ -280,7 +292,7 @@ def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
         job = job.with_(priority=within_bounds(job.priority + before.nice - spec.nice))
     if "time_limit_min" in changes and job.state in (JobState.RUNNING, JobState.SUSPENDED):
         limit = spec.time_limit_min if spec.time_limit_min is not None else UNLIMITED
-        end_s = (
+        end_s = command.end_s or (
             (job.pause.since_s or job.start_s)
             - job.pause.ran_s
             + (60 * limit if limit != UNLIMITED else 365 * 24 * 3600)
