@@ -93,6 +93,8 @@ def waiting_reason(cluster: Cluster, job: Job, now_s: int, look: dependencies.Lo
     tested, verdict = dependencies.test(cluster, job, now_s, look)
     if tested != job.dependencies:
         job = job.with_(dependencies=tested)
+    if not tested and job.reason in _FOR_OTHERS and cluster.machine_version >= 2:
+        job = job.with_(eligible_s=max(job.eligible_s, now_s))
     if verdict == dependencies.FAILED:
         reason = Reason.DEPENDENCY_NEVER_SATISFIED
     elif verdict == dependencies.UNFULFILLED:
@@ -125,6 +127,7 @@ AFTER_A_FAILURE = "requeued held"
 """How the reasons end that say what has failed; an imported job may have one of slurmctld's."""
 LAUNCH_FAILED_HELD = f"launch failed {AFTER_A_FAILURE}"
 TOO_MANY_LAUNCHES_HELD = f"launch failure limit exceeded {AFTER_A_FAILURE}"
+_FOR_OTHERS = (Reason.DEPENDENCY, Reason.DEPENDENCY_NEVER_SATISFIED)
 _STANDING = (
     Reason.HELD_USER,
     Reason.HELD_ADMIN,
