@@ -1,5 +1,6 @@
 """From when a job could have started: its wait in the queue is counted from there."""
 
+from flurm.bridge.shown.jobs import is_blocked
 from protocol import messages as wire
 from protocol.constants import MessageType
 from tests.scheduling.site import Site
@@ -47,3 +48,16 @@ def test_a_dependency_that_holds_nothing_up_costs_no_age():
     site.now_s += 60
     update(site, second, dependency=f"afterany:{first}")
     assert site.job(second).eligible_s == since_s
+
+
+def test_a_job_that_waits_for_another_tells_its_begin_time():
+    site = Site()
+    _, second = behind_another(site, begin_s=site.now_s + 7200)
+    assert not is_blocked(site.job(second))
+
+
+def test_a_held_job_is_not_eligible_from_a_begin_time_before_its_submission():
+    site = Site()
+    job = site.submit(begin_s=site.now_s - 7200)
+    update(site, job, priority=0)
+    assert is_blocked(site.job(job))

@@ -274,9 +274,9 @@ def expected_s(limit_min: int) -> int:
 
 
 def is_blocked(job: Job) -> bool:
-    """Held without a begin time, or waiting for other jobs: nobody knows when it is eligible."""
-    held = job.priority == 0 and not job.spec.begin_s
-    return job.state is JobState.PENDING and (held or bool(job.dependencies))
+    """Held or waiting for other jobs, and not put off to a time: nobody knows when it is eligible."""
+    is_held_up = job.priority == 0 or bool(job.dependencies)
+    return job.state is JobState.PENDING and is_held_up and job.spec.begin_s <= job.submit_s
 
 
 def throttle(array: ArrayTask) -> int:

@@ -109,6 +109,7 @@ class Moulds:
             key = (
                 _SHARED(job),
                 not job.priority, not job.dependencies, not job.node_names, not start_s, job.script.digest is None,
+                job.spec.begin_s > job.submit_s,
                 array and (array.max_running, array.waiting, array.highest, array.task_id is None),
                 allocation and tuple(map(_HELD, allocation.shares + allocation.gone)),
                 job.queued_s and job.resized_s,
