@@ -95,7 +95,10 @@ class Books:
         try:
             for done, file in enumerate(files):
                 self._restoring = f"the history is being read in from the backup ({100 * done // len(files)} % so far)"
-                pages.load(database, msgspec.msgpack.decode(file.read_bytes(), type=pages.Page), is_all=is_empty)
+                page = msgspec.msgpack.decode(file.read_bytes(), type=pages.Page)
+                pages.load(
+                    database, page if is_empty else pages.without_what_has_ended(database, page), is_all=is_empty
+                )
                 file.unlink()
         finally:
             self._restoring = None

@@ -81,6 +81,21 @@ def test_a_backup_holds_accounts_and_history(office, is_stopped):
 
 
 @thorough_only
+@pytest.mark.parametrize("option", ["--requeue", "--no-requeue"])
+def test_a_run_that_has_ended_since_the_backup_keeps_its_end_in_the_history(office, option):
+    job = office.does(f"sbatch --parsable {option} --wrap 'srun true; until [ -e go ]; do sleep .1; done'").strip()
+    office.until(f"sacct -nP -j {job}.0 -o state | grep -q COMPLETED")
+    office.does(f"flurm backup create {ITS} b.tar.gz; touch go")
+    office.until(f"sacct -nPX -j {job} -o state | grep -q COMPLETED")
+    before = office.does(look := f"sacct -DnP -j {job} -o jobid,state,end,exitcode")
+    office.does(f"flurm stop {ITS}; flurm backup restore --force --hold {ITS} b.tar.gz; rm go; sleep 1")
+    spawn(office, "flurm")
+    office.until(f"squeue -h -t pd,nf -j {job} | grep -q .")
+    assert office.does(look).startswith(before)
+    office.does(f"scancel {job} || true")
+
+
+@thorough_only
 def test_a_job_that_a_restore_has_lost_ends_in_the_history_and_keeps_its_id(office):
     office.does(f"flurm backup create {ITS} b.tar.gz")
     lost = office.does("sbatch --parsable --wrap 'sleep 1000'").strip()

@@ -54,8 +54,11 @@ class Intake:
     def take(self, reports: Iterable[Report], index: int = 0, time_s: int = 0) -> None:
         """Those of one entry of the log, or of none."""
         self.position, self.time_s = index or self.position, max(time_s, self.time_s)
-        for serial, (kind, told) in enumerate(reports):
-            self._take(kind, told, serial)
+        every = list(reports)
+        over = {_run_ended_by(told) for _, told in every if self._is_missed_after_its_end(told)}
+        for serial, (kind, told) in enumerate(every):
+            if not (over and _run_ended_by(told) in over):
+                self._take(kind, told, serial)
 
     def finish(self) -> None:
         """Write what is gathered, and how far that is."""
@@ -121,6 +124,13 @@ class Intake:
         if told.job_state and told.nodes and told.start_time < told.eligible_time:
             return bool(self._rows(t.jobs, having(t.jobs, jobid=told.job_id, submit=told.eligible_time)))
         return False
+
+    def _is_missed_after_its_end(self, told: object) -> bool:
+        """A controller that is out of a backup misses runs on their nodes whose true end is here already."""
+        if not isinstance(told, wire.DbdJobComplete) or told.job_state != JobState.NODE_FAIL:
+            return False
+        run = having(t.jobs, jobid=told.job_id, submit=told.submit_time) & (t.jobs.c.end_state != _RESIZING)
+        return bool(self._rows(t.jobs, run & (t.jobs.c.start > 0) & (t.jobs.c.end < told.end_time)))
 
     def _end_before_resize(self, told: wire.DbdJobComplete) -> None:
         """It may come after the start of the next row, which has ended this one already."""
@@ -240,6 +250,13 @@ class Intake:
             row |= {"flags": t.signed(told.flags)} if told.flags != NO_VAL64 else {}
             times = {"start": told.time_start, "end": told.time_end}
             self._put(t.reservations, row | times | {"id": told.id}, told.time_start)
+
+
+def _run_ended_by(told: object) -> tuple[int, int] | None:
+    """The job and its time of submission, where a report is of its end or of a step's."""
+    if isinstance(told, wire.DbdStepComplete):
+        return told.step_id.job_id, told.job_submit_time
+    return (told.job_id, told.submit_time) if isinstance(told, wire.DbdJobComplete) else None
 
 
 def _key(table: sa.Table, row: rows.Row) -> tuple[Any, ...]:

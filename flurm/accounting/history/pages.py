@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -13,7 +14,7 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
 from flurm.accounting.periods import DAY, HOUR, MONTH, day_of, hour_of, month_of
 
-__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of"]
+__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of", "without_what_has_ended"]
 
 ROWS = 1000
 MOST_BYTES = 4 << 20
@@ -89,6 +90,23 @@ def every(database: Database) -> Iterator[bytes]:
         page, mark = following(database, mark)
         if page.rows:
             yield msgspec.msgpack.encode(page)
+
+
+def without_what_has_ended(database: Database, page: Page) -> Page:
+    """A page of a backup, less the jobs and steps that run in it and of which the database has the end."""
+    table = {each.name: each for each in (t.jobs, t.steps)}.get(page.table)
+    if table is None:
+        return page
+    start, end, job_id = map(page.columns.index, ("start", "end", "jobid"))
+    if not (running := {row[job_id] for row in page.rows if row[start] and row[end] == t.NEVER}):
+        return page
+    with database.reading() as connection:
+        ended = sa.select(*table.primary_key).where(table.c.jobid.in_(running), table.c.end < t.NEVER)
+        over = set(map(tuple, connection.execute(ended)))
+    key = itemgetter(*map(page.columns.index, table.primary_key.columns.keys()))
+    return replace(
+        page, rows=[row for row in page.rows if not (row[start] and row[end] == t.NEVER and key(row) in over)]
+    )
 
 
 def load(database: Database, page: Page, *, is_all: bool = False) -> None:
