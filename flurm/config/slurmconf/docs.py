@@ -68,9 +68,10 @@ def _restart(setting: str) -> str:
 
 
 def _releases(key: Key) -> str:
+    """Of those beside which FLURM is tested."""
     if key.since:
-        return f"after 22.05, by {key.since}"
-    return f"before 24.11, until {key.until}" if key.until else ""
+        return "not in 22.05" if key.since <= "24.11" else "not in 22.05, 24.11"
+    return "not in 24.11, 26.05" if key.until else ""
 
 
 def _default(key: Key) -> str:
