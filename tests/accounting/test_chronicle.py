@@ -209,6 +209,17 @@ def test_a_run_keeps_its_result_where_the_job_is_requeued_after_its_end(ledger):
     assert [each.state for each in ledger.sacct()] == [JobState.FAILED, JobState.PENDING]
 
 
+def test_a_script_that_requeues_its_job_in_its_trap_keeps_its_exit_code(ledger):
+    ledger.cluster = ledger.cluster.with_(settings=structs.replace(ledger.cluster.settings, requeue_delay_s=120))
+    job = ledger.start(digest="script")
+    assert ledger.sacct()[0].steps  # its beginning is written, and both reports of its end come to be written together
+    ledger.now_s += 60
+    ledger.kill(job)
+    ledger.requeue(job)
+    ledger.end(job, 5 << 8)
+    assert [(step.state, step.exitcode) for step in ledger.sacct()[0].steps] == [(JobState.FAILED, 5 << 8)]
+
+
 def test_a_running_job_takes_what_it_has_used_to_no_other_account_though_nothing_is_enforced(ledger):
     ledger.add("physics", "ann")
     ledger.add("biology", "ann")

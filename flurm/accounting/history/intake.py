@@ -40,8 +40,8 @@ class Intake:
         self._gathered: dict[sa.Table, dict[tuple[Any, ...], rows.Row]] = defaultdict(dict)
         self._queued: dict[tuple[int, int], int] = {}
         self._failed: list[dict[str, int]] = []
-        self._unplaced: list[rows.Row] = []
-        """Ends of steps that may have begun before a resize."""
+        self._unplaced: dict[tuple[Any, ...], rows.Row] = {}
+        """Ends of steps that may have begun before a resize. Written last, so a later end must replace them here."""
         upsert(connection, t.progress, [{"cluster": cluster}])
         known = connection.execute(t.progress.select().where(having(t.progress, cluster=cluster))).one()
         self.position, self.time_s, self.rolled_until = known.position, known.time, known.rolled_until
@@ -142,8 +142,9 @@ class Intake:
 
     def _end_step(self, told: wire.DbdStepComplete) -> None:
         row = rows.step_end(told) | {"cluster": self._cluster}
-        if told.start_time <= told.job_submit_time and _key(t.steps, row) not in self._gathered[t.steps]:
-            self._unplaced.append(row)
+        key = _key(t.steps, row)
+        if key in self._unplaced or (told.start_time <= told.job_submit_time and key not in self._gathered[t.steps]):
+            self._unplaced[key] = row
         else:
             self._put(t.steps, row)
         if told.step_id.step_id < MAX_NORMAL_STEP:
@@ -153,7 +154,7 @@ class Intake:
 
     def _place_steps(self) -> None:
         """Each ends in the row in which it has begun."""
-        ends, self._unplaced = self._unplaced, []
+        ends, self._unplaced = list(self._unplaced.values()), {}
         resized = having(t.jobs, end_state=_RESIZING) & t.jobs.c.jobid.in_({each["jobid"] for each in ends})
         ids = {each.jobid for each in self._rows(t.jobs, resized)}
         for row in ends:
