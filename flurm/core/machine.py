@@ -137,6 +137,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a step that ends with its job gives it the exit status that its nodes have told before (`flurm.core.jobs.steps`);
 - FAIL and DRAIN replace each other (`flurm.core.nodes.updates`);
 - a site may take unknown features, forbid shrinking, and let users delete reservations (`Settings`);
+- a job is eligible from when its dependency is met (`flurm.core.jobs.submission`);
+- a new EndTime holds to the second, for each task that runs (`flurm.core.jobs.updates`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
