@@ -244,6 +244,6 @@ class Screen:
         wanted = wanted_of(spec)
         shape = shapes.shape_of(self._cluster, self._layout, wanted, standing.terms.relaxed(partition), fence)
         shape.duration_s = shapes.duration_s(wanted, partition)
-        shape.demand = shapes.narrowed(shape.demand, self._layout, standing.most_nodes, most_switches)
+        shape.demand = shapes.narrowed(shape, self._layout, standing.most_nodes, most_switches)
         shape.alone = wants_to_be_alone(wanted, partition) and self._cluster.machine_version >= 2
         return shape

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 import msgspec
 
@@ -51,6 +51,10 @@ class Shape:
             self.partition, self.demand, self.eligible, self.duration_s, self.standing, fence, alone=self.alone
         )
 
+    def without(self, nodes: int) -> Shape:
+        """One that may not have these."""
+        return replace(self, eligible=self.eligible & ~nodes, thinner={})
+
     def owned(self, allocation: Allocation) -> Allocation:
         """With its user, if he has the nodes for himself."""
         return allocation.with_(owner=self.user_id) if self.alone else allocation
@@ -76,11 +80,12 @@ def shape_of(cluster: Cluster, layout: Layout, wanted: Wanted, partition: Partit
     return shape
 
 
-def narrowed(demand: Demand, layout: Layout, most_nodes: int, most_switches: int) -> Demand:
-    """The demand on no more nodes than a limit allows, if that can be, and below so many leaf switches."""
+def narrowed(shape: Shape, layout: Layout, most_nodes: int, most_switches: int) -> Demand:
+    """Its demand on no more of its nodes than a limit allows, if that can be, and below so many leaf switches."""
+    demand = shape.demand
     if demand.min_nodes <= most_nodes < demand.max_nodes:
         fewer = msgspec.structs.replace(demand, max_nodes=most_nodes, target_nodes=min(demand.target_nodes, most_nodes))
-        demand = fewer if fits_when_idle(fewer, layout, -1) else demand
+        demand = fewer if fits_when_idle(fewer, layout, shape.eligible) else demand
     return msgspec.structs.replace(demand, most_switches=most_switches)
 
 
