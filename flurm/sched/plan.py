@@ -15,6 +15,7 @@ already says what was found.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Iterable
 from typing import NamedTuple, TypeVar
 
@@ -224,7 +225,7 @@ class Pass:
             tries = [
                 self._screen.prepare(job, self._partitions[n], reservation) for n in names if n in self._partitions
             ]
-            found = min(tries, key=lambda each: isinstance(each, Verdict), default=Verdict(Reason.PARTITION_DOWN))
+            found = max(tries, key=_promise_of, default=Verdict(Reason.PARTITION_DOWN))
             if isinstance(found, Verdict):
                 return replace(found, part=job.id)
             prepared.append((job, *found))
@@ -246,7 +247,7 @@ class Pass:
             return self._prospects.bar_of_all(prepared) or self._waiting.verdict_together(parts[0], every)
         placed = self._prospects.all_within_limits(prepared, places, self._place_parts)
         if isinstance(placed, Verdict):
-            return placed
+            return self._prospects.all_in_the_long_run(prepared, placed)
         for job, shape, standing, place in placed:
             self._screen.take(job, shape, standing, place)
             self._note_start(job, None, shape, place)
@@ -329,7 +330,7 @@ class Pass:
         if job.spec.time_min_min:
             shape = self._screen.shortened(job.spec, shape, standing, room.allocation)
         if (verdict := self._screen.over_a_limit(job, shape, standing, room.allocation)) is not None:
-            return verdict
+            return self._prospects.in_the_long_run(job, shape, standing, verdict)
         self._preemptor.clear(room, job)
         self._screen.take(job, shape, standing, room.allocation)
         if room.leaving:
@@ -398,6 +399,11 @@ class Pass:
         self.starts.append(
             Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes, chosen)
         )
+
+
+def _promise_of(tried: object) -> float:
+    """A partition that takes a part has most; else it goes by the weight of its verdict."""
+    return tried.weight if isinstance(tried, Verdict) else math.inf
 
 
 def _choose_licenses(parts: list[Job], prepare: Callable[[list[Job]], T | Verdict]) -> tuple[list[Job], T] | Verdict:

@@ -13,9 +13,11 @@ from operator import or_
 
 from msgspec.structs import replace
 
+from flurm.core.policy.limits import Bound
 from flurm.core.policy.terms import Terms
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import Allocation, Job
+from flurm.core.records.nodes import Node
 from flurm.core.records.registry import NODE
 from flurm.sched import limits, together
 from flurm.sched.limits import Standing
@@ -26,7 +28,13 @@ from flurm.sched.thinning import thinned
 from flurm.sched.verdict import Verdict
 from flurm.sched.waiting import Waiting
 
+MOST_KINDS = 10
+"""Further kinds of nodes that a job is tried on."""
+ALMOST = 0.98
+"""Nodes that were bought together differ by so little memory."""
+
 Part = tuple[Job, Shape, Standing]
+Placed = tuple[Job, Shape, Standing, Allocation]
 Found = tuple[Shape, Allocation] | Verdict
 Placer = Callable[[Shape, int], Allocation | None]
 """A place for a shape among the nodes of a mask."""
@@ -50,24 +58,42 @@ class Prospects:
             other = self._on_another_kind(job, shape, standing, place, placer, found)
             if not isinstance(other, Verdict):
                 return other
-            if _is_for_good(other):
-                other = self.bar(job, shape, standing) or replace(other, fits_smaller_nodes=True)
-            self._on_free_nodes[key] = other
+            self._on_free_nodes[key] = self.in_the_long_run(job, shape, standing, other)
         return self._on_free_nodes[key] if _is_for_good(found) else found
+
+    def in_the_long_run(self, job: Job, shape: Shape, standing: Standing, verdict: Verdict) -> Verdict:
+        """The verdict of a place; where that says "never", what idle nodes make of it."""
+        if not _is_for_good(verdict):
+            return verdict
+        return self.bar(job, shape, standing) or replace(verdict, fits_smaller_nodes=True)
+
+    def all_in_the_long_run(self, parts: list[Part], verdict: Verdict) -> Verdict:
+        """The same for the parts of a heterogeneous job."""
+        if not _is_for_good(verdict):
+            return verdict
+        return self.bar_of_all(parts) or replace(verdict, fits_smaller_nodes=True)
 
     def _on_another_kind(
         self, job: Job, shape: Shape, standing: Standing, place: Allocation, placer: Placer, verdict: Verdict
     ) -> Found:
         """Whole nodes of another kind may be less than those of a place of which this is the verdict."""
-        kinds, left = self._waiting.idle.layout.kinds, -1
-        while True:
-            left &= ~reduce(or_, (mask for _, mask in kinds if mask & place.node_mask), place.node_mask)
+        left = -1
+        for _ in range(MOST_KINDS):
+            left &= ~self._largest_kind_in(place)
             if (other := placer(shape, left)) is None:
-                return verdict
+                break
             place, found = other, self._thin_enough(job, shape, standing, other, partial(_among, placer, left))
             if not isinstance(found, Verdict):
                 return found
             verdict = found if _is_for_good(verdict) and not _is_for_good(found) else verdict
+        return verdict
+
+    def _largest_kind_in(self, place: Allocation) -> int:
+        """The node of which it has most, and all that are no smaller and have the same devices."""
+        layout = self._waiting.idle.layout
+        share = max(place.shares, key=lambda each: (len(each.gres), each.held.cpus, each.held.memory_mib))
+        large = layout.nodes[share.node]
+        return reduce(or_, (mask for node, mask in layout.kinds if _is_no_less(node, large)), 1 << share.node)
 
     def _thin_enough(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation, placer: Placer) -> Found:
         """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
@@ -86,9 +112,9 @@ class Prospects:
         return verdict or (shape, allocation)
 
     def all_within_limits(
-        self, parts: list[Part], places: list[Allocation], placer: PartsPlacer
-    ) -> list[tuple[Job, Shape, Standing, Allocation]] | Verdict:
-        """The same for the parts of a heterogeneous job: those for which the broken limit holds are tried with less."""
+        self, parts: list[Part], places: list[Allocation], placer: PartsPlacer, kinds: int = MOST_KINDS
+    ) -> list[Placed] | Verdict:
+        """`within_limits` for the parts of a heterogeneous job: those under the broken limit are tried with less."""
         if self._screen.ceiling.bars(reduce(or_, (place.node_mask for place in places))):
             return TOO_MANY_POWERED
         placed = [(*each, place) for each, place in zip(parts, places, strict=True)]
@@ -99,8 +125,21 @@ class Prospects:
             (job, thinned(self._cluster, shape, excess, at) if excess.bound in its.terms.bounds else shape, its)
             for job, shape, its, at in placed
         ]
+        if thinner == parts and kinds:
+            thinner, kinds = self._off_the_largest_kind(placed, excess.bound), kinds - 1
         others = None if thinner == parts else placer([shape for _, shape, _ in thinner])
-        return limits.verdict_of(excess) if others is None else self.all_within_limits(thinner, others, placer)
+        return limits.verdict_of(excess) if others is None else self.all_within_limits(thinner, others, placer, kinds)
+
+    def _off_the_largest_kind(self, placed: list[Placed], bound: Bound) -> list[Part]:
+        """The parts; of those that take all of something and count for the limit, the largest is kept off that kind."""
+        greedy = [
+            e for e in placed if bound in e[2].terms.bounds and (e[1].demand.whole_nodes or e[1].demand.all_memory)
+        ]
+        worst = max(greedy, key=lambda each: max(share.held.cpus for share in each[3].shares), default=None)
+        return [
+            (job, shape.without(self._largest_kind_in(at)) if worst and job is worst[0] else shape, its)
+            for job, shape, its, at in placed
+        ]
 
     def bar(self, job: Job, shape: Shape, standing: Standing) -> Verdict | None:
         """The limit that would keep a job back if all nodes were idle."""
@@ -141,6 +180,11 @@ class Prospects:
 
 def _among(placer: Placer, nodes: int, shape: Shape, among: int) -> Allocation | None:
     return placer(shape, nodes & among)
+
+
+def _is_no_less(node: Node, other: Node) -> bool:
+    is_alike = (node.gres, node.cpus_per_core) == (other.gres, other.cpus_per_core)
+    return is_alike and node.job_cpus >= other.job_cpus and node.real_memory_mib >= ALMOST * other.real_memory_mib
 
 
 def _is_for_good(verdict: Verdict) -> bool:

@@ -15,6 +15,8 @@ from flurm.core.records.jobs import Allocation
 from flurm.core.records.registry import CPU, MEMORY
 from flurm.sched.shapes import Shape
 
+_OF_ALL_NODES = Measure.SIZE, Measure.HELD, Measure.MINUTES, Measure.MINUTES_LEFT
+
 
 def thinned(cluster: Cluster, shape: Shape, excess: Excess, place: Allocation) -> Shape:
     """A shape that asks for less of what the place has too much of; the same one where that is of no help."""
@@ -50,7 +52,7 @@ def _within(cluster: Cluster, demand: Demand, excess: Excess, place: Allocation)
 
 def _on_fewer_nodes(demand: Demand, excess: Excess, count: int) -> Demand:
     """Of a job that leaves their number open: as many as the limit has room for, were they alike."""
-    if count <= demand.min_nodes or excess.bound.limit.measure not in (Measure.SIZE, Measure.HELD) or not excess.asked:
+    if count <= demand.min_nodes or excess.bound.limit.measure not in _OF_ALL_NODES or not excess.asked:
         return demand
     most = max(demand.min_nodes, min(count - 1, int(count * (excess.bound.most - excess.taken) // excess.asked)))
     return msgspec.structs.replace(demand, max_nodes=most, target_nodes=min(demand.target_nodes, most))

@@ -31,7 +31,7 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     """Whether those behind it in the partition have to respect it."""
     excess: Excess | None = None
     fits_smaller_nodes: bool = False
-    """The excess comes of the size of the nodes that are free; busy ones would do."""
+    """The excess comes of the size of the nodes that it could have now; others would do."""
     reservation: str | None = None
     """The one that it waits for, or that is in its way."""
     missing: str = ""

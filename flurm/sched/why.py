@@ -165,6 +165,8 @@ def _lasting(cluster: Cluster, job: Job, met: Excess) -> Excess:
     minutes = min(duration_s(wanted_of(spec), partition) // 60, terms.relaxed(partition).max_time_min)
     whole, least = Need(amounts, minutes), Need(amounts, spec.time_min_min or minutes)
     broken = (alone(each, whole if each.limit.name == "max_wall_pj" else least) for each in terms.bounds)
+    if spec.time_min_min and met.bound.limit.measure is Measure.MINUTES_LEFT:
+        met = Excess(met.bound, met.taken, met.asked * least.minutes / minutes)
     return next(filter(None, broken), met)
 
 
@@ -183,7 +185,9 @@ def _of_limit(cluster: Cluster, excess: Excess, fits_smaller_nodes: bool) -> str
     unit = " minutes" if is_time else "M" if bound.tres == MEMORY else ""
     limit = f"{bound.whose} has {bound.limit.title}={name}{'=' * bool(name)}{bound.most}{unit}"
     if fits_smaller_nodes:
-        return f"waits for smaller nodes: on those that are free it needs {excess.asked:.0f}{unit}, and {limit}"
+        return (
+            f"waits for smaller nodes: on those that it could have now it needs {excess.asked:.0f}{unit}, and {limit}"
+        )
     if excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE:
         return f"cannot start as it is: it needs {excess.asked:.0f}{unit}, and {limit}"
     more = f", and it needs {excess.asked:.0f}{unit} more" if excess.asked else ""

@@ -3,7 +3,7 @@
 import pytest
 
 from flurm.core import commands as c
-from flurm.core.records.registry import CPU, MEMORY
+from flurm.core.records.registry import CPU, MEMORY, NODE
 from tests.resources.gpu_site import GpuSite
 from tests.scheduling.site import BOB, Site, spec_of
 
@@ -82,13 +82,9 @@ def test_jobs_go_on_to_other_types_when_their_account_has_all_that_it_may_of_one
     assert site.reason(jobs[-1]) == "AssocGrpGRES"
 
 
-def with_a_large_node(**limit):
-    site = Site(
-        LIMITS,
-        "NodeName=large CPUs=8 RealMemory=8000 Features=fast",
-        "NodeName=z CPUs=4 RealMemory=4000 Weight=9",
-        nodes=1,
-    )
+def with_a_large_node(*lines, nodes=1, **limit):
+    large = "NodeName=large CPUs=8 RealMemory=8000 Features=fast", "NodeName=z CPUs=4 RealMemory=4000 Weight=9"
+    site = Site(LIMITS, *large, *lines, nodes=nodes)
     site.limit("physics", **limit)
     return site
 
@@ -107,7 +103,7 @@ def test_who_takes_all_of_a_node_gets_one_that_is_small_enough(limit, asked, wis
 def test_who_waits_for_a_node_that_is_small_enough_is_not_told_that_he_never_starts():
     site = with_a_large_node(max_tres_pj={CPU: 4})
     other, job = site.run(user=BOB, required_nodes="z"), site.run(3, max_nodes=1, exclusive=0)
-    assert "waits for smaller nodes: on those that are free it needs 8, and" in site.why(job)
+    assert "waits for smaller nodes: on those that it could have now it needs 8, and" in site.why(job)
     assert "cannot start as it is" in site.why(site.run(3, exclusive=0, features="fast"))
     site.cancel(other)
     assert site.job(job).node_names == ("z",)
@@ -119,6 +115,7 @@ def test_who_waits_for_a_node_that_is_small_enough_is_not_told_that_he_never_sta
         ({"max_tres_pj": {CPU: 7}}, {"exclusive": 0}, 3),
         ({"grp_tres": {CPU: 7}}, {"exclusive": 0}, 2),
         ({"grp_tres": {MEMORY: 1500}}, {"memory_per_node_mib": 400}, 3),
+        ({"max_tres_mins_pj": {CPU: 70}}, {"exclusive": 0}, 3),
         ({"max_tres_pj": {CPU: 3}}, {"exclusive": 0}, 0),
     ],
 )
@@ -127,3 +124,56 @@ def test_who_names_a_range_of_nodes_gets_as_many_as_his_limits_allow(limit, aske
     site.limit("physics", **limit)
     site.run(2)
     assert len(site.job(site.run(2, num_tasks=None, min_nodes=2, max_nodes=5, **asked)).node_names) == nodes
+
+
+@pytest.mark.parametrize("asked", [{"partition": "small"}, {"excluded_nodes": "large,z"}])
+def test_a_job_that_could_keep_a_limit_on_nodes_only_where_it_may_not_be_holds_nobody_up(asked):
+    site = with_a_large_node(
+        "PartitionName=small Nodes=n[1-2]", "SchedulerType=sched/builtin", nodes=2, max_tres_pj={NODE: 1}
+    )
+    job, behind = site.run(4, **asked), site.run(**asked)
+    assert (site.reason(job), site.states(behind)) == ("AssocMaxNodePerJobLimit", "RUNNING")
+
+
+@pytest.mark.parametrize(
+    ("limit", "others", "said"),
+    [
+        ({"grp_tres": {CPU: 3}}, 0, "cannot start as it is: it needs 4,"),
+        ({"grp_tres": {CPU: 4}}, 1, "with 1 taken, and it needs 4 more"),
+        ({"grp_tres": {NODE: 1}}, 0, "cannot start as it is: it needs 2,"),
+        ({"grp_tres_run_mins": {CPU: 30}}, 0, "cannot start as it is: it needs 40,"),
+    ],
+)
+def test_a_job_is_not_told_to_wait_for_what_its_own_first_part_would_take(limit, others, said):
+    site = Site(LIMITS, nodes=3)
+    site.limit("physics", **limit)
+    for _ in range(others):
+        site.run()
+    part = c.SubmitJob(spec_of(2), now_s=site.now_s)
+    job = site.do(part.with_(followers=(part,))).job_id
+    site.wait()
+    assert said in site.why(job)
+
+
+def test_parts_that_wait_for_smaller_nodes_are_told_so():
+    site = with_a_large_node(nodes=2, max_tres_pj={CPU: 4})
+    others = [site.run(user=BOB, required_nodes=name) for name in ("n1", "n2")]
+    part = c.SubmitJob(spec_of(exclusive=0, excluded_nodes="z"), now_s=site.now_s)
+    job = site.do(part.with_(followers=(c.SubmitJob(spec_of(), now_s=site.now_s),))).job_id
+    site.wait()
+    assert "waits for smaller nodes" in site.why(job)
+    site.cancel(others[0])
+    assert site.states(job) == "RUNNING"
+
+
+def test_a_place_keeps_its_small_nodes_when_it_gives_up_the_large_one():
+    site = with_a_large_node(max_tres_pj={CPU: 6})
+    assert site.job(site.run(2, exclusive=0, **TWO_NODES)).node_names == ("n1", "z")
+
+
+def test_a_part_that_takes_all_of_a_node_gets_one_that_is_small_enough():
+    site = with_a_large_node(max_tres_pj={CPU: 4})
+    part = c.SubmitJob(spec_of(3, exclusive=0, max_nodes=1), now_s=site.now_s)
+    job = site.do(c.SubmitJob(spec_of(required_nodes="n1"), followers=(part,), now_s=site.now_s)).job_id
+    site.wait()
+    assert site.job(job + 1).node_names == ("z",)

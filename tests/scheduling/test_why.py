@@ -211,3 +211,20 @@ def test_a_limit_that_will_pass_does_not_hide_one_that_stays(limit, asked, said)
     assert site.why(job).startswith(f"Job {job} {said}")
     site.cancel(first)
     assert site.states(job) == ("RUNNING" if said == "waits because" else "PENDING")
+
+
+def test_a_job_that_can_do_with_less_time_is_not_told_that_it_never_fits_the_minutes_of_its_group():
+    site = Site("AccountingStorageEnforce=limits")
+    site.limit("physics", grp_tres_run_mins={CPU: 30})
+    site.run(1, 28)
+    assert "with 28 taken, and it needs 5 more" in site.why(site.run(1, 60, time_min_min=5))
+
+
+def test_a_part_with_several_partitions_is_told_of_one_in_which_it_can_run():
+    site = Site("AccountingStorageEnforce=limits", SHORT)
+    site.limit("physics", max_jobs=2)
+    site.run(), site.run()
+    part = c.SubmitJob(spec_of(1, 60, partitions=("short", "debug")), now_s=site.now_s)
+    job = site.do(part.with_(followers=(part,))).job_id
+    site.wait()
+    assert "waits because" in site.why(job)

@@ -89,14 +89,21 @@ class Tally:
                 held[key] += need.amounts.get(key, 0)
 
     def excess_of_all(self, needs: list[tuple[Terms, Need]]) -> Excess | None:
-        """The first limit that keeps several jobs from starting together."""
+        """The first limit that keeps several jobs from starting together; all that they take counts as asked."""
         trial = Tally(self._cluster, self._now_s)
         trial._runs = defaultdict(list, {group: [*self._runs[group]] for terms, _ in needs for group in terms.groups})
         for terms, need in needs:
             if found := trial.excess(terms, need):
-                return found
+                taken = self._taken(found.bound, terms) if found.taken else 0
+                return Excess(found.bound, taken, found.asked + found.taken - taken)
             trial.add(terms, need)
         return None
+
+    def _taken(self, bound: Bound, terms: Terms) -> float:
+        if bound.limit.measure is Measure.HELD and bound.tres == NODE:
+            return self.sums(bound.group, NODE)[1].bit_count()
+        gate = self._gate(bound, terms)
+        return gate[3][bound.tres] if gate else 0
 
     def _held_in(self, group: Group, key: int) -> dict[int, float]:
         """By TRES, this one among them; `add` keeps it current."""
