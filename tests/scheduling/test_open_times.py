@@ -4,6 +4,7 @@ import pytest
 
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
+from flurm.core.policy.terms import DENY_LIMIT
 from flurm.core.records.record import UNLIMITED
 from flurm.core.records.registry import Association
 from tests.core.test_changed_files import reconfigure
@@ -94,3 +95,24 @@ def test_it_waits_rather_than_get_less_than_its_least_time():
     site.limit("physics", max_wall_pj=10)
     site.wait(70)
     assert site.reason(job) == "AssocMaxWallDurationPerJobLimit"
+
+
+@pytest.mark.parametrize("denies", [0, DENY_LIMIT])
+@pytest.mark.parametrize(
+    ("named", "node", "runs", "minutes"),
+    [
+        ("free brief", "n2", "brief", 5),
+        ("free brief", "n1", "free", 5),
+        ("ten brief", "n2", "brief", 5),
+        ("ten wide", "n2", "wide", 90),
+        ("wide1 brief", "n2", "brief", 5),
+    ],
+)
+def test_in_several_partitions_it_has_the_least_max_wall_of_them(named, node, runs, minutes, denies):
+    first = "free Nodes=n1", "ten Nodes=n1 MaxTime=10", "wide1 Nodes=n1 QOS=long"
+    second = "brief Nodes=n2 QOS=short", "wide Nodes=n2 QOS=long"
+    site = Site(LIMITS, *(f"PartitionName={each}" for each in (*first, *second)))
+    site.qos("short", denies, max_wall_pj=5)
+    site.qos("long", denies, max_wall_pj=90)
+    job = site.job(site.run(1, None, partitions=tuple(named.split()), required_nodes=node))
+    assert (job.partition, job.time_limit_min) == (runs, minutes)

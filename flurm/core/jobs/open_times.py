@@ -13,6 +13,7 @@ from flurm.core.policy.terms import terms_of
 from flurm.core.policy.tres import WALL
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
+from flurm.core.records.nodes import Partition
 from flurm.core.records.sharing import keep_once
 from flurm.core.records.tables import put_changed
 
@@ -20,10 +21,15 @@ __all__ = ["after_a_run", "allowed", "retimed", "timed"]
 
 
 def allowed(cluster: Cluster, spec: JobSpec) -> int | None:
-    """The job's MaxWall, and under DenyOnLimit no more than any limit on minutes; None where MaxTime is no longer."""
-    partition = cluster.partitions.get(next(iter(spec.partitions), ""))
-    if partition is None or not cluster.accounting.has_limits:
+    """The least that its limits allow in any of its partitions, so that none of them keeps it out of one."""
+    if not cluster.accounting.has_limits:
         return None
+    partitions = filter(None, map(cluster.partitions.get, spec.partitions))
+    return min(filter(None, (_allowed_in(cluster, spec, each) for each in partitions)), default=None)
+
+
+def _allowed_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> int | None:
+    """The job's MaxWall, and under DenyOnLimit no more than any limit on minutes; None where MaxTime is no longer."""
     terms = terms_of(cluster, spec, partition.name)
     if terms.denies:
         most = max(tally.longest(cluster, way, partition.name) for (way,) in licenses.ways([spec]))
