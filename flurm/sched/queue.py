@@ -14,7 +14,8 @@ from flurm.core.jobs.arrays import next_task
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.record import UNLIMITED
 
 _Place = tuple[int, int, int, int, int, int]
 _ONE_BY_ONE = 100
@@ -172,5 +173,13 @@ def partitions_to_try(cluster: Cluster, job: Job) -> list[str]:
     named = job.spec.partitions or (job.partition,)
     if len(named) == 1:
         return list(named)
-    known = [name for name in named if name in cluster.partitions]
-    return sorted(known, key=lambda name: -cluster.partitions[name].priority_tier)
+    known = [cluster.partitions[name] for name in named if name in cluster.partitions]
+    widest = max(_most_nodes(job.spec), min((each.min_nodes for each in known), default=0))
+    return [each.name for each in sorted(known, key=lambda each: -each.priority_tier) if each.min_nodes <= widest]
+
+
+def _most_nodes(spec: JobSpec) -> int:
+    """Those that it has a use for. Widened for the MinNodes of one partition, its srun would start a task on each."""
+    if spec.max_nodes is not None or spec.tres_per_job or spec.required_nodes:
+        return UNLIMITED  # placing tells
+    return max(spec.min_nodes, spec.num_tasks or spec.min_cpus // (spec.cpus_per_task or 1))

@@ -89,3 +89,19 @@ def test_a_job_that_is_made_smaller_waits_for_less(asked, changes, follows):
     site = Site(cpus=4)
     spec = change(site, site.submit(**asked), **changes)
     assert {name: getattr(spec, name) for name in follows} == follows
+
+
+@pytest.mark.parametrize(
+    ("partitions", "asked", "runs", "nodes"),
+    [
+        ("two debug", {}, "debug", 1),
+        ("two debug", {"num_tasks": 1}, "debug", 1),
+        ("two debug", {"num_tasks": 4}, "two", 2),
+        ("two debug", {"min_nodes": 2, "max_nodes": 2}, "two", 2),
+        ("three two", {}, "two", 2),
+    ],
+)
+def test_a_job_is_not_made_wider_for_one_of_its_partitions(partitions, asked, runs, nodes):
+    site = Site("PartitionName=two Nodes=ALL MinNodes=2", "PartitionName=three Nodes=ALL MinNodes=3", nodes=3)
+    job = site.job(site.run(partitions=tuple(partitions.split()), **{"num_tasks": None} | asked))
+    assert (job.partition, len(job.node_names)) == (runs, nodes)
