@@ -2,8 +2,9 @@
 
 import pytest
 
+from flurm.core.commands import KillJob
 from flurm.core.effects import Done
-from flurm.core.jobs.targets import parse_array
+from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType, SuspendOp
@@ -147,3 +148,36 @@ def test_tasks_that_began_at_different_times_get_the_same_end():
 def test_an_end_for_an_unknown_job_is_refused_for_that():
     site = Site()
     assert update(site, 999, end_time=site.now_s + 600).code is Refusal.INVALID_JOB_ID
+
+
+def test_an_end_may_come_before_the_least_time_that_a_job_has_started_for():
+    site = Site()
+    job = site.run(minutes=60, time_min_min=30)
+    assert update(site, job, ALICE, end_time=site.now_s + 300) == Done()
+    assert site.job(job).end_s == site.now_s + 300
+
+
+@pytest.mark.parametrize("task", [0, 1, 2])
+def test_no_task_of_an_array_gets_less_than_its_own_least_time(task):
+    site = Site()
+    job = site.submit(1, 50, array=parse_array("0-2"))
+    update(site, f"{job}_{task}", time_min=30)
+    reply = update(site, job, time_limit=20)
+    assert (reply.code, f"{job}_" in reply.text) == (Refusal.INVALID_TIME_MIN_LIMIT, True)
+
+
+def test_the_least_time_of_a_task_that_has_ended_binds_no_other():
+    site = Site()
+    job = site.run(minutes=50, time_min_min=30, array=parse_array("0-1"))
+    site.do(KillJob(ALICE, Target(job, 0b01), now_s=site.now_s))
+    update(site, f"{job}_1", time_min=1)
+    update(site, job, time_limit=8)
+    assert site.job(job).time_limit_min == 8
+
+
+def test_a_user_gives_up_contiguous_nodes_for_the_tasks_that_still_want_them():
+    site = Site()
+    job = site.submit(array=parse_array("0-1"), contiguous=True)
+    update(site, f"{job}_0", ALICE, contiguous=0)
+    assert update(site, job, ALICE, contiguous=0) == Done()
+    assert not any(each.spec.contiguous for each in site.cluster.jobs.values())

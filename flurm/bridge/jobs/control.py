@@ -18,7 +18,7 @@ from flurm.bridge.reservations import refusal_by_groups
 from flurm.core.commands import KillJob, KillJobs, KillStep, RequeueJob, SuspendJob, TopJobs, UpdateJob
 from flurm.core.effects import Rejected
 from flurm.core.jobs.acceptance import check_move, may_prefer
-from flurm.core.jobs.arrays import records_named, tasks_of
+from flurm.core.jobs.arrays import label, records_named, tasks_of
 from flurm.core.jobs.defaults import time_limit_of
 from flurm.core.jobs.steps import jobs_reached
 from flurm.core.jobs.targets import Target, parse_target, together
@@ -26,7 +26,7 @@ from flurm.core.jobs.updates import limit_until, with_changes
 from flurm.core.outcome import is_operator, is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.jobs import Job
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import (
@@ -124,7 +124,7 @@ def _changes(record: wire.JobDescription, target: Target, context: Context) -> d
         return Rejected(Refusal.INVALID_PREFER)
     if "cluster_features" in changes and not all(job.tie for job in jobs):
         return Rejected(Refusal.JOB_NOT_FEDERATED)
-    refusal = _check_times(changes, jobs, context)
+    refusal = _check_times(changes, jobs, context, names_an_end=bool(record.end_time))
     for job in jobs[:1]:
         refusal = refusal or refusal_by_groups(changes.get("reservation"), job.spec.user_id, context.cluster)
     if refusal is not None:
@@ -144,22 +144,28 @@ _OPERATORS_ONLY = frozenset({"admin_comment", "contiguous", "core_spec", "deadli
 
 def _is_for_operators(changes: dict[str, object], jobs: list[Job]) -> bool:
     """Of all that, a user may give up contiguous nodes."""
-    gives_up = not changes.get("contiguous") and all(job.spec.contiguous for job in jobs)
+    gives_up = not changes.get("contiguous") and any(job.spec.contiguous for job in jobs)
     return any(name in _OPERATORS_ONLY and not (name == "contiguous" and gives_up) for name in changes)
 
 
-def _check_times(changes: dict[str, object], jobs: list[Job], context: Context) -> Rejected | None:
+def _check_times(changes: dict[str, object], jobs: list[Job], context: Context, names_an_end: bool) -> Rejected | None:
     deadline_s = changes.get("deadline_s")
     if isinstance(deadline_s, int) and deadline_s < context.now_s:
         return Rejected(Refusal.INVALID_TIME_VALUE)
-    spec = jobs[0].spec if jobs else JobSpec()
-    limits = ("time_min_min", "time_limit_min")
-    least, most = (changes.get(name, getattr(spec, name)) for name in limits)
-    if most is None and jobs and (partition := context.cluster.partitions.get(jobs[0].partition)):
-        most = time_limit_of(jobs[0], partition)
-    if not changes.keys().isdisjoint(limits) and isinstance(least, int) and isinstance(most, int) and least > most:
-        return Rejected(Refusal.INVALID_TIME_MIN_LIMIT)
+    if "time_min_min" not in changes and ("time_limit_min" not in changes or names_an_end):
+        return None
+    for job in jobs:
+        if not job.state.is_finished and _lacks_its_least_time(job, changes, context.cluster):
+            text = f"the time limit of {label(job)} would be less than its TimeMin" if len(jobs) > 1 else None
+            return Rejected(Refusal.INVALID_TIME_MIN_LIMIT, text)
     return None
+
+
+def _lacks_its_least_time(job: Job, changes: dict[str, object], cluster: Cluster) -> bool:
+    least, most = (changes.get(name, getattr(job.spec, name)) for name in ("time_min_min", "time_limit_min"))
+    if most is None and (partition := cluster.partitions.get(job.partition)):
+        most = time_limit_of(job, partition)
+    return isinstance(least, int) and isinstance(most, int) and least > most
 
 
 def jobs_to_change(record: wire.JobDescription, context: Context) -> list[Job]:
