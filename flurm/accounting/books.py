@@ -97,7 +97,7 @@ class Books:
                 self._restoring = f"the history is being read in from the backup ({100 * done // len(files)} % so far)"
                 page = msgspec.msgpack.decode(file.read_bytes(), type=pages.Page)
                 pages.load(
-                    database, page if is_empty else pages.without_what_has_ended(database, page), is_all=is_empty
+                    database, page if is_empty else pages.without_what_is_outdated(database, page), is_all=is_empty
                 )
                 file.unlink()
         finally:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from operator import itemgetter
 from typing import Any
 
 import msgspec
@@ -14,7 +13,7 @@ from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import Database, upsert
 from flurm.accounting.periods import DAY, HOUR, MONTH, day_of, hour_of, month_of
 
-__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of", "without_what_has_ended"]
+__all__ = ["Bookmark", "Page", "behind", "every", "following", "load", "page_of", "without_what_is_outdated"]
 
 ROWS = 1000
 MOST_BYTES = 4 << 20
@@ -92,21 +91,23 @@ def every(database: Database) -> Iterator[bytes]:
             yield msgspec.msgpack.encode(page)
 
 
-def without_what_has_ended(database: Database, page: Page) -> Page:
-    """A page of a backup, less the jobs and steps that run in it and of which the database has the end."""
-    table = {each.name: each for each in (t.jobs, t.steps)}.get(page.table)
-    if table is None:
-        return page
-    start, end, job_id = map(page.columns.index, ("start", "end", "jobid"))
-    if not (running := {row[job_id] for row in page.rows if row[start] and row[end] == t.NEVER}):
-        return page
+def without_what_is_outdated(database: Database, page: Page) -> Page:
+    """A page of a backup, less the rows that the database has as of a later entry of the log, or with their end."""
+    table = {each.name: each for each in _TABLES}[page.table]
+    key, rows = table.primary_key.columns.keys(), [dict(zip(page.columns, row, strict=True)) for row in page.rows]
+    keys = [tuple(row[name] for name in key) for row in rows]
+    looked_at = (each for each in table.c if each.primary_key or each.name in ("position", "end", "sealed_until"))
+    among = sa.tuple_(*table.primary_key) >= keys[0], sa.tuple_(*table.primary_key) <= keys[-1]
     with database.reading() as connection:
-        ended = sa.select(*table.primary_key).where(table.c.jobid.in_(running), table.c.end < t.NEVER)
-        over = set(map(tuple, connection.execute(ended)))
-    key = itemgetter(*map(page.columns.index, table.primary_key.columns.keys()))
-    return replace(
-        page, rows=[row for row in page.rows if not (row[start] and row[end] == t.NEVER and key(row) in over)]
-    )
+        here = {row[: len(key)]: row._asdict() for row in connection.execute(sa.select(*looked_at).where(*among))}
+    kept = []
+    for row, own in zip(rows, map(here.get, keys), strict=True):
+        if own and table is t.progress:  # what was purged since must not be added up again
+            row["sealed_until"] = max(row["sealed_until"], own["sealed_until"])
+        elif own and (own["position"] >= row["position"] or row.get("end") == t.NEVER > own["end"]):
+            continue
+        kept.append(tuple(row.values()))
+    return replace(page, rows=kept)
 
 
 def load(database: Database, page: Page, *, is_all: bool = False) -> None:
