@@ -3,12 +3,16 @@
 A report names its job's row by a time of submission. A job that is resized goes on in a new row, whose time is that of
 the resize, and here slurmctld's reports name the wrong one: the end of the old row and the ends of its steps have the
 new time, and before 26.05 the start of the new row has the first time, with the new one as that of being eligible.
+
+A controller that is out of a backup has jobs wait that have run since, and names their next run as it named that one.
+Then the first makes room: its time of submission becomes a second earlier.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterable
+from itertools import count
 from typing import Any
 
 import msgspec
@@ -17,6 +21,7 @@ import sqlalchemy as sa
 from flurm.accounting.history import rows
 from flurm.accounting.history import schema as t
 from flurm.accounting.history.database import check_size, having, upsert
+from flurm.accounting.history.job_filter import one_of
 from flurm.accounting.history.schema import NEVER
 from flurm.accounting.reports import Amendment, Deed, Report, Text
 from flurm.core.records.enums import JobState
@@ -118,6 +123,21 @@ class Intake:
             self._queued[told.job_id, row["db_index"]] = told.submit_time
         self._put(t.jobs, row, row.get("start") or row["eligible"])
 
+    def _make_room(self, begun: dict[tuple[int, int], rows.Row]) -> None:
+        """For those of these jobs that have begun anew after the end of their rows."""
+        job = t.jobs.c
+        ids = one_of(job.jobid, (job_id for job_id, _ in begun))
+        known = sa.select(job.jobid, job.submit, job.eligible, job.start, job.end, job.end_state)
+        found = self._connection.execute(known.where(ids, job.cluster == self._cluster)).all()
+        taken = {*begun, *((each.jobid, each.submit) for each in found)}
+        for old in found:
+            if (new := begun.get((old.jobid, old.submit))) and _is_of_another_run(new, old, self.time_s):
+                free_s = next(each for each in count(old.submit, -1) if (old.jobid, each) not in taken)
+                taken.add((old.jobid, free_s))
+                for table in (t.jobs, t.steps, t.suspensions):
+                    its = having(table, cluster=self._cluster, jobid=old.jobid, submit=old.submit)
+                    self._connection.execute(table.update().where(its).values(submit=free_s, position=self.position))
+
     def _is_of_a_later_row(self, told: wire.DbdJobStart) -> bool:
         if told.job_state & _RESIZING:
             return told.submit_time < told.eligible_time < NO_VAL
@@ -181,6 +201,8 @@ class Intake:
         self.rolled_until = min(self.rolled_until, from_s or NEVER)
 
     def _write(self) -> None:
+        if started := [row for row in self._gathered[t.jobs].values() if "db_index" in row]:  # only a start says that
+            self._make_room({(row["jobid"], row["submit"]): row for row in started})
         while self._gathered:
             table, gathered = self._gathered.popitem()
             upsert(self._connection, table, gathered.values())
@@ -238,10 +260,11 @@ class Intake:
     def _reserve(self, kind: int, told: wire.DbReservation) -> None:
         """One that changes after it has begun goes on in a further row; a change says only what is new."""
         known = self._rows(t.reservations, t.reservations.c.id == told.id) if kind != Dbd.DBD_ADD_RESV else []
-        row = max(known, key=lambda each: each.start)._asdict() if known else {}
+        # Where its start was moved, an empty row has stayed behind, which may be the latest.
+        row = max(known, key=lambda each: (each.start < each.end, each.start))._asdict() if known else {}
         if row:
             until_s = told.time_start_prev if kind == Dbd.DBD_REMOVE_RESV else told.time_start
-            has_begun = row["start"] <= min(until_s, self.time_s)
+            has_begun = row["start"] <= (until_s if kind == Dbd.DBD_REMOVE_RESV else min(until_s, self.time_s))
             self._put(t.reservations, row | {"end": min(row["end"], until_s) if has_begun else row["start"]}, until_s)
         if kind != Dbd.DBD_REMOVE_RESV:
             given = {
@@ -251,6 +274,16 @@ class Intake:
             row |= {"flags": t.signed(told.flags)} if told.flags != NO_VAL64 else {}
             times = {"start": told.time_start, "end": told.time_end}
             self._put(t.reservations, row | times | {"id": told.id}, told.time_start)
+
+
+def _is_of_another_run(new: rows.Row, old: Any, now_s: int) -> bool:
+    """Whether a report says what cannot be so of a row that has ended. One that comes late, or twice, does not."""
+    if old.end == NEVER or old.end_state == JobStateFlag.REVOKED:
+        return False
+    if "start" in new:
+        return bool(new["start"] > old.end and new["start"] != old.start)
+    is_over_unstarted = new["state"] >= JobState.COMPLETED and new.get("end", 0) > old.end
+    return bool(old.start and (is_over_unstarted or old.end < new["eligible"] <= now_s))
 
 
 def _run_ended_by(told: object) -> tuple[int, int] | None:
