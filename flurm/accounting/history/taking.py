@@ -7,6 +7,7 @@ from collections.abc import Callable
 from itertools import groupby
 
 import sqlalchemy as sa
+from msgspec.structs import replace
 
 from flurm.accounting import reports
 from flurm.accounting.history import schema as t
@@ -16,7 +17,7 @@ from flurm.accounting.history.job_filter import one_of
 from flurm.accounting.outbox import Stretch
 from flurm.core.records.enums import JobState
 from protocol.constants import DbdMessageType as Dbd
-from protocol.messages import DbdJobStart, DbdJobSuspend
+from protocol.messages import DbdJobStart, DbdJobSuspend, DbReservation
 
 __all__ = ["position_of", "take", "take_census"]
 
@@ -85,7 +86,9 @@ def take_census(database: Database, cluster: str, told: list[reports.Report], id
         _end_what_is_unknown(connection, intake, cluster, told, now_s)
         over = sa.select(job.jobid, job.submit).where(job.cluster == cluster, one_of(job.jobid, ids), job.end < t.NEVER)
         known = set(map(tuple, connection.execute(over)))
-        intake.take(each for each in told if _job_of(each[1]) not in known)
+        intake.take(each for each in told if each[0] != Dbd.DBD_ADD_RESV and _job_of(each[1]) not in known)
+        reservations = [each for _, each in told if isinstance(each, DbReservation)]
+        intake.take(_to_these_reservations(connection, cluster, reservations, now_s))
         intake.finish()
 
 
@@ -103,9 +106,38 @@ def _end_what_is_unknown(
         if job.job_state != JobState.SUSPENDED or submit_s != job.submit_time:
             resumed = DbdJobSuspend(job.assoc_id, job.db_index, job.job_id, JobState.RUNNING, submit_s, now_s)
             intake.take([(Dbd.DBD_JOB_SUSPEND, resumed)])
+    running = set(connection.scalars(sa.select(t.jobs.c.jobid).where(having(t.jobs, end=t.NEVER), t.jobs.c.start > 0)))
     for job, submit_s in going_on(t.jobs):
+        its = having(t.jobs, jobid=job.job_id, submit=submit_s)
         if submit_s != job.submit_time:
-            intake.end_jobs(having(t.jobs, jobid=job.job_id, submit=submit_s), now_s)
+            intake.end_jobs(its, now_s)
+        elif job.job_state == JobState.PENDING and job.job_id in running:
+            intake.end_jobs(its & (t.jobs.c.start > 0), now_s)
+
+
+def _to_these_reservations(
+    connection: sa.Connection, cluster: str, current: list[DbReservation], now_s: int
+) -> list[reports.Report]:
+    """Those that the history has end now, and these go on from now, unless nothing differs. The past stays."""
+    held = t.reservations.c
+    its = (held.cluster == cluster) & ((held.end > now_s) | one_of(held.id, [0, *(each.id for each in current)]))
+    known = connection.execute(t.reservations.select().where(its, held.start < held.end).order_by(held.start))
+    last, told = {row.id: row for row in known}, list[reports.Report]()
+    for each in current:
+        if (row := last.get(each.id)) is None:
+            told.append((Dbd.DBD_ADD_RESV, each))
+        elif each.time_end > now_s:
+            rest = replace(each, time_start=max(each.time_start, now_s))
+            if _what_it_holds(rest) == (max(row.start, now_s), row.end, row.nodes, row.tres_str, row.assocs):
+                del last[each.id]
+            else:
+                told.append((Dbd.DBD_ADD_RESV, rest))
+    ended = (DbReservation(id=row.id, time_start_prev=now_s) for row in last.values() if row.end > now_s)
+    return [*((Dbd.DBD_REMOVE_RESV, each) for each in ended), *told]
+
+
+def _what_it_holds(told: DbReservation) -> tuple[object, ...]:
+    return told.time_start, told.time_end, told.nodes, told.tres_str, told.assocs
 
 
 def _job_of(told: object) -> tuple[int, int]:
