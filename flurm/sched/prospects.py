@@ -79,7 +79,7 @@ class Prospects:
         """Whole nodes of another kind may be less than those of a place of which this is the verdict."""
         left = -1
         for _ in range(MOST_KINDS):
-            left &= ~self._largest_kind_in(place)
+            left &= ~self._largest_kind_in(place, shape)
             if (other := placer(shape, left)) is None:
                 break
             place, found = other, self._thin_enough(job, shape, standing, other, partial(_among, placer, left))
@@ -88,12 +88,16 @@ class Prospects:
             verdict = found if _is_for_good(verdict) and not _is_for_good(found) else verdict
         return verdict
 
-    def _largest_kind_in(self, place: Allocation) -> int:
-        """The node of which it has most, and all that are no smaller and have the same devices."""
-        layout = self._waiting.idle.layout
-        share = max(place.shares, key=lambda each: (len(each.gres), each.held.cpus, each.held.memory_mib))
+    def _largest_kind_in(self, place: Allocation, shape: Shape) -> int:
+        """The node of which it has most, and all that are no smaller and have the same devices. Those that the job
+        names are left out; where it has no others, no node is left to try."""
+        layout, named = self._waiting.idle.layout, shape.demand.required
+        chosen = [each for each in place.shares if not named >> each.node & 1]
+        if not chosen:
+            return -1
+        share = max(chosen, key=lambda each: (len(each.gres), each.held.cpus, each.held.memory_mib))
         large = layout.nodes[share.node]
-        return reduce(or_, (mask for node, mask in layout.kinds if _is_no_less(node, large)), 1 << share.node)
+        return reduce(or_, (mask for node, mask in layout.kinds if _is_no_less(node, large)), 1 << share.node) & ~named
 
     def _thin_enough(self, job: Job, shape: Shape, standing: Standing, allocation: Allocation, placer: Placer) -> Found:
         """A job that may not have so much of a node, or of a type of cards, is tried with less of each, and one that
@@ -137,7 +141,7 @@ class Prospects:
         ]
         worst = max(greedy, key=lambda each: max(share.held.cpus for share in each[3].shares), default=None)
         return [
-            (job, shape.without(self._largest_kind_in(at)) if worst and job is worst[0] else shape, its)
+            (job, shape.without(self._largest_kind_in(at, shape)) if worst and job is worst[0] else shape, its)
             for job, shape, its, at in placed
         ]
 

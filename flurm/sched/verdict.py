@@ -16,7 +16,7 @@ MOST_AT_ONCE = 40_000
 """Jobs that one command starts, and that it tells why they wait; the next pass finds the others again."""
 _NEVER_THERE = frozenset({
     Reason.PARTITION_TIME_LIMIT, Reason.PARTITION_NODE_LIMIT, Reason.PARTITION_CONFIG, Reason.TOO_MUCH_MEMORY,
-    Reason.BAD_CONSTRAINTS, Reason.QOS_NOT_ALLOWED,
+    Reason.QOS_NOT_ALLOWED,
 })  # fmt: skip
 
 
@@ -46,9 +46,11 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
     @property
     def weight(self) -> int:
         """Of a job with several places to try: one where it has a turn tells most, then any other that is open, then
-        one that is closed, and one where it can never run least."""
+        one that is closed, then one whose limits it breaks, and one without the nodes for it least."""
         if self.blocks:
             return 3
+        if self.reason is Reason.BAD_CONSTRAINTS:
+            return -1
         if self.reason in _NEVER_THERE or (self.excess and not (self.excess.taken or self.fits_smaller_nodes)):
             return 0
         return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2

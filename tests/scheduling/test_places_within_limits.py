@@ -177,3 +177,8 @@ def test_a_part_that_takes_all_of_a_node_gets_one_that_is_small_enough():
     job = site.do(c.SubmitJob(spec_of(required_nodes="n1"), followers=(part,), now_s=site.now_s)).job_id
     site.wait()
     assert site.job(job + 1).node_names == ("z",)
+
+
+def test_a_large_node_that_a_job_names_stays_while_it_gets_smaller_ones_beside_it():
+    site = with_a_large_node("NodeName=larger CPUs=8 RealMemory=8000 Weight=0", max_tres_pj={CPU: 10})
+    assert site.job(site.run(2, exclusive=0, required_nodes="large", **TWO_NODES)).node_names == ("large", "n1")

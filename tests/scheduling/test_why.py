@@ -228,3 +228,8 @@ def test_a_part_with_several_partitions_is_told_of_one_in_which_it_can_run():
     job = site.do(part.with_(followers=(part,))).job_id
     site.wait()
     assert "waits because" in site.why(job)
+
+
+def test_a_limit_of_the_partition_that_has_its_node_tells_more_than_that_another_lacks_it():
+    site = Site(SHORT, "PartitionName=long Nodes=n2")
+    assert site.reason(site.run(1, 60, partitions=("long", "short"), required_nodes="n1")) == "PartitionTimeLimit"
