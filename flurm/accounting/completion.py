@@ -48,7 +48,7 @@ def facts_of(cluster: Cluster, job: Job) -> Facts:
         "reservation_name": job.spec.reservation,
         "wc_key": job.spec.wckey,
         "@submit": job.submit_s,
-        "@eligible": job.eligible_s,
+        "@eligible": job.startable_s,
         "@start": job.start_s,
         "@end": job.end_s,
         "elapsed": max(0, job.end_s - (job.start_s or job.end_s)),

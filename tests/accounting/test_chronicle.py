@@ -177,9 +177,35 @@ def test_the_history_keeps_what_has_held_a_job_back_other_than_its_turn(ledger):
 
 
 def test_the_rest_of_an_array_is_told_to_wait_for_its_throttle(ledger):
-    ledger.submit(user=ANN, array="1-5%1")
+    job = ledger.submit(user=ANN, array="1-5%1")
     ledger.schedule()
-    assert [each.state_reason_prev for each in ledger.sacct() if each.array_task_str] == [JobReason.ARRAY_TASK_LIMIT]
+    assert (rest_of(ledger, job).state_reason_prev, rest_of(ledger, job).eligible) == (JobReason.ARRAY_TASK_LIMIT, 0)
+
+
+def rest_of(ledger, job):
+    named = ledger.sacct(step_list=[w.SelectedStep(w.StepId(0, job, NO_VAL, NO_VAL), NO_VAL, NO_VAL)])
+    (rest,) = [each for each in named if each.array_task_str]
+    return rest
+
+
+def test_the_time_behind_a_throttle_is_no_wait_in_the_queue(ledger):
+    ledger.submit(user=ANN, array="1-5%2")
+    for _ in range(3):
+        started = ledger.schedule()
+        ledger.now_s += 100
+        for each in started:
+            ledger.end(each)
+    assert [each.start - each.eligible for each in ledger.sacct()] == [0] * 5
+
+
+def test_a_task_whose_turn_has_come_waits_from_then_and_keeps_its_age(ledger):
+    job, submitted_s = ledger.submit(user=ANN, array="1-3%1"), ledger.now_s
+    (first,) = ledger.schedule()
+    ledger.now_s += 100
+    ledger.end(first)
+    ledger.do(c.UpdateNode(0, "n[1-2]", "drain", "why", now_s=ledger.now_s))
+    ledger.schedule()
+    assert (rest_of(ledger, job).eligible, ledger.job(job).eligible_s) == (submitted_s + 100, submitted_s)
 
 
 def test_a_job_without_a_time_limit_has_its_partitions_from_its_start_on(ledger):

@@ -27,7 +27,7 @@ from flurm.core.jobs.arrays import running_tasks
 from flurm.core.jobs.targets import describe
 from flurm.core.policy import tres
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeState
+from flurm.core.records.enums import JobState, NodeState, Reason
 from flurm.core.records.jobs import Job, Script
 from flurm.core.records.letters import Signal
 from flurm.core.records.nodes import Partition
@@ -86,7 +86,7 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
             return
         if runs(was) and was.spec.reservation and not job.spec.reservation and was.state is job.state:
             return  # it has outlived its reservation, which stays in its record
-        is_as_before = _SHOWN(was) == _SHOWN(job) and bool(was.dependencies) == bool(job.dependencies)
+        is_as_before = _SHOWN(was) == _SHOWN(job) and _waits_for_others(was) == _waits_for_others(job)
         if is_as_before and not (was.awaits_nodes and was.start_s != job.start_s):
             return
         if runs(was) and was.state is not job.state and JobState.SUSPENDED in (was.state, job.state):
@@ -111,6 +111,10 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if job.state.is_finished:
         ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it began a second ahead
         yield _end(ended, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
+
+
+def _waits_for_others(job: Job) -> tuple[bool, bool]:
+    return bool(job.dependencies), job.reason is Reason.JOB_ARRAY_TASK_LIMIT
 
 
 def revoked(was: Job | None, change: Change) -> Iterator[Report]:
@@ -145,7 +149,7 @@ def _start(cluster: Cluster, job: Job, was: Job) -> DbdJobStart:
         constraints=spec.features,
         container=spec.container,
         db_index=index_of(job.id, queued_s),
-        eligible_time=0 if shown.is_blocked(was if job.state.is_finished else job) else max(job.eligible_s, queued_s),
+        eligible_time=0 if shown.is_blocked(was if job.state.is_finished else job) else max(job.startable_s, queued_s),
         gid=spec.group_id,
         job_id=job.id,
         job_state=int(job.state),

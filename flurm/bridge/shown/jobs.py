@@ -256,13 +256,13 @@ _ENDED_BADLY = (Reason.NON_ZERO_EXIT_CODE, Reason.RAISED_SIGNAL)
 
 def _show_times(info: JobInfo, job: Job, partition: Partition | None) -> None:
     limit = time_limit_min(job, partition)
-    eligible_s = 0 if is_blocked(job) else job.eligible_s
+    eligible_s = 0 if is_blocked(job) else job.startable_s
     end_s = job.end_s
     if job.state is JobState.PENDING:
         end_s = job.start_s + expected_s(limit) if job.start_s else 0
     info.time_limit = limit
     info.submit_time = job.resubmitted_s
-    info.eligible_time, info.accrue_time = eligible_s, eligible_s and max(eligible_s, job.ageless_s)
+    info.eligible_time, info.accrue_time = eligible_s, eligible_s and max(job.eligible_s, job.ageless_s)
     info.start_time = job.start_s
     info.end_time, info.resize_time = end_s, job.resized_s
     info.last_sched_eval = job.last_evaluated_s or job.submit_s
@@ -274,9 +274,11 @@ def expected_s(limit_min: int) -> int:
 
 
 def is_blocked(job: Job) -> bool:
-    """Held or waiting for other jobs, and not put off to a time: nobody knows when it is eligible."""
-    is_held_up = job.priority == 0 or bool(job.dependencies)
-    return job.state is JobState.PENDING and is_held_up and job.spec.begin_s <= job.submit_s
+    """Held or waiting for other jobs, and not put off to a time; or the rest of an array behind its limit: nobody
+    knows when it is eligible."""
+    is_held_up = (job.priority == 0 or bool(job.dependencies)) and job.spec.begin_s <= job.submit_s
+    is_throttled = job.reason is Reason.JOB_ARRAY_TASK_LIMIT and job.array is not None and job.array.task_id is None
+    return job.state is JobState.PENDING and (is_held_up or is_throttled)
 
 
 def throttle(array: ArrayTask) -> int:

@@ -120,14 +120,14 @@ class Moulds:
             script, where, _, blank = mould.last
             if where != job.planned_nodes or job.node_names or job.dependencies or script != job.script:
                 blank = self._press(cluster, job, mould)
-            eligible_s = 0 if mould.is_blocked else job.eligible_s
+            eligible_s = 0 if mould.is_blocked else job.startable_s if array else job.eligible_s
             form = fill(
                 blank, job_id, job_id,
                 array.job_id if array else 0, NO_VAL if array is None or array.task_id is None else array.task_id,
                 job.priority if mould.shows_priority else 0,
                 job.resubmitted_s if job.queued_s else job.submit_s,  # the same, without the call
-                eligible_s, job.ageless_s if 0 < eligible_s < job.ageless_s else eligible_s, start_s,
-                job.end_s if mould.expected_s is None else start_s and start_s + mould.expected_s,
+                eligible_s, eligible_s and (job.ageless_s if job.eligible_s < job.ageless_s else job.eligible_s),
+                start_s, job.end_s if mould.expected_s is None else start_s and start_s + mould.expected_s,
                 job.last_evaluated_s or job.submit_s,
                 0 if mould.exempt_s is None else start_s + mould.exempt_s,
             )  # fmt: skip

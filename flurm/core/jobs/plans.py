@@ -78,6 +78,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
         job = _startable(cluster, start, command.now_s)
         if job is None or (job.parts and not _is_with_the_others(cluster, job, command)):
             continue
+        job = _in_its_turn(cluster, job, Reason.NONE, command.now_s)
         if job.array is not None and job.array.task_id is None:
             assert start.task_id is not None
             cluster, job = arrays.split(cluster, job, start.task_id)
@@ -86,7 +87,7 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
             effects.append(LaunchBatch(job.id))
         changed = True
     waiting = [
-        told(job, outlook, command.now_s)
+        told(_in_its_turn(cluster, job, outlook.reason, command.now_s), outlook, command.now_s)
         for outlook in command.outlooks
         if (job := cluster.jobs.get(outlook.job_id)) is not None and _is_still_waiting(cluster, job, command.now_s)
     ]
@@ -96,6 +97,14 @@ def _start_and_tell(cluster: Cluster, command: ApplyPlan) -> Outcome:
     if changed or waiting:
         cluster = cluster.with_(jobs_changed_s=command.now_s, nodes_changed_s=command.now_s)
     return Outcome(cluster, effects=tuple(effects))
+
+
+def _in_its_turn(cluster: Cluster, job: Job, reason: Reason, now_s: int) -> Job:
+    """With the time noted, where its array's limit has held it back until it is given this reason."""
+    was_held_back = job.reason is Reason.JOB_ARRAY_TASK_LIMIT and reason is not job.reason
+    if not was_held_back or job.array is None or cluster.machine_version < 2:
+        return job
+    return job.with_(array=job.array.with_(turn_s=now_s))
 
 
 def _is_still_waiting(cluster: Cluster, job: Job, now_s: int) -> bool:

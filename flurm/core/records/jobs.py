@@ -210,6 +210,8 @@ class ArrayTask(Record, frozen=True):
     step: int = 1
     cancelled: Mask = EMPTY
     """Tasks that were cancelled while they waited together, and have no record; told by that with the array's id."""
+    turn_s: int = 0
+    """When `max_running` last ceased to hold it back."""
 
     def __post_init__(self) -> None:
         if type(self.waiting) is not Mask:
@@ -454,6 +456,11 @@ class Job(Record, frozen=True):
     def resubmitted_s(self) -> int:
         """When it was submitted or last requeued: by that, Slurm's clients find its record in the history."""
         return (self.run_queued_s if self.resized_s else self.queued_s) or self.submit_s
+
+    @property
+    def startable_s(self) -> int:
+        """From when its wait in the queue is counted. It ages from `eligible_s`, also behind its array's limit."""
+        return max(self.eligible_s, self.array.turn_s) if self.array else self.eligible_s
 
     @property
     def is_elsewhere(self) -> bool:
