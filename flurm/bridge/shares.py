@@ -20,8 +20,8 @@ from flurm.bridge.context import Context
 from flurm.core.policy.limits import Group
 from flurm.core.policy.tally import Tally, submitted
 from flurm.core.policy.tres import WALL
-from flurm.core.policy.usage import up_to_date
-from flurm.core.records.registry import BILLING, NODE, STANDARD_TRES, Association, Registry
+from flurm.core.policy.usage import raw_usage, up_to_date
+from flurm.core.records.registry import NODE, STANDARD_TRES, Association, Registry
 from flurm.sched.shares import ShareTree, shares_of
 from protocol import messages as wire
 from protocol.constants import INFINITE64, NO_VAL, MessageType, PrivateData
@@ -64,7 +64,7 @@ class _View:
             "grp_used_tres": held,
             "grp_used_tres_run_secs": seconds,
             "grp_used_wall": bill.get(WALL, 0),
-            "usage_raw": f"{bill.get(BILLING, 0):.0f}",
+            "usage_raw": f"{raw_usage(bill):.0f}",
             "usage_tres_raw": [f"{bill.get(each, 0):.0f}" for each in self.tres],
         }
 

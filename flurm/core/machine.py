@@ -139,6 +139,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a site may take unknown features, forbid shrinking, and let users delete reservations (`Settings`);
 - a job is eligible from when its dependency is met (`flurm.core.jobs.submission`);
 - an array notes when its limit lets the next task go (`flurm.core.jobs.plans`);
+- fair shares count the fraction of a job's billing (`flurm.core.policy.usage`);
 - a new EndTime holds to the second, for each task that runs (`flurm.core.jobs.updates`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);

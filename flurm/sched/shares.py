@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from flurm.core.policy import usage
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.registry import AS_PARENT, BILLING, Association
+from flurm.core.records.registry import AS_PARENT, Association
 
 
 class Parts(NamedTuple):
@@ -56,7 +56,7 @@ class ShareTree:
 
     def used(self, row: Association) -> float:
         """Billed seconds."""
-        return self.bills.get(row.id, {}).get(BILLING, 0.0)
+        return usage.raw_usage(self.bills.get(row.id, {}))
 
     def _parent(self, row: Association) -> Association:
         above = self._roots[0]

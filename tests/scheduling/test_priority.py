@@ -230,3 +230,15 @@ def test_among_equals_a_requeued_job_comes_last_but_a_task_keeps_its_turn(array,
     site.do(c.RequeueJob(0, Target(requeued), now_s=site.now_s))
     site.do(c.EpilogDone(requeued, "n1", now_s=site.now_s))
     assert queue_order(site.cluster, site.now_s + 999) == ((requeued, waiting) if is_first else (waiting, requeued))
+
+
+@pytest.mark.parametrize(("weight", "raw", "billed"), [(0.5, 50, 0), (1.75, 175, 100)])
+def test_a_fair_share_counts_the_fraction_that_billing_leaves_out(weight, raw, billed):
+    site = Site(f"PartitionName=cheap Nodes=ALL TRESBillingWeights=CPU={weight}", "PriorityDecayHalfLife=0",
+                "PriorityUsageResetPeriod=NONE")  # fmt: skip
+    job = site.run(partition="cheap")
+    site.wait(100)
+    site.cancel(job)
+    cluster = snapshot.load(snapshot.dump(site.cluster))
+    hers = cluster.registry.association("here", "physics", "alice")
+    assert (ShareTree(cluster).used(hers), cluster.usage[hers.id][BILLING]) == (raw, billed)

@@ -18,6 +18,8 @@ Named = dict[str, int]
 _MOST = 1 << 62
 WALL = 0
 """Stands beside the TRES for the job itself, whose seconds are those on the wall."""
+FRACTION = -1
+"""Stands beside them on a bill for what BILLING, a whole number, leaves of the cost. Only fair shares count it."""
 _WEIGHT = re.compile(r"\s*([^=\s]+)=(-?\d{1,12}\.?\d*|\.\d+)([kmgtp]?)\s*")
 
 
@@ -36,7 +38,7 @@ def weights_in(text: str) -> dict[str, float]:
 
 def amounts(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> Amounts:
     """All that so much counts for in a partition; of what is `named`, what is tracked."""
-    cost = _billing(cluster, partition, cpus, memory_mib, nodes, named)
+    cost = int(_billing(cluster, partition, cpus, memory_mib, nodes, named))
     found = {WALL: 1, CPU: cpus, MEMORY: memory_mib, NODE: nodes, BILLING: cost}
     return found | tracked(cluster, named) if named else found
 
@@ -61,7 +63,7 @@ def _of_job(gres: Collection[Grant], spec: JobSpec) -> Named:
     return named | {buffers.TRES: spec.buffer_bytes >> 20} if spec.buffer_bytes else named
 
 
-def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> int:
+def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes: int, named: Named) -> float:
     """What a second of so much costs by TRESBillingWeights; without any, its CPUs."""
     known = cluster.partitions.get(partition)
     if known is None or not known.billing_weights:
@@ -77,7 +79,7 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
             added += count * weight(name.lower(), 0)
         else:
             highest = max(highest, count * weight(name.lower(), 0))
-    return max(0, min(int(added + highest), _MOST))
+    return max(0, min(added + highest, _MOST))
 
 
 def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
@@ -96,13 +98,24 @@ def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, 
 
 def given(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> Amounts:
     """What it has got."""
+    return amounts(cluster, partition, *_held(spec, allocation))
+
+
+def fraction_of(cluster: Cluster, spec: JobSpec, partition: str, allocation: Allocation) -> float:
+    """What a second of that costs beyond its BILLING."""
+    known = cluster.partitions.get(partition)
+    return _billing(cluster, partition, *_held(spec, allocation)) % 1 if known and known.billing_weights else 0
+
+
+def _held(spec: JobSpec, allocation: Allocation) -> tuple[int, int, int, Named]:
+    """CPUs, memory, nodes and the rest."""
     cpus, memory_mib, gres = 0, 0, list[Grant]()
     shares = allocation.shares + allocation.gone
     for share in shares:
         cpus, memory_mib = cpus + share.held.cpus, memory_mib + share.held.memory_mib
         gres += share.gres
     named = _of_job(gres, spec) if gres or spec.licenses or spec.buffer_bytes else {}
-    return amounts(cluster, partition, cpus, memory_mib, len(shares), named)
+    return cpus, memory_mib, len(shares), named
 
 
 def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "") -> Amounts:

@@ -4,7 +4,7 @@ A job is charged when it stops running, and at each reckoning for the time since
 faded by then: controllers only multiply and add, in the same order, and so come to the same numbers.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TypeVar
 
 from immutables import Map
@@ -23,6 +23,11 @@ Bill = dict[int, float]
 _Billed = TypeVar("_Billed", Association, Qos)
 
 
+def raw_usage(bill: Bill) -> float:
+    """What counts for fair shares."""
+    return bill.get(BILLING, 0.0) + bill.get(tres.FRACTION, 0.0)
+
+
 def unbilled_s(cluster: Cluster, job: Job, now_s: int) -> int:
     """How long a job has run since it was last charged."""
     since_s = max(job.start_s, job.queued_s, job.pause.since_s, cluster.ranking.reckoned_s)
@@ -35,10 +40,10 @@ def charged(cluster: Cluster, job: Job, now_s: int) -> Cluster:
     if not seconds or job.allocation is None:
         return cluster
     terms = terms_of(cluster, job.spec, job.partition)
-    amounts, seconds = (
-        tres.given(cluster, job.spec, job.partition, job.allocation),
-        seconds * terms.of_qos("usage_factor", 1),
-    )
+    amounts: Mapping[int, float] = tres.given(cluster, job.spec, job.partition, job.allocation)
+    if cluster.machine_version >= 2 and (rest := tres.fraction_of(cluster, job.spec, job.partition, job.allocation)):
+        amounts = {**amounts, tres.FRACTION: rest}
+    seconds *= terms.of_qos("usage_factor", 1)
 
     def added(bills: Map[int, Bill], ids: Iterable[int]) -> Map[int, Bill]:
         for each in ids:
