@@ -11,7 +11,7 @@ from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.policy import limits, terms
 from flurm.core.records.enums import Refusal
 from flurm.core.records.record import UNLIMITED
-from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, WcKey
+from flurm.core.records.registry import BILLING, CPU, FIRST, MEMORY, NODE, Tres, WcKey
 from flurm.sched.plan import plan
 from protocol.constants import NO_VAL
 from protocol.dbd_constants import QosFlag
@@ -340,3 +340,19 @@ def test_deny_on_limit_counts_the_parts_of_a_job_together(limit, reason):
     part = c.SubmitJob(spec_of(2, qos="strict"), now_s=site.now_s)
     refusal = acceptance.check(site.cluster, part.with_(followers=(part,)))
     assert (refusal and refusal.text) == reason
+
+
+def test_a_relative_limit_on_licenses_is_a_part_of_those_that_there_are():
+    site = Site(LIMITS, "Licenses=lic:70")
+    site.rows(Tres("license/lic", 1001))
+    site.qos("tenth", terms.RELATIVE, max_tres_pu={1001: 10})
+    jobs = [site.run(qos="tenth", licenses=f"lic:{count}") for count in (7, 1)]
+    assert site.states(*jobs) == "RUNNING PENDING"
+
+
+def test_a_relative_limit_on_billing_is_a_part_of_what_its_partition_costs():
+    site = Site(
+        LIMITS, "Licenses=lic:10", "PartitionName=dear Nodes=ALL QOS=half TRESBillingWeights=CPU=10,License/lic=2"
+    )
+    site.qos("half", terms.RELATIVE, max_tres_pj={BILLING: 50})
+    assert site.states(site.run(4, partition="dear"), site.run(3, partition="dear")) == "PENDING RUNNING"

@@ -7,7 +7,7 @@ from flurm.bridge.jobs.hooked import to_look_at
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.jobs.targets import ArrayRequest, Target
-from flurm.core.records.registry import BILLING, Association
+from flurm.core.records.registry import BILLING, Association, Tres
 from flurm.sched import reckoning
 from flurm.sched.policies import Backfill
 from flurm.sched.queue import queue_order
@@ -242,3 +242,16 @@ def test_a_fair_share_counts_the_fraction_that_billing_leaves_out(weight, raw, b
     cluster = snapshot.load(snapshot.dump(site.cluster))
     hers = cluster.registry.association("here", "physics", "alice")
     assert (ShareTree(cluster).used(hers), cluster.usage[hers.id][BILLING]) == (raw, billed)
+
+
+def test_licenses_weigh_by_their_part_of_all_that_there_are():
+    site = full("Licenses=lic:70", "PriorityWeightTRES=license/lic=700")
+    site.rows(Tres("license/lic", 1001))
+    assert [site.job(site.run(licenses=f"lic:{count}")).priority for count in (35, 70)] == [350, 700]
+
+
+def test_all_memory_of_a_node_weighs_as_that_of_the_smallest():
+    nodes = "NodeName=small RealMemory=1000", "NodeName=large RealMemory=3000", "PartitionName=mixed Nodes=small,large"
+    site = full(*nodes, "SelectTypeParameters=CR_Core_Memory", "PriorityWeightTRES=mem=400")
+    jobs = [site.submit(partition="mixed", memory_per_node_mib=each) for each in (0, 1000)]
+    assert [site.job(each).priority for each in jobs] == [100, 100]

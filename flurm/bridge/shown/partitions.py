@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Iterable
 
 from flurm.bridge.shown.resources import node_bits, node_list, tres_text
-from flurm.core.places import licenses
-from flurm.core.policy.tres import by_name, of_nodes, tracked
+from flurm.core.policy.tres import there_for
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.nodes import Node, Partition
+from flurm.core.records.nodes import Partition
 from protocol.constants import (
     INFINITE16,
     MEM_PER_CPU,
@@ -98,14 +97,8 @@ def partition_info(cluster: Cluster, partition: Partition, version: int = Versio
         ]
         or None,
         billing_weights_str=partition.billing_weights,
-        tres_fmt_str=_tres(cluster, nodes, partition.name) if nodes else None,
+        tres_fmt_str=tres_text(cluster, there_for(cluster, nodes, partition.name)) if nodes else None,
     )
-
-
-def _tres(cluster: Cluster, nodes: Collection[Node], partition: str) -> str:
-    """What its nodes have, and the cluster's licenses, which are there for every partition."""
-    licensed = tracked(cluster, by_name((), licenses.configured(cluster)))
-    return tres_text(cluster, dict(sorted((of_nodes(cluster, nodes, partition) | licensed).items())))
 
 
 def _memory(per_cpu_mib: int | None, per_node_mib: int | None) -> int:

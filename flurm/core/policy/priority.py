@@ -54,6 +54,9 @@ def measured(cluster: Cluster, ranking: Ranking) -> Ranking:
         _highest(cluster.registry.qos.values()),
     )
     totals = {name: totals_of(cluster, each) for name, each in (("", None), *partitions)}
+    for name, each in partitions if cluster.settings.memory_is_consumed else ():
+        sizes = (node.job_memory_mib for node in cluster.nodes_in(each.node_mask))
+        totals[name][tres.LEAST_MEMORY] = min(sizes, default=0)
     return ranking.with_(highest=highest, totals=totals)
 
 
@@ -66,7 +69,10 @@ def factors_of(cluster: Cluster, job: Job, partition: Partition) -> Factors:
     """Of a job in one of its partitions."""
     rules, ranking = cluster.scheduling.priorities, cluster.ranking
     weights, terms = rules.weights or Weights(), terms_of(cluster, job.spec, partition.name)
-    asked, totals = tres.asked_for(cluster, job.spec, partition.name), ranking.totals.get(partition.name, {})
+    spec, totals = job.spec, ranking.totals.get(partition.name, {})
+    if spec.memory_per_node_mib == 0:
+        spec = spec.with_(memory_per_node_mib=totals.get(tres.LEAST_MEMORY, 0))
+    asked = tres.asked_for(cluster, spec, partition.name)
 
     def part(word: str, own: float, whole: float) -> float:
         is_raw = f"no_normal_{word}" in rules.flags or "no_normal_all" in rules.flags

@@ -6,7 +6,7 @@ from typing import Any
 
 from flurm.core.policy import waivers
 from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
-from flurm.core.policy.tres import WALL, of_nodes
+from flurm.core.policy.tres import WALL, there_for
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
 from flurm.core.records.memo import Memo
@@ -70,7 +70,7 @@ _LIFTED = (
     (PART_MAX_NODE, "max_nodes", UNLIMITED),
     (PART_TIME_LIMIT, "max_time_min", UNLIMITED),
 )
-_KNOWN = Memo[tuple[Any, ...], Terms]("registry partitions accounting", MOST_KEPT)
+_KNOWN = Memo[tuple[Any, ...], Terms]("registry partitions accounting settings", MOST_KEPT)
 
 
 def terms_of(cluster: Cluster, whose: JobSpec | Payer, partition: str) -> Terms:
@@ -101,7 +101,8 @@ def qos_named(cluster: Cluster, name: str | None) -> Qos | None:
 def totals_of(cluster: Cluster, partition: Partition | None) -> dict[int, int]:
     """The TRES of a partition, or of the cluster."""
     nodes = list(cluster.nodes.values()) if partition is None else cluster.nodes_in(partition.node_mask)
-    return {key: amount for key, amount in of_nodes(cluster, nodes).items() if key != WALL}
+    totals = there_for(cluster, nodes, partition.name if partition else "")
+    return {key: amount for key, amount in totals.items() if key != WALL}
 
 
 def _terms(cluster: Cluster, payer: Payer) -> Terms:

@@ -20,6 +20,8 @@ WALL = 0
 """Stands beside the TRES for the job itself, whose seconds are those on the wall."""
 FRACTION = -1
 """Stands beside them on a bill for what BILLING, a whole number, leaves of the cost. Only fair shares count it."""
+LEAST_MEMORY = -2
+"""Stands beside a partition's totals for the MiB of its smallest node, which --mem=0 weighs as."""
 _WEIGHT = re.compile(r"\s*([^=\s]+)=(-?\d{1,12}\.?\d*|\.\d+)([kmgtp]?)\s*")
 
 
@@ -118,10 +120,16 @@ def _held(spec: JobSpec, allocation: Allocation) -> tuple[int, int, int, Named]:
     return cpus, memory_mib, len(shares), named
 
 
-def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "") -> Amounts:
+def of_nodes(cluster: Cluster, nodes: Collection[Node], partition: str = "", with_licenses: str = "") -> Amounts:
     """What they have for jobs."""
     cpus, memory_mib = sum(each.job_cpus for each in nodes), sum(each.real_memory_mib for each in nodes)
-    return amounts(cluster, partition, cpus, memory_mib, len(nodes), by_name([e for n in nodes for e in n.devices]))
+    named = by_name([e for n in nodes for e in n.devices], with_licenses)
+    return amounts(cluster, partition, cpus, memory_mib, len(nodes), named)
+
+
+def there_for(cluster: Cluster, nodes: Collection[Node], partition: str) -> Amounts:
+    """What a partition's nodes have, and the cluster's licenses, which are there for every partition."""
+    return of_nodes(cluster, nodes, partition, licenses.configured(cluster))
 
 
 def of_node(cluster: Cluster, node: Node) -> Amounts:
