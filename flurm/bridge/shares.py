@@ -64,7 +64,7 @@ class _View:
             "grp_used_tres": held,
             "grp_used_tres_run_secs": seconds,
             "grp_used_wall": bill.get(WALL, 0),
-            "usage_raw": f"{raw_usage(bill):.0f}",
+            "usage_raw": f"{raw_usage(bill):f}",
             "usage_tres_raw": [f"{bill.get(each, 0):.0f}" for each in self.tres],
         }
 

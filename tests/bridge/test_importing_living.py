@@ -16,6 +16,7 @@ from flurm.core.apply import apply
 from flurm.core.jobs import warning
 from flurm.core.places.wanted import tasks_follow_nodes
 from flurm.core.policy.tres import WALL
+from flurm.core.policy.usage import raw_usage
 from flurm.core.records.enums import JobState, NodeFlag, Reason
 from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.nodes import NodeFacts
@@ -314,3 +315,10 @@ def test_a_script_that_slurmctld_kept_back_for_a_prolog_is_sent(defers, launch):
     found = taken([running(70000, state_reason=int(JobReason.PROLOG)), running(70001, "n2")], defers_scripts=defers)
     assert [found.cluster.jobs[job_id].launch for job_id in (70000, 70001)] == [launch, "sent"]
     assert [note.about for note in found.differs] == ["job 70000"]
+
+
+def test_a_budget_is_not_charged_the_fraction_that_only_fair_shares_count():
+    used = wire.DbAssocUsage(usage_raw="175", usage_tres_raw=["100"])
+    rows = [wire.DbAssocWithUsage(wire.DbAssocMembers(id=5, user="alice"), used)]
+    bill = taken(usage=wire.AssocMgrInfoResponse(["billing"], rows, [], [])).cluster.usage[5]
+    assert (bill[BILLING], raw_usage(bill)) == (100, 175)

@@ -4,6 +4,7 @@ import pytest
 
 from flurm.bridge import configure
 from flurm.bridge.jobs.hooked import to_look_at
+from flurm.bridge.shares import assoc_mgr_info
 from flurm.core import commands as c
 from flurm.core import snapshot
 from flurm.core.jobs.targets import ArrayRequest, Target
@@ -242,6 +243,14 @@ def test_a_fair_share_counts_the_fraction_that_billing_leaves_out(weight, raw, b
     cluster = snapshot.load(snapshot.dump(site.cluster))
     hers = cluster.registry.association("here", "physics", "alice")
     assert (ShareTree(cluster).used(hers), cluster.usage[hers.id][BILLING]) == (raw, billed)
+
+
+def test_the_association_manager_shows_usage_with_its_fraction():
+    site = Site("PartitionName=cheap Nodes=ALL TRESBillingWeights=CPU=0.0625")
+    site.run(partition="cheap")
+    site.wait(10)
+    _, answer = assoc_mgr_info(wire.AssocMgrInfoRequest(flags=1), site.context(0))
+    assert max(float(each.usage.usage_raw) for each in answer.assoc_list) == 0.625
 
 
 def test_licenses_weigh_by_their_part_of_all_that_there_are():

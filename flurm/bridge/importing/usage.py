@@ -5,7 +5,7 @@ from __future__ import annotations
 from immutables import Map
 
 from flurm.bridge.importing.answers import Answers, Note
-from flurm.core.policy.tres import WALL
+from flurm.core.policy.tres import FRACTION, WALL
 from flurm.core.policy.usage import Bill
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.registry import BILLING, STANDARD_TRES
@@ -35,5 +35,6 @@ def with_usage(cluster: Cluster, answers: Answers) -> tuple[Cluster, list[Note]]
 
 def _bill(used: DbAssocUsage | DbQosUsage, ids: list[int | None]) -> Bill:
     bill = {key: float(text or 0) for key, text in zip(ids, used.usage_tres_raw, strict=False) if key is not None}
-    bill |= {BILLING: float(used.usage_raw or 0), WALL: float(used.grp_used_wall)}
+    raw = float(used.usage_raw or 0)
+    bill |= {FRACTION: raw - bill.setdefault(BILLING, raw), WALL: float(used.grp_used_wall)}
     return {key: seconds for key, seconds in bill.items() if seconds}
