@@ -333,3 +333,12 @@ def test_the_audit_trail_has_what_was_done_and_what_was_tried(ledger):
 
 def test_every_command_in_somebodys_name_has_its_line_in_the_audit_trail():
     assert {each for each in get_args(c.AnyCommand) if hasattr(each, "user_id")} - ACTIONS.keys() == {c.CreateStep}
+
+
+def test_a_job_that_costs_less_than_one_has_no_billing(ledger):
+    partitions = ledger.cluster.partitions
+    cheap = {name: each.with_(billing_weights="CPU=0.0625") for name, each in partitions.items()}
+    ledger.cluster = ledger.cluster.with_(partitions=partitions.update(cheap))
+    ledger.start(user=ANN)
+    (job,) = ledger.sacct()
+    assert "1=" in job.tres_alloc_str and "5=" not in job.tres_alloc_str + job.tres_req_str

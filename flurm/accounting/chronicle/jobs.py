@@ -31,7 +31,7 @@ from flurm.core.records.enums import JobState, NodeState, Reason
 from flurm.core.records.jobs import Job, Script
 from flurm.core.records.letters import Signal
 from flurm.core.records.nodes import Partition
-from flurm.core.records.registry import ENERGY, MEMORY, NORMAL
+from flurm.core.records.registry import BILLING, ENERGY, MEMORY, NORMAL
 from flurm.core.records.statuses import NO_SUCCESS
 from flurm.core.records.ties import Phase
 from flurm.core.watching import Change
@@ -212,7 +212,9 @@ def _sizes(fingerprint: str, shape_version: int) -> Sizes:
 
 def written(amounts: tres.Amounts) -> str:
     """As the history has them."""
-    return ",".join([f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key != MEMORY)])
+    return ",".join(
+        [f"{key}={amount}" for key, amount in amounts.items() if key and (amount or key not in (MEMORY, BILLING))]
+    )
 
 
 def _tell_array(told: DbdJobStart, cluster: Cluster, job: Job) -> None:
