@@ -342,3 +342,9 @@ def test_a_job_that_costs_less_than_one_has_no_billing(ledger):
     ledger.start(user=ANN)
     (job,) = ledger.sacct()
     assert "1=" in job.tres_alloc_str and "5=" not in job.tres_alloc_str + job.tres_req_str
+
+
+def test_a_job_that_overcommits_asks_for_one_cpu_on_each_node(ledger):
+    ledger.submit(user=ANN, min_nodes=2, num_tasks=120, overcommit=True, memory_per_cpu_mib=10)
+    (job,) = ledger.sacct()
+    assert (job.req_cpus, job.tres_req_str) == (2, "1=2,2=20,4=2,5=2")

@@ -51,14 +51,15 @@ def show_request(info: JobInfo, cluster: Cluster, job: Job, partition: Partition
     info.exclusive, info.oversubscribe = SHARED_APART.get(info.shared, (0, 0))
     if partition and partition.over_subscribe.upper() == "YES" and info.shared not in (JobShared.NONE, JobShared.OK):
         info.oversubscribe = int(JobOversubscribe.OK)
-    least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * (spec.ntasks_per_node or 1))
+    tasks_on_a_node = 1 if spec.overcommit else spec.ntasks_per_node or 1
+    least = max(spec.min_cpus_per_node or 1, (spec.cpus_per_task or 1) * tasks_on_a_node)
     info.pn_min_cpus = min(least, NO_VAL16 - 1)
     info.pn_min_memory = requested_memory(spec)
 
 
 def requested_cpus(job: Job) -> int:
     """CPUs that a job asks for."""
-    return min(job.spec.cpus, _MOST_CPUS)
+    return min(tres.least_cpus(job.spec), _MOST_CPUS)
 
 
 def requested_memory(spec: JobSpec) -> int:
@@ -113,7 +114,7 @@ def _nodes_for_the_rest(spec: JobSpec, sizes: NodeSizes, *, counts_memory: bool)
     tasks = spec.num_tasks or 1
     wanted_and_room = [(tasks, sizes.most_cores * (spec.ntasks_per_core or 0))]
     if counts_memory and spec.memory_per_cpu_mib:
-        wanted_and_room.append((spec.cpus, sizes.most_memory_mib // spec.memory_per_cpu_mib))
+        wanted_and_room.append((tres.least_cpus(spec), sizes.most_memory_mib // spec.memory_per_cpu_mib))
     for ask in valid_asks_of(spec):
         counts = (sum(e.count for e in devices if e.is_consumed and ask.matches(e)) for devices in sizes.equipments)
         wanted_and_room.append((ask.total(1, tasks), max(counts, default=0)))

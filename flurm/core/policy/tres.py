@@ -84,9 +84,14 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
     return max(0, min(added + highest, _MOST))
 
 
+def least_cpus(spec: JobSpec) -> int:
+    """The CPUs that a job asks for: with --overcommit one on each node, however many tasks it has."""
+    return spec.min_nodes if spec.overcommit else spec.cpus
+
+
 def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
     """The least that a job would get; `size` are its CPUs and its memory, where these are known better."""
-    cpus = spec.min_nodes if spec.overcommit else spec.cpus
+    cpus = least_cpus(spec)
     memory_mib = (spec.memory_per_cpu_mib or 0) * cpus or (spec.memory_per_node_mib or 0) * spec.min_nodes
     cpus, memory_mib = size or (cpus, memory_mib)
     gres = []
