@@ -72,8 +72,8 @@ def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
     enforced, registry = cluster.accounting.enforced, cluster.registry
     if "associations" not in enforced or cluster.settings.cluster_name.lower() not in registry.sites:
         return None
-    found = association_of(cluster, spec, spec.partitions[0])
-    if found is None:
+    found, *others = (association_of(cluster, spec, name) for name in spec.partitions)
+    if found is None or None in others:
         return Refusal.INVALID_ACCOUNT
     welcome = [is_welcome(cluster, spec, cluster.partitions[n]) for n in spec.partitions if n in cluster.partitions]
     if not (all if cluster.settings.enforce_part_limits == "ALL" else any)(welcome):

@@ -75,11 +75,11 @@ def _bars_all(broken: Iterable[Bound | None]) -> Bound | None:
 
 
 def _of_qos(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    terms, enforced = terms_of(cluster, spec, spec.partitions[0]), cluster.settings.enforce_part_limits
+    every, enforced = [terms_of(cluster, spec, name) for name in spec.partitions], cluster.settings.enforce_part_limits
     welcome = (accounts.is_qos_welcome(spec, cluster.partitions[name]) for name in spec.partitions)
-    if not accounts.has_its_qos(cluster, terms) or (
+    if not all(accounts.has_its_qos(cluster, terms) for terms in every) or (
         enforced != "NO" and not (all if enforced == "ALL" else any)(welcome)
     ):
         return Refusal.INVALID_QOS
-    is_below = terms.qos.flags & ENFORCE_USAGE_THRES and accounts.is_below_threshold(cluster, terms)
+    is_below = every[0].qos.flags & ENFORCE_USAGE_THRES and all(accounts.is_below_threshold(cluster, e) for e in every)
     return Refusal.QOS_THRES if is_below else None

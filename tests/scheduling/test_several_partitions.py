@@ -1,0 +1,33 @@
+"""What holds for a job with `-p a,b` does not depend on which of them it names first."""
+
+import pytest
+
+from flurm.core.records.enums import Refusal
+from flurm.core.records.registry import Association
+from tests.core.world import BOB
+from tests.scheduling.site import Site
+
+APART = ("PartitionName=a Nodes=n1", "PartitionName=b Nodes=n2")
+BOTH_ORDERS = pytest.mark.parametrize("named", [("a", "b"), ("b", "a")])
+
+
+def site_where_bob_has(**qos_by_partition):
+    site = Site("AccountingStorageEnforce=associations,qos", *APART)
+    site.qos("high")
+    rows = enumerate(qos_by_partition.items(), 10)
+    site.rows(*(Association("here", "physics", "bob", name, id=id_, qos=qos) for id_, (name, qos) in rows))
+    return site
+
+
+@BOTH_ORDERS
+@pytest.mark.parametrize(("has", "answer"), [("a", Refusal.INVALID_ACCOUNT), ("ab", 1)])
+def test_it_needs_an_association_in_each(named, has, answer):
+    site = site_where_bob_has(**dict.fromkeys(has, ()))
+    assert site.submit(user=BOB, account="physics", partitions=named) == answer
+
+
+@BOTH_ORDERS
+@pytest.mark.parametrize(("qos", "answer"), [("high", Refusal.INVALID_QOS), ("normal", 1)])
+def test_each_of_these_has_to_have_its_qos(named, qos, answer):
+    site = site_where_bob_has(a=("1", "2"), b=("1",))
+    assert site.submit(user=BOB, account="physics", partitions=named, qos=qos) == answer
