@@ -31,3 +31,11 @@ def test_it_needs_an_association_in_each(named, has, answer):
 def test_each_of_these_has_to_have_its_qos(named, qos, answer):
     site = site_where_bob_has(a=("1", "2"), b=("1",))
     assert site.submit(user=BOB, account="physics", partitions=named, qos=qos) == answer
+
+
+@BOTH_ORDERS
+def test_while_it_waits_it_counts_among_its_users_jobs_in_each(named):
+    site = Site(*APART)
+    limited = site.cluster.partitions["b"].with_(max_jobs_per_user=1)
+    site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("b", limited))
+    assert [site.submit(partitions=named) for _ in range(2)] == [1, Refusal.MAX_JOBS]

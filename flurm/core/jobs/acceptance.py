@@ -132,8 +132,10 @@ def _check_partitions(cluster: Cluster, command: SubmitJob) -> Rejected | None:
 
 def _jobs_of(cluster: Cluster, user_id: int, partition: str) -> int:
     ids = (*cluster.pending, *cluster.active)
-    jobs = (cluster.jobs[i] for i in ids)
-    return sum(1 for job in jobs if job.spec.user_id == user_id and job.partition == partition)
+    own = (job for job in map(cluster.jobs.__getitem__, ids) if job.spec.user_id == user_id)
+    if cluster.machine_version < 2:
+        return sum(job.partition == partition for job in own)
+    return sum(partition in job.possible_partitions for job in own)
 
 
 def _check_times(cluster: Cluster, command: SubmitJob) -> Rejected | None:
