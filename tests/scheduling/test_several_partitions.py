@@ -39,3 +39,12 @@ def test_while_it_waits_it_counts_among_its_users_jobs_in_each(named):
     limited = site.cluster.partitions["b"].with_(max_jobs_per_user=1)
     site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("b", limited))
     assert [site.submit(partitions=named) for _ in range(2)] == [1, Refusal.MAX_JOBS]
+
+
+@BOTH_ORDERS
+def test_a_max_wall_below_its_least_time_keeps_it_out_of_that_partition_only(named):
+    site = Site("AccountingStorageEnforce=limits", "PartitionName=a Nodes=n1 QOS=brief", APART[1])
+    site.qos("brief", max_wall_pj=3)
+    job = site.run(1, None, partitions=named, time_min_min=10)
+    assert (site.states(job), site.job(job).partition) == ("RUNNING", "b")
+    assert site.submit(1, None, partition="a", time_min_min=10) is Refusal.INVALID_TIME_MIN_LIMIT

@@ -21,11 +21,14 @@ __all__ = ["after_a_run", "allowed", "retimed", "timed"]
 
 
 def allowed(cluster: Cluster, spec: JobSpec) -> int | None:
-    """The least that its limits allow in any of its partitions, so that none of them keeps it out of one."""
+    """The least that its limits allow in any of its partitions, so that none of them keeps it out of one.
+    Those that allow less than its --time-min do so anyway, and count only where all do."""
     if not cluster.accounting.has_limits:
         return None
     partitions = filter(None, map(cluster.partitions.get, spec.partitions))
-    return min(filter(None, (_allowed_in(cluster, spec, each) for each in partitions)), default=None)
+    limits = [_allowed_in(cluster, spec, each) for each in partitions]
+    enough = [each for each in limits if each is None or each >= (spec.time_min_min or 0)]
+    return min(filter(None, enough or limits), default=None)
 
 
 def _allowed_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> int | None:
