@@ -16,7 +16,8 @@ already says what was found.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from itertools import islice, product
 from typing import NamedTuple, TypeVar
 
 from msgspec.structs import replace
@@ -48,6 +49,8 @@ from flurm.sched.waiting import BEHIND, Waiting
 
 __all__ = ["Pass", "Plan", "plan"]
 
+MOST_WAYS = 32
+"""Choices of partitions that a heterogeneous job is tried with in one pass."""
 T = TypeVar("T")
 
 
@@ -217,9 +220,9 @@ class Pass:
                 first = verdict
         return first
 
-    def _prepare_parts(self, parts: list[Job], reservations: list[str | None]) -> list[Part] | Verdict:
-        """Each in its one of these, and in the first partition that it can run in."""
-        prepared = []
+    def _prepare_parts(self, parts: list[Job], reservations: list[str | None]) -> list[list[Part]] | Verdict:
+        """Each in its one of these, and in every partition that it can run in."""
+        choices: list[list[Part]] = []
         for job, reservation in zip(parts, reservations, strict=True):
             names = partitions_to_try(self.cluster, job)
             tries = [
@@ -228,17 +231,28 @@ class Pass:
             found = max(tries, key=_promise_of, default=Verdict(Reason.PARTITION_DOWN))
             if isinstance(found, Verdict):
                 return replace(found, part=job.id)
-            prepared.append((job, *found))
-        every = [shape for _, shape, _ in prepared]
+            choices.append([(job, *each) for each in tries if not isinstance(each, Verdict)])
+        return choices if self._has_licenses([its[0] for its in choices]) else Verdict(Reason.LICENSES)
+
+    def _has_licenses(self, parts: Sequence[Part]) -> bool:
+        every = [shape for _, shape, _ in parts]
         left = self._calendar.licenses_for(every[0].fence, max(shape.duration_s for shape in every))
-        asked = licenses.wanted(licenses.of_all(job.spec for job in parts))
-        return prepared if asked.fits(left) else Verdict(Reason.LICENSES)
+        return licenses.wanted(licenses.of_all(job.spec for job, _, _ in parts)).fits(left)
+
+    def _with_room(self, choices: list[list[Part]]) -> list[Part]:
+        """Each part in one of its partitions, so that all have room now; else in the first, where they wait."""
+        if any(len(its) > 1 for its in choices):
+            roomy = [[part for part in its if self._place_parts([part[1]])] for its in choices]
+            for way in islice(product(*roomy), MOST_WAYS):
+                if self._has_licenses(way) and self._place_parts([shape for _, shape, _ in way]):
+                    return list(way)
+        return [its[0] for its in choices]
 
     def _start_parts_in(self, parts: list[Job], reservations: list[str | None]) -> Verdict | None:
         choice = _choose_licenses(parts, lambda way: self._prepare_parts(way, reservations))
         if isinstance(choice, Verdict):
             return choice
-        parts, prepared = choice
+        parts, prepared = choice[0], self._with_room(choice[1])
         every = [shape for _, shape, _ in prepared]
         if (places := self._place_parts(every)) is None:
             is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)

@@ -2,10 +2,11 @@
 
 import pytest
 
+from flurm.core import commands as c
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Association
 from tests.core.world import BOB
-from tests.scheduling.site import Site
+from tests.scheduling.site import Site, spec_of
 
 APART = ("PartitionName=a Nodes=n1", "PartitionName=b Nodes=n2")
 BOTH_ORDERS = pytest.mark.parametrize("named", [("a", "b"), ("b", "a")])
@@ -39,6 +40,18 @@ def test_while_it_waits_it_counts_among_its_users_jobs_in_each(named):
     limited = site.cluster.partitions["b"].with_(max_jobs_per_user=1)
     site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("b", limited))
     assert [site.submit(partitions=named) for _ in range(2)] == [1, Refusal.MAX_JOBS]
+
+
+@pytest.mark.parametrize(("cpus", "is_a_full", "run_in"), [(1, False, "a a"), (1, True, "b b"), (2, False, "a b")])
+def test_the_parts_of_a_heterogeneous_job_go_where_there_is_room(cpus, is_a_full, run_in):
+    site = Site("PartitionName=a Nodes=n[1-2]" if cpus == 1 else APART[0], "PartitionName=b Nodes=n[3-4]", nodes=4)
+    if is_a_full:
+        site.run(4, partition="a")
+    part = c.SubmitJob(spec_of(cpus, partitions=("a", "b")), now_s=site.now_s)
+    job = site.do(part.with_(followers=(part,))).job_id
+    site.wait()
+    assert site.states(job, job + 1) == "RUNNING RUNNING"
+    assert f"{site.job(job).partition} {site.job(job + 1).partition}" == run_in
 
 
 @BOTH_ORDERS
