@@ -19,6 +19,7 @@ from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Partition
 from flurm.core.records.reservations import Reservation, lets_in
+from flurm.sched.queue import partitions_to_try
 
 __all__ = [
     "Admitted",
@@ -107,7 +108,7 @@ def _in_open_partitions(
     for job, (open_, reason) in zip(waiting, map(found.__getitem__, askers), strict=True):
         job_id, named = job.id, _named(job)
         if open_ and completing:
-            open_ = tuple(name for name in open_ if name not in completing)
+            open_ = tuple(name for name in _worth_a_try(cluster, job, open_) if name not in completing)
         elif not open_ and job.reason is not reason:
             outlooks.append(Outlook(job_id, reason))
         if not open_:
@@ -116,6 +117,11 @@ def _in_open_partitions(
         if len(open_) < len(named):
             jobs[job_id] = job.with_(spec=job.spec.with_(partitions=open_))
     return Admitted(cluster.with_(jobs=jobs.finish()), tuple(kept), tuple(outlooks))
+
+
+def _worth_a_try(cluster: Cluster, job: Job, open_: tuple[str, ...]) -> Iterable[str]:
+    """Settled while it has all that are open to it: left with one, it would be made as wide as that one's MinNodes."""
+    return partitions_to_try(cluster, job.with_(spec=job.spec.with_(partitions=open_))) if len(open_) > 1 else open_
 
 
 def _open_to(cluster: Cluster, job: Job, restricted: set[str], groups_of: GroupsOf) -> tuple[tuple[str, ...], Reason]:

@@ -5,6 +5,8 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Association
+from flurm.sched.admission import admitted
+from flurm.sched.queue import partitions_to_try
 from tests.core.world import BOB
 from tests.scheduling.site import Site, spec_of
 
@@ -40,6 +42,13 @@ def test_while_it_waits_it_counts_among_its_users_jobs_in_each(named):
     limited = site.cluster.partitions["b"].with_(max_jobs_per_user=1)
     site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("b", limited))
     assert [site.submit(partitions=named) for _ in range(2)] == [1, Refusal.MAX_JOBS]
+
+
+def test_it_is_not_made_wider_while_a_job_completes_in_the_partition_that_fits():
+    site = Site("PartitionName=two Nodes=n[2-3] MinNodes=2", *APART, nodes=3)
+    job = site.submit(partitions=("two", "a"), num_tasks=None)
+    found = admitted(site.cluster, (job,), lambda _: frozenset(), completing=frozenset("a"))
+    assert [partitions_to_try(found.cluster, found.cluster.jobs[each]) for each in found.order] == []
 
 
 @pytest.mark.parametrize(("cpus", "is_a_full", "run_in"), [(1, False, "a a"), (1, True, "b b"), (2, False, "a b")])
