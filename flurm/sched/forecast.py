@@ -16,6 +16,7 @@ from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
 from flurm.core.places.tenancy import Tenants, wants_to_be_alone
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.jobs import Job, JobSpec
@@ -88,6 +89,8 @@ def _in_partition(
     cluster: Cluster, layout: Layout, job: Job, name: str, now_s: int, fence: Fence, *, is_now: bool
 ) -> Forecast | Refusal:
     partition, wanted = cluster.partitions[name], wanted_of(job.spec)
+    lifted = terms_of(cluster, job.spec, name).relaxed(partition)
+    partition = partition.with_(min_nodes=lifted.min_nodes, max_nodes=lifted.max_nodes)
     known = {feature for node, _ in layout.kinds for feature in (*node.features, *(node.active_features or ()))}
     refusal = features.check(wanted.features, known)
     if refusal is not None:

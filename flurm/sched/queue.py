@@ -11,6 +11,7 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
 
 from flurm.core.jobs.arrays import next_task
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.changes import changed_jobs
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobFlag, JobState
@@ -174,6 +175,8 @@ def partitions_to_try(cluster: Cluster, job: Job) -> list[str]:
     if len(named) == 1:
         return list(named)
     known = [cluster.partitions[name] for name in named if name in cluster.partitions]
+    if any(each.min_nodes > 1 for each in known):
+        known = [terms_of(cluster, job.spec, each.name).relaxed(each) for each in known]
     widest = max(_most_nodes(job.spec), min((each.min_nodes for each in known), default=0))
     return [each.name for each in sorted(known, key=lambda each: -each.priority_tier) if each.min_nodes <= widest]
 

@@ -3,9 +3,12 @@
 import pytest
 
 from flurm.core import commands as c
+from flurm.core.jobs.entitlement import completed
+from flurm.core.policy.terms import PART_MIN_NODE
 from flurm.core.records.enums import Refusal
 from flurm.core.records.registry import Association
 from flurm.sched.admission import admitted
+from flurm.sched.forecast import will_run
 from flurm.sched.queue import partitions_to_try
 from tests.core.world import BOB
 from tests.scheduling.site import Site, spec_of
@@ -42,6 +45,17 @@ def test_while_it_waits_it_counts_among_its_users_jobs_in_each(named):
     limited = site.cluster.partitions["b"].with_(max_jobs_per_user=1)
     site.cluster = site.cluster.with_(partitions=site.cluster.partitions.set("b", limited))
     assert [site.submit(partitions=named) for _ in range(2)] == [1, Refusal.MAX_JOBS]
+
+
+@pytest.mark.parametrize("named", [("shut", "two"), ("two",)])
+def test_a_qos_that_is_free_of_min_nodes_has_it_run_there_as_it_is(named):
+    site = Site("PartitionName=two Nodes=ALL MinNodes=2", "PartitionName=shut Nodes=ALL State=DOWN")
+    site.qos("thin", PART_MIN_NODE)
+    asked = {"partitions": named, "qos": "thin", "num_tasks": None}
+    spec = completed(site.cluster, spec_of(**asked | {"partitions": ("two",)}))
+    assert will_run(site.cluster, spec, site.now_s).nodes.bit_count() == 1
+    job = site.job(site.run(**asked))
+    assert (job.partition, len(job.node_names)) == ("two", 1)
 
 
 def test_it_is_not_made_wider_while_a_job_completes_in_the_partition_that_fits():

@@ -4,6 +4,7 @@ import re
 
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.memory import default_memory, usual_memory, within_limits
+from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
 from flurm.core.records.jobs import Job, JobSpec
@@ -57,7 +58,7 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
     if len(partitions) > 1:
         return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
-        spec = spec.with_(min_nodes=first.min_nodes)
+        spec = spec.with_(min_nodes=max(spec.min_nodes, terms_of(cluster, spec, first.name).relaxed(first).min_nodes))
     return _within_limits(cluster, spec, first)
 
 

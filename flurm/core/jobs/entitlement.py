@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
-from flurm.core.jobs.defaults import time_limit_of, with_defaults
+from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.places import licenses
 from flurm.core.policy import tally
 from flurm.core.policy.terms import ENFORCE_USAGE_THRES, Bound, groups_in, terms_of
@@ -30,7 +30,8 @@ def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 
 def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    spec = accounts.filled_in(cluster, with_defaults(cluster, spec))
+    spec = accounts.filled_in(cluster, spec.with_(partitions=partition_names(cluster, spec)))
+    spec = with_defaults(cluster, spec)  # its QOS may free it of MinNodes
     if spec.takes_max_time and spec.time_limit_min is None and (most := open_times.allowed(cluster, spec)):
         return spec.with_(time_limit_min=most)
     return spec
