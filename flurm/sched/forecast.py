@@ -12,6 +12,7 @@ from itertools import product
 from operator import itemgetter
 from typing import NamedTuple
 
+from flurm.core.jobs.accounts import is_qos_welcome, is_welcome
 from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
@@ -51,7 +52,7 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
     calendar = Calendar(cluster, now_s)
     best: Forecast | None = None
     refusal = Refusal.INVALID_PARTITION_NAME
-    for name, reservation in product(partitions_to_try(cluster, job), names_in(job.spec) or (None,)):
+    for name, reservation in product(_welcoming(cluster, job), names_in(job.spec) or (None,)):
         if name not in cluster.partitions:
             continue
         fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
@@ -66,6 +67,18 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
         elif best is None or found.start_s < best.start_s:
             best = found
     return refusal if best is None else best
+
+
+def _welcoming(cluster: Cluster, job: Job) -> list[str]:
+    """Its partitions, without those that keep it out while another does not."""
+    spec, names = job.spec, partitions_to_try(cluster, job)
+    return [
+        each.name
+        for each in filter(None, map(cluster.partitions.get, names))
+        if is_welcome(cluster, spec, each)
+        and is_qos_welcome(spec, each)
+        and (spec.reservation or not each.requires_reservation)
+    ] or names
 
 
 def _licensed_s(cluster: Cluster, spec: JobSpec, calendar: Calendar, fence: Fence, from_s: int, length_s: int) -> int:

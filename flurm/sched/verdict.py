@@ -51,7 +51,8 @@ class Verdict(msgspec.Struct, frozen=True, gc=False):
             return 3
         if self.reason is Reason.BAD_CONSTRAINTS:
             return -1
-        if self.reason in _NEVER_THERE or (self.excess and not (self.excess.taken or self.fits_smaller_nodes)):
+        is_never = self.reason in _NEVER_THERE or (self.reason is Reason.RESERVATION and self.reservation is None)
+        if is_never or (self.excess and not (self.excess.taken or self.fits_smaller_nodes)):
             return 0
         return 1 if self.reason in (Reason.PARTITION_DOWN, Reason.PARTITION_INACTIVE) else 2
 

@@ -84,3 +84,18 @@ def test_a_max_wall_below_its_least_time_keeps_it_out_of_that_partition_only(nam
     job = site.run(1, None, partitions=named, time_min_min=10)
     assert (site.states(job), site.job(job).partition) == ("RUNNING", "b")
     assert site.submit(1, None, partition="a", time_min_min=10) is Refusal.INVALID_TIME_MIN_LIMIT
+
+
+@pytest.mark.parametrize("rule", ["ReqResv=YES", "AllowAccounts=arts", "DenyQos=normal"])
+def test_a_forecast_names_no_partition_that_keeps_it_out(rule):
+    site = Site("AccountingStorageEnforce=associations", f"{APART[0]} {rule}", APART[1])
+    spec = completed(site.cluster, spec_of(partitions=("a", "b")))
+    assert will_run(site.cluster, spec, site.now_s).partition == "b"
+
+
+@BOTH_ORDERS
+def test_it_is_not_told_of_a_reservation_that_only_one_of_them_requires(named):
+    site = Site("AccountingStorageEnforce=limits", f"{APART[0]} ReqResv=YES", APART[1])
+    site.limit("physics", max_jobs=1)
+    site.run()
+    assert site.reason(site.run(partitions=named)) == "AssocMaxJobsLimit"
