@@ -141,6 +141,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - an array notes when its limit lets the next task go (`flurm.core.jobs.plans`);
 - fair shares count the fraction of a job's billing (`flurm.core.policy.usage`);
 - a new EndTime holds to the second, for each task that runs (`flurm.core.jobs.updates`);
+- a waiting job counts for `max_jobs_per_user` in all its partitions (`flurm.core.jobs.acceptance`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
