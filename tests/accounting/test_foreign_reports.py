@@ -13,6 +13,7 @@ from tests.slurm.cluster import ALL_RELEASES
 from tests.thorough import thorough_only
 
 RUNNING, COMPLETED, RESIZING = int(JobState.RUNNING), int(JobState.COMPLETE), int(JobStateFlag.RESIZING)
+CANCELLED, REQUEUED = int(JobState.CANCELLED), int(JobStateFlag.REQUEUE)
 SUBMIT, START, FIRST, SECOND, END = range(1_700_000_000, 1_700_000_050, 10)
 SCRIPT = w.StepId(0, 7, BATCH_STEP, NO_VAL)
 
@@ -106,3 +107,38 @@ def test_between_flurm_and_slurm_each_size_has_its_record(cast, release):
             f"{job}.batch|COMPLETED|1",
             f"{job}|COMPLETED|1",
         ]
+
+
+def waits(submit_s, eligible_s, state=0):
+    told = w.DbdJobStart(job_id=7, db_index=1, job_state=state, submit_time=submit_s, eligible_time=eligible_s)
+    return Dbd.DBD_JOB_START, replace(told, name="named")
+
+
+@pytest.mark.parametrize("at_once", [False, True])
+@pytest.mark.parametrize("eligible_s", [0, FIRST + 2])
+@pytest.mark.parametrize("is_start_told", [False, True])
+def test_a_requeued_job_that_is_changed_while_it_completes_leaves_its_run_alone(
+    ledger, is_start_told, eligible_s, at_once
+):
+    """It is held, or released. Its new time of submission it gets only when its nodes are clean."""
+    begun = replace(start(1, SUBMIT)[1], db_index=1, name="named")
+    requeued = replace(end(1, SUBMIT, FIRST, REQUEUED)[1], nodes="n1", start_time=START)
+    told = [
+        *[(Dbd.DBD_JOB_START, begun)] * is_start_told,
+        (Dbd.DBD_JOB_COMPLETE, requeued),
+        waits(SUBMIT, eligible_s, int(JobStateFlag.COMPLETING)),
+        waits(SECOND, SECOND),
+    ]
+    assert [(job.jobname, job.state, job.submit, job.eligible) for job in records(ledger, told, at_once)] == [
+        ("named", REQUEUED, SUBMIT, SUBMIT),
+        ("named", JobState.PENDING, SECOND, SECOND),
+    ]
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_a_waiting_job_that_was_given_up_for_lost_has_one_record_when_it_comes_back(ledger, is_cancelled):
+    """slurmctld was started without its state, and then with it."""
+    flush = Dbd.DBD_FLUSH_JOBS, w.DbdClusterTres(event_time=SUBMIT + 1)
+    then = [waits(SUBMIT, SUBMIT, CANCELLED), end(1, SUBMIT, FIRST, CANCELLED)] if is_cancelled else [start(1, SUBMIT)]
+    (job,) = records(ledger, [waits(SUBMIT, SUBMIT), flush, *then], at_once=False)
+    assert (job.submit, job.state, job.end) == ((SUBMIT, CANCELLED, FIRST) if is_cancelled else (SUBMIT, RUNNING, 0))

@@ -102,6 +102,34 @@ def test_reports_that_come_twice_are_of_one_run(ledger):
     assert runs(ledger) == once
 
 
+def test_a_begin_time_that_was_brought_forward_and_is_told_again_makes_no_second_run(ledger):
+    told, note = [], ledger.note
+    ledger.note = lambda index, time_s, some: (told.extend(some), note(index, time_s, some))
+    job = ledger.submit(digest="script", begin_s=ledger.now_s + 100)
+    ledger.update(job, begin_s=ledger.now_s)
+    ledger.schedule()
+    ledger.now_s += 10
+    ledger.end(job)
+    once = runs(ledger)
+    for index, each in enumerate(told, len(ledger.log) + 1):
+        note(index, ledger.now_s + 600, [each])
+        assert runs(ledger) == once
+
+
+def test_a_job_that_is_put_off_after_a_restore_leaves_its_first_run_as_it_was(ledger):
+    job, submitted_s = ledger.submit(digest="script"), ledger.now_s
+    taken = backup(ledger)
+    ledger.schedule()
+    ledger.now_s += 60
+    ledger.end(job)
+    restore(ledger, taken)
+    ledger.update(job, begin_s=ledger.now_s + 60)
+    ledger.sacct()
+    ledger.now_s += 60
+    ledger.schedule()
+    assert [each.eligible for each in ledger.sacct()] == [submitted_s, ledger.now_s]
+
+
 def test_usage_stays_whose_jobs_were_purged_since(ledger):
     ledger.run()
     ledger.books.add_up(ledger.now_s)

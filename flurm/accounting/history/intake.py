@@ -3,9 +3,11 @@
 A report names its job's row by a time of submission. A job that is resized goes on in a new row, whose time is that of
 the resize, and here slurmctld's reports name the wrong one: the end of the old row and the ends of its steps have the
 new time, and before 26.05 the start of the new row has the first time, with the new one as that of being eligible.
+A job that slurmctld has requeued keeps its old time until its nodes are clean: what is told of its wait until then
+names the row of the run, and is told again under the new time.
 
 A controller that is out of a backup has jobs wait that have run since, and names their next run as it named that one.
-Then the first makes room: its time of submission becomes a second earlier.
+Then the first makes room: its time of submission becomes a second earlier. A report of a wait never has it do so.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from flurm.accounting.history.schema import NEVER
 from flurm.accounting.reports import Amendment, Deed, Report, Text
 from flurm.core.records.enums import JobState
 from protocol import messages as wire
-from protocol.constants import JOB_STATE_BASE, MAX_NORMAL_STEP, NO_VAL, NO_VAL64, JobStateFlag
+from protocol.constants import INFINITE, JOB_STATE_BASE, MAX_NORMAL_STEP, NO_VAL, NO_VAL64, JobStateFlag
 from protocol.constants import DbdMessageType as Dbd
 from protocol.dbd_constants import NodeStateChange
 
@@ -34,6 +36,10 @@ __all__ = ["Intake"]
 
 _KEYS = {table: table.primary_key.columns.keys() for table in t.HISTORY}
 _RESIZING = int(JobStateFlag.RESIZING)
+_WAITS_BEHIND_ITS_RUN = JobState.PENDING | int(JobStateFlag.COMPLETING)
+_HAS_RUN = (t.jobs.c.start > 0) & (t.jobs.c.db_index != 0)
+"""And a start has told what job it is."""
+_NOT_ENDED = {"end": NEVER, "end_state": 0, "exitcode": 0, "requid": INFINITE}
 _IN_ONE_QUERY = 2000
 
 
@@ -113,6 +119,10 @@ class Intake:
 
     def _start(self, told: wire.DbdJobStart) -> None:
         """slurmctld may tell of one record with two times of submission, as of an array's last task: the last holds."""
+        if told.job_state & (JOB_STATE_BASE | JobStateFlag.COMPLETING) == _WAITS_BEHIND_ITS_RUN:
+            if self._rows(t.jobs, having(t.jobs, jobid=told.job_id, submit=told.submit_time) & _HAS_RUN):
+                return
+            told = msgspec.structs.replace(told, eligible_time=told.submit_time)
         if self._is_of_a_later_row(told):
             told = msgspec.structs.replace(told, submit_time=told.eligible_time, start_time=told.eligible_time)
         row = rows.job_start(told)
@@ -131,7 +141,14 @@ class Intake:
         found = self._connection.execute(known.where(ids, job.cluster == self._cluster)).all()
         taken = {*begun, *((each.jobid, each.submit) for each in found)}
         for old in found:
-            if (new := begun.get((old.jobid, old.submit))) and _is_of_another_run(new, old, self.time_s):
+            if not (new := begun.get((old.jobid, old.submit))):
+                continue
+            if not _is_of_another_run(new, old):
+                if old.start and old.eligible and new["state"] == JobState.PENDING:
+                    new["eligible"] = old.eligible  # of a wait that is over, or of that for the next run
+            elif not old.start:  # it was given up as it waited: there is no run to keep
+                new |= _NOT_ENDED | new
+            else:
                 free_s = next(each for each in count(old.submit, -1) if (old.jobid, each) not in taken)
                 taken.add((old.jobid, free_s))
                 for table in (t.jobs, t.steps, t.suspensions):
@@ -276,14 +293,13 @@ class Intake:
             self._put(t.reservations, row | times | {"id": told.id}, told.time_start)
 
 
-def _is_of_another_run(new: rows.Row, old: Any, now_s: int) -> bool:
+def _is_of_another_run(new: rows.Row, old: Any) -> bool:
     """Whether a report says what cannot be so of a row that has ended. One that comes late, or twice, does not."""
     if old.end == NEVER or old.end_state == JobStateFlag.REVOKED:
         return False
     if "start" in new:
         return bool(new["start"] > old.end and new["start"] != old.start)
-    is_over_unstarted = new["state"] >= JobState.COMPLETED and new.get("end", 0) > old.end
-    return bool(old.start and (is_over_unstarted or old.end < new["eligible"] <= now_s))
+    return bool(old.start and new["state"] >= JobState.COMPLETED and new.get("end", 0) > old.end)
 
 
 def _run_ended_by(told: object) -> tuple[int, int] | None:
