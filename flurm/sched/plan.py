@@ -8,23 +8,20 @@ behind it is the reservation `depth`, the number of blocked jobs per partition t
 - more, up to conservative backfill: who does not delay any of so many.
 
 Each job is asked the same, in this order: may it run at all (`screening`), does it fit (`timeline`, `reserved`) within
-its limits (`prospects`), may others give way (`preemption`), and when will it fit (`waiting`). What makes that fast are
-`shapes`, and what passes leave to one another (`memory`, `stretches`). Nothing is proposed for a job whose record
-already says what was found.
+its limits (`prospects`), may others give way (`preemption`), and when will it fit (`waiting`); a heterogeneous job
+for all its `parts` at once. What makes that fast are `shapes`, and what passes leave to one another (`memory`,
+`stretches`). Nothing is proposed for a job whose record already says what was found.
 """
 
 from __future__ import annotations
 
-import math
-from collections.abc import Callable, Iterable, Sequence
-from itertools import islice, product
-from typing import NamedTuple, TypeVar
+from collections.abc import Iterable
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from flurm.core.commands import Outlook, Start
 from flurm.core.jobs import arrays
-from flurm.core.places import licenses
 from flurm.core.places.features import is_expression
 from flurm.core.records.bits import as_mask
 from flurm.core.records.cluster import Cluster
@@ -34,10 +31,12 @@ from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.core.reservations.access import names_in
 from flurm.sched import together
+from flurm.sched.license_choices import choose_licenses
 from flurm.sched.limits import Standing
 from flurm.sched.memory import Memory
+from flurm.sched.parts import PartsFinder
 from flurm.sched.preemption import Preemptor
-from flurm.sched.prospects import Part, Prospects
+from flurm.sched.prospects import Prospects
 from flurm.sched.queue import is_ready, partitions_to_try
 from flurm.sched.roster import Entry
 from flurm.sched.screening import Screen
@@ -48,10 +47,6 @@ from flurm.sched.verdict import Plan, Verdict
 from flurm.sched.waiting import BEHIND, Waiting
 
 __all__ = ["Pass", "Plan", "plan"]
-
-MOST_WAYS = 32
-"""Choices of partitions that a heterogeneous job is tried with in one pass."""
-T = TypeVar("T")
 
 
 class NoRoom(NamedTuple):
@@ -202,67 +197,15 @@ class Pass:
         return claimed
 
     def _start_parts(self, parts: list[Job]) -> Verdict | None:
-        """Start all parts of a heterogeneous job or none: in a reservation that draws them, else in the first, the
-        second and so on of those that each names."""
+        """Those of a heterogeneous job, if all are ready."""
         self._admitted = self._admitted or set(self._order)
         for job in parts:
             if job.id not in self._admitted or not is_ready(job, self.now_s):
                 return Verdict(Reason.RESOURCES, f"Part {arrays.shown_id(job)} is not ready", part=job.id)
-        named, first = [names_in(job.spec) for job in parts], None
-        for drawing in () if all(named) else self._calendar.magnetic:
-            if self._start_parts_in(parts, [its[0] if its else drawing.name for its in named]) is None:
-                return None
-        for turn in range(max(1, *map(len, named))):
-            verdict = self._start_parts_in(parts, [its[min(turn, len(its) - 1)] if its else None for its in named])
-            if verdict is None:
-                return None
-            if first is None or verdict.tells_more_than(first):
-                first = verdict
-        return first
-
-    def _prepare_parts(self, parts: list[Job], reservations: list[str | None]) -> list[list[Part]] | Verdict:
-        """Each in its one of these, and in every partition that it can run in."""
-        choices: list[list[Part]] = []
-        for job, reservation in zip(parts, reservations, strict=True):
-            names = partitions_to_try(self.cluster, job)
-            tries = [
-                self._screen.prepare(job, self._partitions[n], reservation) for n in names if n in self._partitions
-            ]
-            found = max(tries, key=_promise_of, default=Verdict(Reason.PARTITION_DOWN))
-            if isinstance(found, Verdict):
-                return replace(found, part=job.id)
-            choices.append([(job, *each) for each in tries if not isinstance(each, Verdict)])
-        return choices if self._has_licenses([its[0] for its in choices]) else Verdict(Reason.LICENSES)
-
-    def _has_licenses(self, parts: Sequence[Part]) -> bool:
-        every = [shape for _, shape, _ in parts]
-        left = self._calendar.licenses_for(every[0].fence, max(shape.duration_s for shape in every))
-        return licenses.wanted(licenses.of_all(job.spec for job, _, _ in parts)).fits(left)
-
-    def _with_room(self, choices: list[list[Part]]) -> list[Part]:
-        """Each part in one of its partitions, so that all have room now; else in the first, where they wait."""
-        if any(len(its) > 1 for its in choices):
-            roomy = [[part for part in its if self._place_parts([part[1]])] for its in choices]
-            for way in islice(product(*roomy), MOST_WAYS):
-                if self._has_licenses(way) and self._place_parts([shape for _, shape, _ in way]):
-                    return list(way)
-        return [its[0] for its in choices]
-
-    def _start_parts_in(self, parts: list[Job], reservations: list[str | None]) -> Verdict | None:
-        choice = _choose_licenses(parts, lambda way: self._prepare_parts(way, reservations))
-        if isinstance(choice, Verdict):
-            return choice
-        parts, prepared = choice[0], self._with_room(choice[1])
-        every = [shape for _, shape, _ in prepared]
-        if (places := self._place_parts(every)) is None:
-            is_drawn = any(shape.reservation and not job.spec.reservation for job, shape, _ in prepared)
-            if is_drawn:
-                return BEHIND
-            return self._prospects.bar_of_all(prepared) or self._waiting.verdict_together(parts[0], every)
-        placed = self._prospects.all_within_limits(prepared, places, self._place_parts)
-        if isinstance(placed, Verdict):
-            return self._prospects.all_in_the_long_run(prepared, placed)
-        for job, shape, standing, place in placed:
+        found = PartsFinder(self.cluster, self._screen, self._waiting, self._prospects, self._place_parts).places(parts)
+        if isinstance(found, Verdict):
+            return found
+        for job, shape, standing, place in found:
             self._screen.take(job, shape, standing, place)
             self._note_start(job, None, shape, place)
         return None
@@ -308,7 +251,7 @@ class Pass:
         return self._waiting.verdict(job, shape, lack.standing.least_priority, closed_at, ignored)
 
     def _try_in(self, job: Job, task_id: int | None, partition: Partition, reservation: str | None) -> Tried:
-        choice = _choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
+        choice = choose_licenses([job], lambda way: self._screen.prepare(way[0], partition, reservation))
         if isinstance(choice, Verdict):
             return choice
         (job,), (shape, standing) = choice
@@ -413,27 +356,6 @@ class Pass:
         self.starts.append(
             Start(job.id, shape.owned(allocation), name, task_id, by, job.revision, reservation, minutes, chosen)
         )
-
-
-def _promise_of(tried: object) -> float:
-    """A partition that takes a part has most; else it goes by the weight of its verdict."""
-    return tried.weight if isinstance(tried, Verdict) else math.inf
-
-
-def _choose_licenses(parts: list[Job], prepare: Callable[[list[Job]], T | Verdict]) -> tuple[list[Job], T] | Verdict:
-    """The parts with the first choice of licenses that nothing keeps back, and what `prepare` makes of them.
-
-    Where there is none, a license that will come free says more than a limit on another one.
-    """
-    if not any("|" in (job.spec.licenses or "") for job in parts):
-        return found if isinstance(found := prepare(parts), Verdict) else (parts, found)
-    verdicts = []
-    for specs in licenses.ways(job.spec for job in parts):
-        way = [job.with_(spec=spec) for job, spec in zip(parts, specs, strict=True)]
-        if not isinstance(found := prepare(way), Verdict):
-            return way, found
-        verdicts.append(found)
-    return min(verdicts, key=lambda each: each.reason is not Reason.LICENSES)
 
 
 def _tell(entry: Entry, verdict: Verdict, outlooks: dict[int, Outlook]) -> None:
