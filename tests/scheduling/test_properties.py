@@ -13,6 +13,8 @@ from flurm.core.records.enums import JobState
 from flurm.core.records.registry import CPU, NODE
 from flurm.sched.forecast import Forecast, will_run
 from flurm.sched.replay import Arrival
+from tests.resources.gpu_site import GpuSite
+from tests.scheduling.chance import LIMITS, PLACES, WISHES
 from tests.scheduling.site import ALICE, BEGIN_S, BOB, Site, spec_of
 from tests.thorough import THOROUGH
 
@@ -124,6 +126,20 @@ def test_a_job_that_waits_alone_starts_no_later_than_it_was_told_before_and_afte
             promised_s = site.plan.verdicts[job].start_s if site.job(job).is_pending else site.now_s
             site.wait(min(promised_s, tested.start_s) - site.now_s)
             assert not site.job(job).is_pending
+
+
+@pytest.mark.parametrize("limit", [each for each in LIMITS if "grp_tres_mins" not in each], ids=str)
+@settings(seeded, max_examples=25 if THOROUGH else 2)
+@given(st.randoms(use_true_random=True))
+def test_a_job_that_is_left_waiting_on_an_idle_cluster_is_told_that_it_cannot_start(limit, chance):
+    site = GpuSite("AccountingStorageEnforce=limits", *PLACES)
+    site.qos("thin"), site.qos("urgent"), site.limit("physics", **limit)
+    wishes = [each for each in WISHES if "requested_priority" not in each]
+    for _ in range(15):
+        site.run(chance.choice((1, 4, 8)), chance.choice((10, 30)), **chance.choice(wishes) | chance.choice(wishes))
+    site.wait(10 * 3600)
+    assert not site.cluster.active
+    assert [said for said in map(site.why, site.cluster.pending) if "cannot start as it is" not in said] == []
 
 
 @pytest.mark.parametrize("flags", ["FAIR_TREE", "NO_FAIR_TREE", "DEPTH_OBLIVIOUS"])
