@@ -22,3 +22,23 @@ def test_cards_and_memory_that_no_one_node_has_take_several(tasks, asked, nodes)
     job, info = site.job(site.run(tasks, partition="shut", **asked)), JobInfo()
     show_request(info, site.cluster, job, site.cluster.partitions["shut"], {})
     assert info.num_nodes == nodes
+
+
+@pytest.mark.parametrize(
+    ("tasks", "asked", "nodes"),
+    [
+        (4, {"cpus_per_task": 24}, 4),
+        (7, {"cpus_per_task": 11}, 3),
+        (6, {"cpus_per_task": 13}, 2),
+        (1, {"cpus_per_task": 44}, 1),
+        (44, {"ntasks_per_node": 44}, 1),
+        (5, {"cpus_per_task": 16, "ntasks_per_node": 2}, 3),
+        (41, {}, 2),
+    ],
+)
+def test_a_task_is_not_divided_among_nodes(tasks, asked, nodes):
+    site = GpuSite("NodeName=w[1-4] CPUs=40 RealMemory=128000", "PartitionName=shut Nodes=w[1-4] State=DOWN")
+    job, info = site.job(site.run(1, partition="shut")), JobInfo()
+    job = job.with_(spec=job.spec.with_(num_tasks=tasks, **asked))
+    show_request(info, site.cluster, job, site.cluster.partitions["shut"], {})
+    assert info.num_nodes == nodes

@@ -102,11 +102,12 @@ def _shared(partition: Partition | None, asked: int) -> int:
 
 
 def _expected_nodes(spec: JobSpec, cpus: int, cpus_per_node: int) -> int:
-    """Nodes that a waiting job is expected to take."""
-    nodes = max(spec.min_nodes, 1, -(-cpus // max(1, cpus_per_node)))
-    if spec.num_tasks and spec.ntasks_per_node:
-        nodes = max(nodes, -(-spec.num_tasks // spec.ntasks_per_node))
-    return nodes
+    """Nodes that a waiting job is expected to take: each has whole tasks, as many as the job says or as fit."""
+    cpus_per_task = spec.cpus_per_task or 1
+    tasks = -(-cpus // cpus_per_task)
+    if spec.ntasks_per_node:
+        return max(spec.min_nodes, -(-(spec.num_tasks or tasks) // spec.ntasks_per_node))
+    return max(spec.min_nodes, -(-tasks // max(1, cpus_per_node // cpus_per_task)))
 
 
 def _nodes_for_the_rest(spec: JobSpec, sizes: NodeSizes, *, counts_memory: bool) -> int:
