@@ -187,3 +187,13 @@ def test_the_jobs_of_a_partition_have_so_many_cpus_of_a_socket_together():
     assert why_waiting(site, site.submit(partition="few")) is Reason.RESOURCES
     refused = site.refused(strict=True, partition="few", num_tasks=3, min_cpus=3)
     assert refused is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+
+
+def test_a_job_that_needs_the_cores_kept_for_the_system_is_refused_and_does_not_wait_for_ever():
+    site = Site(
+        DEF, "NodeName=kept Sockets=2 CoresPerSocket=28 RealMemory=9000 CoreSpecCount=2", "PartitionName=p Nodes=kept"
+    )
+    for tasks in (55, 56):
+        assert site.refused(partition="p", num_tasks=tasks, min_cpus=tasks) is Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE
+    assert why_waiting(site, site.submit(partition="p", num_tasks=57, min_cpus=57)) is Reason.PARTITION_CONFIG
+    assert site.nodes_of(site.start(partition="p", num_tasks=54, min_cpus=54)) == ["kept"]

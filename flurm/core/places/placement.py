@@ -85,7 +85,12 @@ def misfit(cluster: Cluster, wanted: Wanted, partition: Partition, layout: Layou
         return Misfit(Refusal.INVALID_NODE_NAME)
     except BadGres as bad:
         return Misfit(bad.refusal)
-    return misfit_of(layout or Layout(cluster), wanted, demand, partition)
+    found = misfit_of(layout or Layout(cluster), wanted, demand, partition)
+    if found is not None and found.reason is Reason.PARTITION_CONFIG and cluster.machine_version >= 2:
+        nodes = cluster.nodes_in(partition.node_mask)
+        if demand.cpus <= sum(min(node.cpus, partition.max_cpus_per_node) for node in nodes):  # with the system's
+            return Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE)
+    return found
 
 
 def misfit_of(layout: Layout, wanted: Wanted, demand: Demand, partition: Partition) -> Misfit | None:
