@@ -348,3 +348,9 @@ def test_a_job_that_overcommits_asks_for_one_cpu_on_each_node(ledger):
     ledger.submit(user=ANN, min_nodes=2, num_tasks=120, overcommit=True, memory_per_cpu_mib=10)
     (job,) = ledger.sacct()
     assert (job.req_cpus, job.tres_req_str) == (2, "1=2,2=20,4=2,5=2")
+
+
+def test_a_job_that_overcommits_asks_for_the_cpus_that_it_names(ledger):
+    ledger.submit(user=ANN, min_cpus=3, num_tasks=120, overcommit=True, memory_per_cpu_mib=10)
+    (job,) = ledger.sacct()
+    assert (job.req_cpus, job.tres_req_str) == (3, "1=3,2=30,4=1,5=3")

@@ -85,8 +85,8 @@ def _billing(cluster: Cluster, partition: str, cpus: int, memory_mib: int, nodes
 
 
 def least_cpus(spec: JobSpec) -> int:
-    """The CPUs that a job asks for: with --overcommit one on each node, however many tasks it has."""
-    return spec.min_nodes if spec.overcommit else spec.cpus
+    """The CPUs that a job asks for: with --overcommit those it names and one on each node, whatever its tasks."""
+    return max(spec.min_cpus, spec.min_nodes) if spec.overcommit else spec.cpus
 
 
 def asked_for(cluster: Cluster, spec: JobSpec, partition: str, size: tuple[int, int] | None = None) -> Amounts:
