@@ -66,13 +66,18 @@ class PartsFinder:
         return licenses.wanted(licenses.of_all(job.spec for job, _, _ in parts)).fits(left)
 
     def _with_room(self, choices: list[list[Part]]) -> list[Part]:
-        """Each part in one of its partitions, so that all have room now; else in the first, where they wait."""
+        """Each part in one of its partitions, so that all can start now; else in the first, where they wait."""
         if any(len(its) > 1 for its in choices):
             roomy = [[part for part in its if self._placer([part[1]])] for its in choices]
             for way in islice(product(*roomy), MOST_WAYS):
-                if self._has_licenses(way) and self._placer([shape for _, shape, _ in way]):
+                if self._can_start(list(way)):
                     return list(way)
         return [its[0] for its in choices]
+
+    def _can_start(self, parts: list[Part]) -> bool:
+        if not self._has_licenses(parts) or (places := self._placer([shape for _, shape, _ in parts])) is None:
+            return False
+        return not isinstance(self._prospects.all_within_limits(parts, places, self._placer), Verdict)
 
     def _in(self, parts: list[Job], reservations: list[str | None]) -> list[Placed] | Verdict:
         choice = choose_licenses(parts, lambda way: self._prepare(way, reservations))

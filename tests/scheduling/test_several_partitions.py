@@ -5,8 +5,8 @@ import pytest
 from flurm.core import commands as c
 from flurm.core.jobs.entitlement import completed
 from flurm.core.policy.terms import PART_MIN_NODE
-from flurm.core.records.enums import Refusal
-from flurm.core.records.registry import Association
+from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.registry import CPU, Association
 from flurm.sched.admission import admitted
 from flurm.sched.forecast import will_run
 from flurm.sched.queue import partitions_to_try
@@ -75,6 +75,31 @@ def test_the_parts_of_a_heterogeneous_job_go_where_there_is_room(cpus, is_a_full
     site.wait()
     assert site.states(job, job + 1) == "RUNNING RUNNING"
     assert f"{site.job(job).partition} {site.job(job + 1).partition}" == run_in
+
+
+def _two_parts_beside_a_limit(limited: str) -> tuple[Site, c.SubmitJob]:
+    """Each part fills a node, and the limited partition allows only one of them."""
+    qos = {name: " QOS=few" if name == limited else "" for name in "ab"}
+    lines = f"PartitionName=a Nodes=n[1-2]{qos['a']}", f"PartitionName=b Nodes=n[3-4]{qos['b']}"
+    site = Site("AccountingStorageEnforce=limits", *lines, nodes=4)
+    site.qos("few", grp_tres={CPU: 3})
+    part = c.SubmitJob(spec_of(2, partitions=("a", "b")), now_s=site.now_s)
+    return site, part.with_(followers=(part,))
+
+
+def test_parts_that_a_limit_keeps_from_sharing_a_partition_start_in_two():
+    site, parts = _two_parts_beside_a_limit("a")
+    job = site.do(parts).job_id
+    site.wait()
+    assert site.states(job, job + 1) == "RUNNING RUNNING"
+
+
+def test_parts_wait_for_room_in_their_first_partition_where_a_limit_bars_the_second():
+    site, parts = _two_parts_beside_a_limit("b")
+    site.run(4, partition="a")
+    job = site.do(parts).job_id
+    site.wait()
+    assert site.reason(job) is Reason.RESOURCES
 
 
 @BOTH_ORDERS
