@@ -67,6 +67,7 @@ def interpret(conf: Parsed, machine: Machine, warnings: list[str]) -> Site:
     usual = {"disable_root_jobs": found.get("disable_root_jobs", False)}
     by_name = {each.name: each for each in site_nodes}
     site_partitions = tuple(_settled(each, warnings) for each in _partitions(conf, by_name, usual, faults))
+    warnings += _of_no_memory(conf)
     found["node_defaults"] = {key: each.value for key, each in conf.defaults["NodeName"].items()}
     found["node_sets"] = {
         each.name.value: NodeSetConfig(each.text("Nodes") or "", each.text("Feature"), _made_of(conf, each.name.value))
@@ -91,6 +92,17 @@ def raw(conf: Parsed) -> dict[str, str]:
     repeated = [key.name for key in SLURM_CONF.keys if key.repeated]
     joined = {key: ",".join(each.value for each in conf.all_of(key)) for key in repeated}
     return {key: joined.get(key, each.value) for key, each in conf.last().items()}
+
+
+def _of_no_memory(conf: Parsed) -> list[str]:
+    """Under Slurm jobs that name no memory then count for none, and share a node."""
+    last = conf.last()
+    if "SelectTypeParameters" in last and "memory" not in last["SelectTypeParameters"].value.lower():
+        return []
+    every = last, *(each.settings for each in conf.records["PartitionName"])
+    zeros = (each["DefMemPerCPU"] for each in every if "DefMemPerCPU" in each and each["DefMemPerCPU"].value == "0")
+    said = "DefMemPerCPU=0 is as if unset: without another default a job takes all memory of its nodes, unlike in Slurm"
+    return [*dict.fromkeys(f"{each.file}:{each.line}: {said}" for each in zeros)]
 
 
 def _settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:

@@ -82,6 +82,15 @@ def test_slurms_programs_are_told_to_use_ipv6_where_a_controller_has_no_other_ad
     assert "EnableIPv6" not in render_slurm_conf(site(tmp_path))
 
 
+@pytest.mark.parametrize(
+    ("text", "is_told"),
+    [("DefMemPerCPU=0", True), ("PartitionName=zero DefMemPerCPU=0", True), ("DefMemPerCPU=10", False),
+     ("DefMemPerCPU=0\nSelectTypeParameters=CR_Core", False)],
+)  # fmt: skip
+def test_a_site_is_told_that_no_memory_for_a_cpu_lets_no_jobs_share_a_node(tmp_path, text, is_told):
+    assert ["DefMemPerCPU=0 is as if unset" in each for each in site(tmp_path, text).warnings] == [True] * is_told
+
+
 @pytest.mark.parametrize(("timeout", "extra", "silent_s"), [
     ("SlurmdTimeout=60", "", 60),
     ("SlurmdTimeout=900", "", 900),
