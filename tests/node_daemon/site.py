@@ -53,9 +53,11 @@ class Site(Cluster):
         super().close()
 
     def program(self, name: str, body: str) -> None:
-        path = self.place / name
+        """By a new file: one that is being started cannot be written."""
+        path = self.place / f"{name}.new"
         path.write_text(f"#!/bin/sh\n{body}\n")
         path.chmod(0o755)
+        path.replace(self.place / name)
 
     def said(self, name: str) -> str:
         """What a program says next."""
