@@ -192,5 +192,4 @@ def _is_no_less(node: Node, other: Node) -> bool:
 
 
 def _is_for_good(verdict: Verdict) -> bool:
-    """Whether the place would be too much even if the job's group had nothing else."""
-    return verdict.excess is not None and verdict.excess.asked > verdict.excess.bound.most
+    return verdict.excess is not None and verdict.excess.is_for_good

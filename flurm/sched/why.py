@@ -188,7 +188,7 @@ def _of_limit(cluster: Cluster, excess: Excess, fits_smaller_nodes: bool) -> str
         return (
             f"waits for smaller nodes: on those that it could have now it needs {excess.asked:.0f}{unit}, and {limit}"
         )
-    if excess.asked > bound.most or bound.limit.measure is Measure.LEAST_SIZE:
+    if excess.is_for_good or bound.limit.measure is Measure.LEAST_SIZE:
         return f"cannot start as it is: it needs {excess.asked:.0f}{unit}, and {limit}"
     more = f", and it needs {excess.asked:.0f}{unit} more" if excess.asked else ""
     return f"waits because {limit}, with {excess.taken:.0f}{unit} taken{more}"

@@ -42,6 +42,11 @@ class Excess(msgspec.Struct, frozen=True, gc=False):
     taken: float
     asked: float
 
+    @property
+    def is_for_good(self) -> bool:
+        """Whether it would be too much even if the job's group had nothing else."""
+        return self.asked > self.bound.most
+
     def minutes_within(self, minutes: int) -> int:
         """For how many of the minutes that it asks for the job could run; 0 where being shorter is of no help, and as
         in Slurm for MaxWall."""
