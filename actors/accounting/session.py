@@ -27,6 +27,7 @@ from flurm.bridge.configure import slurm_user_id
 from flurm.bridge.readable import make_readable
 from flurm.net.persistent import TurnedDown
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
+from flurm.portable.keepalive import keep_alive
 from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -110,7 +111,7 @@ class Session(GenServer[AccountingEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         state: Conversation = args["conversation"]
         state.connection = state.connection.dup()
-        state.connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        keep_alive(state.connection)
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         state.desk.keeper.clients[state.desk] = state.desk.uid
         self.info(self.pid, READ)

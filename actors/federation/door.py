@@ -40,6 +40,8 @@ class Visitor(NamedTuple):
     name: str
     identity: Identity
     peer: tuple[str, int]
+    since_s: float = 0.0
+    """On the monotonic clock."""
 
 
 def is_of_a_sibling(data: bytes) -> bool:
@@ -67,10 +69,9 @@ def welcome(arrival: Arrival, system: SystemPort[ControllerEnvironment]) -> None
     send_all(arrival.connection, [server.accept(opening.version)], ANSWER_S)
     contact = env.published.contacts.setdefault(sibling, Contact())
     contact.came_from, contact.version = (arrival.peer[0].removeprefix("::ffff:"), opening.init.port), opening.version
+    visitor = Visitor(arrival.connection, server, sibling, name, identity, arrival.peer, time.monotonic())
     with contextlib.suppress(OtpError):
-        system.start_child(
-            VISITS, {"visitor": Visitor(arrival.connection, server, sibling, name, identity, arrival.peer)}
-        )
+        system.start_child(VISITS, {"visitor": visitor})
 
 
 def _checked(opening: Opening, name: str, address: str, env: ControllerEnvironment) -> tuple[Identity, int]:

@@ -3,6 +3,10 @@
 Infos    READ, to itself
 Effects  Hear, through the job manager: the sibling is answered when what it has said is committed
 Errors   where that cannot be, it is hung up on, and says it again; a bug costs one message, or this connection
+
+A slurmctld sends what it has queued in rounds, and takes the answers for those messages that it has tried in the same
+second. So a round that gets through strikes off the messages of one that has just failed, and these are lost. None is
+taken, then, in a second in which another may have failed.
 """
 
 from __future__ import annotations
@@ -28,6 +32,7 @@ from flurm.core.federation import origin
 from flurm.core.records.enums import Refusal
 from flurm.core.records.letters import Lock, Sync
 from flurm.otp import GenServer, NoReply, Ok, Overloaded, Stop
+from flurm.portable.keepalive import keep_alive
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -53,7 +58,7 @@ class Visit(GenServer[ControllerEnvironment]):
     def init(self, args: dict[str, Any]) -> Ok:
         state: Visitor = args["visitor"]
         state = state._replace(connection=state.connection.dup())
-        state.connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+        keep_alive(state.connection)
         state.connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         contact = self._contact(state)
         contact.visit, contact.has_heard, contact.visits = state.server, False, contact.visits + 1
@@ -93,16 +98,24 @@ class Visit(GenServer[ControllerEnvironment]):
 
     def _answer(self, request: Request, state: Visitor) -> tuple[int, Record]:
         if isinstance(request.record, wire.BufList) and request.number == MessageType.REQUEST_CTLD_MULT_MSG:
-            for some in self._in_parts(request.record, state):
-                self._hear(some, state)
-            taken = pack_item(Item(MessageType.RESPONSE_SLURM_RC, wire.ReturnCode()), state.server.version or 0)
-            return MessageType.RESPONSE_CTLD_MULT_MSG, wire.BufList([taken] * len(request.record.list))
+            code = wire.ReturnCode(self._hear_round(request.record, state))
+            each = pack_item(Item(MessageType.RESPONSE_SLURM_RC, code), state.server.version or 0)
+            return MessageType.RESPONSE_CTLD_MULT_MSG, wire.BufList([each] * len(request.record.list))
         if request.number not in ALONE or (word := self._word(Item(request.number, request.record), state)) is None:
             return MessageType.RESPONSE_SLURM_RC, wire.ReturnCode(errno.EINVAL)
         if isinstance(word[1], Lock):
             self._await_line(word[1].job_id, state)
         is_done = self._hear([word], state) == Done()
         return MessageType.RESPONSE_SLURM_RC, wire.ReturnCode(0 if is_done else int(Errno.ESLURM_FED_JOB_LOCK))
+
+    def _hear_round(self, messages: wire.BufList, state: Visitor) -> int:
+        """The answer to each of them; after EAGAIN a slurmctld says them again."""
+        if time.monotonic() < state.since_s + 1 and _is_of_a_slurmctld(messages, state):
+            time.sleep(1)  # this round fails too
+            return errno.EAGAIN
+        for some in self._in_parts(messages, state):
+            self._hear(some, state)
+        return 0
 
     def _in_parts(self, messages: wire.BufList, state: Visitor) -> Iterator[list[Numbered]]:
         """As many at a time as go into one command."""
@@ -176,3 +189,11 @@ class Visit(GenServer[ControllerEnvironment]):
 
     def format_status(self, state: Visitor) -> Any:
         return {"sibling": state.name, "peer": state.peer[0]}
+
+
+def _is_of_a_slurmctld(messages: wire.BufList, state: Visitor) -> bool:
+    """FLURM gives its letters numbers."""
+    try:
+        return any(not unpack_item(first, state.server.version or 0).serial for first in messages.list[:1])
+    except DecodeError:
+        return False

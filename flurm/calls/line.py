@@ -13,11 +13,11 @@ import os
 import socket
 import time
 
+from flurm.portable.keepalive import keep_alive
+
 __all__ = ["Broken", "Line"]
 
 _SEAL = 32
-_KEEPALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 6}
-"""A host that is gone is missed after a minute and a half."""
 _NO_SIGNAL: int = getattr(socket, "MSG_NOSIGNAL", 0)
 """A program may have SIGPIPE end it, for the sake of `| head`."""
 
@@ -34,10 +34,7 @@ class Line:
         self._sent = self._received = 0
         connection.settimeout(patience_s)
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-        for name, value in _KEEPALIVE.items():
-            if hasattr(socket, name):
-                connection.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+        keep_alive(connection)
         connection.sendall(ours := os.urandom(_SEAL), _NO_SIGNAL)
         theirs = bytes(self._read(_SEAL))
         self._own_key = hmac.digest(secret, bytes([is_worker]) + ours + theirs, "sha256")

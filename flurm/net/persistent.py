@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
+from flurm.portable.keepalive import keep_alive
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import FrameSigner
 from protocol.dbd_constants import PersistType
@@ -53,6 +54,7 @@ class Connection:
         )
         try:
             self._socket = _socket_to(address, min(timeout_s, DEFAULT_TIMEOUT_S), source)
+            keep_alive(self._socket)
         except OSError as error:
             raise Unreachable(f"{self._where}: {error}") from error
         opened = self._exchange(self._client.initiate(init, signer, time.time()))
