@@ -95,14 +95,20 @@ def raw(conf: Parsed) -> dict[str, str]:
 
 
 def _of_no_memory(conf: Parsed) -> list[str]:
-    """Under Slurm jobs that name no memory then count for none, and share a node."""
+    """Under older releases a partition's jobs that name no memory then count for none, and share a node."""
     last = conf.last()
-    if "SelectTypeParameters" in last and "memory" not in last["SelectTypeParameters"].value.lower():
+    is_counted = "SelectTypeParameters" not in last or "memory" in last["SelectTypeParameters"].value.lower()
+    if not is_counted or _is_without_memory(last):
         return []
-    every = last, *(each.settings for each in conf.records["PartitionName"])
-    zeros = (each["DefMemPerCPU"] for each in every if "DefMemPerCPU" in each and each["DefMemPerCPU"].value == "0")
-    said = "DefMemPerCPU=0 is as if unset: without another default a job takes all memory of its nodes, unlike in Slurm"
+    zeros = (
+        each.settings["DefMemPerCPU"] for each in conf.records["PartitionName"] if _is_without_memory(each.settings)
+    )
+    said = "a partition's DefMemPerCPU=0 is as if unset, as in Slurm 26.05: only the cluster's has jobs count for none"
     return [*dict.fromkeys(f"{each.file}:{each.line}: {said}" for each in zeros)]
+
+
+def _is_without_memory(settings: Mapping[str, Setting]) -> bool:
+    return "DefMemPerCPU" in settings and settings["DefMemPerCPU"].value == "0"
 
 
 def _settled(partition: PartitionConfig, warnings: list[str]) -> PartitionConfig:
@@ -192,6 +198,8 @@ def _derived(found: Mapping[str, Any], last: Mapping[str, Setting]) -> dict[str,
     derived: dict[str, object] = {}
     if "SlurmdTimeout" in last:
         derived["heartbeat_interval"] = min(30_000, max(found["heartbeat_timeout"] // 3, 1))
+    if _is_without_memory(last):  # in flurm.toml 0 means that there is no default
+        derived["def_mem_per_cpu"] = 0
     if folder := found.get("state_save_location"):
         derived["state_dir"] = f"{folder.rstrip('/')}/flurm"
     if "slurmctld_port" in found and "SlurmctldPort" in last:

@@ -354,3 +354,11 @@ def test_a_job_that_overcommits_asks_for_the_cpus_that_it_names(ledger):
     ledger.submit(user=ANN, min_cpus=3, num_tasks=120, overcommit=True, memory_per_cpu_mib=10)
     (job,) = ledger.sacct()
     assert (job.req_cpus, job.tres_req_str) == (3, "1=3,2=30,4=1,5=3")
+
+
+def test_a_job_asks_for_all_memory_of_a_node_also_where_none_is_counted(ledger):
+    """Where it asks for none, sacct of 22.05 prints `16?`."""
+    ledger.cluster = ledger.cluster.with_(settings=ledger.cluster.settings.with_(memory_is_consumed=False))
+    ledger.submit(user=ANN, memory_per_node_mib=0)
+    (job,) = ledger.sacct()
+    assert f",2={min(node.job_memory_mib for node in ledger.cluster.nodes.values())}," in job.tres_req_str

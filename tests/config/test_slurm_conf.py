@@ -84,10 +84,10 @@ def test_slurms_programs_are_told_to_use_ipv6_where_a_controller_has_no_other_ad
 
 @pytest.mark.parametrize(
     ("text", "is_told"),
-    [("DefMemPerCPU=0", True), ("PartitionName=zero DefMemPerCPU=0", True), ("DefMemPerCPU=10", False),
-     ("DefMemPerCPU=0\nSelectTypeParameters=CR_Core", False)],
-)  # fmt: skip
-def test_a_site_is_told_that_no_memory_for_a_cpu_lets_no_jobs_share_a_node(tmp_path, text, is_told):
+    [("DefMemPerCPU=10", True), ("DefMemPerCPU=0", False), ("SelectTypeParameters=CR_Core", False)],
+)
+def test_a_site_is_told_that_a_partition_cannot_have_jobs_count_for_no_memory(tmp_path, text, is_told):
+    text += "\nPartitionName=zero DefMemPerCPU=0"
     assert ["DefMemPerCPU=0 is as if unset" in each for each in site(tmp_path, text).warnings] == [True] * is_told
 
 

@@ -148,6 +148,7 @@ def _with_default_memory(job: Job, cluster: Cluster) -> Job:
     defaults = [default_memory(cluster.settings, each) for each in named]
     if any(usual_memory(cluster.settings, spec, each)["mem_per_tres"] for each in named):
         defaults.append({"memory_per_node_mib": 0})
+    defaults = [each or {"memory_per_cpu_mib": 0} for each in defaults]
     if not spec.memory_is_default and all(spec.with_(**UNSAID | each) != spec for each in defaults):
         return job
     return job.with_(spec=with_usual_memory(cluster, spec.with_(memory_is_default=True), partition))

@@ -66,17 +66,20 @@ def requested_memory(spec: JobSpec) -> int:
     """`pn_min_memory`: MiB per node, or per CPU with the flag that says so; 0 is all of a node's."""
     if spec.memory_per_cpu_mib is not None:
         return MEM_PER_CPU | spec.memory_per_cpu_mib
+    if spec.memory_is_default and spec.memory_per_node_mib is None and not spec.mem_per_tres:
+        return MEM_PER_CPU  # DefMemPerCPU=0
     return spec.memory_per_node_mib or 0
 
 
 def requested_memory_mib(cluster: Cluster, job: Job, sizes: Sizes) -> int:
-    """Memory that a job asks for over all its nodes; 0 per node is all that a node has."""
+    """Memory that a job asks for over all its nodes, but for that of its GPUs. Who names none may use all that a node
+    has, also where it is not counted: sacct of 22.05 makes up a figure for a job that has none."""
     spec, partition = job.spec, cluster.partitions.get(job.partition)
     if spec.memory_per_cpu_mib is not None:
         return spec.memory_per_cpu_mib * requested_cpus(job)
-    if spec.memory_per_node_mib == 0 and cluster.settings.memory_is_consumed:
-        return sizes_of(cluster, partition.node_mask if partition else 0, sizes).least_memory_mib * spec.min_nodes
-    return (spec.memory_per_node_mib or 0) * spec.min_nodes
+    if spec.memory_per_node_mib or (spec.memory_per_node_mib is None and spec.mem_per_tres):
+        return (spec.memory_per_node_mib or 0) * spec.min_nodes
+    return sizes_of(cluster, partition.node_mask if partition else 0, sizes).least_memory_mib * spec.min_nodes
 
 
 def sharing_of(job: Job, cluster: Cluster) -> int:

@@ -72,7 +72,8 @@ def usual_memory(settings: Settings, job: JobSpec | Wanted, partition: Partition
 
 
 def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
-    """The field that the partition fills in, else the site; where neither does, a job has all of its nodes'."""
+    """The field that the partition fills in, else the site; where neither does, a job has all of its nodes'. At a
+    site with DefMemPerCPU=0 there is none to fill in then: the job counts for no memory."""
     for per_cpu, per_node in (
         (partition.default_memory_per_cpu_mib, partition.default_memory_per_node_mib),
         (settings.default_memory_per_cpu_mib, settings.default_memory_per_node_mib),
@@ -81,7 +82,7 @@ def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
             return {"memory_per_cpu_mib": per_cpu}
         if per_node:
             return {"memory_per_node_mib": per_node}
-    return {"memory_per_node_mib": 0}
+    return {} if settings.default_memory_per_cpu_mib == 0 else {"memory_per_node_mib": 0}
 
 
 def within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:

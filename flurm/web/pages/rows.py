@@ -56,8 +56,12 @@ class Row:
     @property
     def memory_mib(self) -> int:
         """What it has, or asks for."""
-        job = self.job
-        return job.allocation.held.memory_mib if job.allocation else requested_memory_mib(self._cluster, job, {})
+        job, spec = self.job, self.job.spec
+        if job.allocation:
+            return job.allocation.held.memory_mib
+        takes_all = spec.memory_per_node_mib == 0 and self._cluster.settings.memory_is_consumed
+        takes_any = takes_all or spec.memory_per_node_mib or spec.memory_per_cpu_mib
+        return requested_memory_mib(self._cluster, job, {}) if takes_any else 0
 
 
 def url_of(job: Job) -> str:
