@@ -106,3 +106,14 @@ def test_a_job_in_several_partitions_is_told_why_it_waits_in_one_that_can_run_it
     site.limit("physics", "alice", max_jobs=1)
     site.run()
     assert site.reason(site.run(partitions=("p", "debug"))) == "AssocMaxJobsLimit"
+
+
+@pytest.mark.parametrize(
+    ("asked", "is_refused"),
+    [({"min_cpus_per_node": 17}, True), ({"min_cpus_per_node": 17, "cpus_per_task": 17}, False)],
+    ids=str,
+)
+def test_more_cpus_on_a_node_than_the_whole_partition_has_are_refused_unless_the_tasks_need_them(asked, is_refused):
+    site = site_with("")
+    refusal = check(site.cluster, SubmitJob(spec_of(partition="p", **asked), strict=False, now_s=site.now_s))
+    assert (refusal and refusal.code) == (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE if is_refused else None)

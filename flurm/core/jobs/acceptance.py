@@ -198,6 +198,8 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
         found = known_misfit(cluster, wanted, name)
         if found is not None and terms_of(cluster, spec, name).qos.flags:
             found = placement.misfit(cluster, wanted, _partition_for(cluster, spec, name), known_layout(cluster))
+        if found is not None and found.reason is Reason.PARTITION_CONFIG and spec.min_cpus_per_node:
+            found = _misfit_of_least_cpus(cluster, spec, name) or found
         if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
             return Rejected(limit)
         if found is None and spec.reservation:
@@ -240,6 +242,15 @@ def _misfit_without_limits(cluster: Cluster, spec: JobSpec, name: str) -> placem
     partition = _partition_for(cluster, spec, name).with_(max_time_min=UNLIMITED, max_memory_per_node_mib=UNLIMITED)
     found = placement.misfit(cluster, placement.wanted_of(spec), partition, known_layout(cluster))
     return _misfit_in_reservations(cluster, spec, partition) if found is None and spec.reservation else found
+
+
+def _misfit_of_least_cpus(cluster: Cluster, spec: JobSpec, name: str) -> placement.Misfit | None:
+    """Of a job that only --mincpus makes larger than its partition: more such nodes would not help it."""
+    most = max((node.cpus for node in cluster.nodes_in(cluster.partitions[name].node_mask)), default=0)
+    fits_without = known_misfit(cluster, placement.wanted_of(spec.with_(min_cpus_per_node=None)), name) is None
+    if fits_without and most < (spec.min_cpus_per_node or 0):
+        return placement.Misfit(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE, text=placement.TOO_FEW_CPUS)
+    return None
 
 
 def _misfit_in_reservations(cluster: Cluster, spec: JobSpec, partition: Partition) -> placement.Misfit | None:

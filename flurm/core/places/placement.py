@@ -23,6 +23,7 @@ from flurm.core.records.record import UNLIMITED
 
 __all__ = [
     "NODES_UNAVAILABLE",
+    "TOO_FEW_CPUS",
     "Demand",
     "Free",
     "Layout",
@@ -44,6 +45,7 @@ __all__ = [
 
 NODES_UNAVAILABLE = "Nodes required for job are DOWN, DRAINED or reserved for jobs in higher priority partitions"
 """What clients print for a job whose nodes exist but are out of service or spoken for."""
+TOO_FEW_CPUS = "CPU count per node can not be satisfied"
 
 
 class Misfit(NamedTuple):
@@ -131,7 +133,7 @@ def _what_no_node_has(demand: Demand, nodes: list[Node]) -> str | None:
         ):
             return "Socket, core and/or thread specification can not be satisfied"
     if demand.floor > max((node.cpus for node in nodes), default=0):
-        return "CPU count per node can not be satisfied"
+        return TOO_FEW_CPUS
     if max(demand.memory_per_node_mib, demand.memory_per_cpu_mib) > most_memory:
         return "Memory specification can not be satisfied"
     if demand.tmp_disk_mib > max((node.tmp_disk_mib for node in nodes), default=0):
