@@ -2,8 +2,10 @@
 
 import pytest
 
-from flurm.core.commands import SubmitJob
+from flurm.core.commands import RequeueJob, SubmitJob, UpdateJob
 from flurm.core.jobs.acceptance import check
+from flurm.core.jobs.targets import Target
+from flurm.core.policy.terms import PART_TIME_LIMIT
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.resources import Resources
 from tests.scheduling.site import Site, spec_of
@@ -46,6 +48,72 @@ def test_all_memory_of_a_node_is_paid_for_like_an_amount(partitions):
     site = site_with("MaxMemPerCPU=200", "PartitionName=closed Nodes=ALL State=DOWN")
     job = site.job(site.run(partitions=partitions, **ALL_MEMORY))
     assert (job.allocation.held, job.spec.cpus_per_task) == (Resources(5, 1000), 5)
+
+
+def change(site, job, **changes):
+    site.do(UpdateJob(0, Target(job), spec_changes=changes, now_s=site.now_s))
+
+
+def of_a_cpu(mib):
+    return {"memory_per_cpu_mib": mib, "memory_per_node_mib": None}
+
+
+def of_a_node(mib):
+    return {"memory_per_cpu_mib": None, "memory_per_node_mib": mib}
+
+
+@pytest.mark.parametrize(
+    ("asked", "changes", "cpus", "mib"),
+    [
+        (of_a_cpu(300), of_a_cpu(400), 4, 400),
+        (of_a_cpu(300), of_a_cpu(50), 1, 50),
+        (of_a_cpu(300), of_a_node(50), 1, 50),
+        (of_a_cpu(300), {"cpus_per_task": 2}, 6, 600),
+        (of_a_cpu(300), {"partitions": ("debug",)}, 1, 300),
+        (of_a_cpu(300), {"partitions": ("debug", "p")}, 1, 300),
+        (of_a_cpu(300), {"nice": 1}, 3, 300),
+        (of_a_cpu(300) | {"cpus_per_task": 2, "tres_per_task": "cpu=2"}, of_a_cpu(50), 2, 100),
+        (of_a_node(600), of_a_node(50), 1, 50),
+        (of_a_node(600), {"num_tasks": 2}, 6, 600),
+        (of_a_node(600), {"partitions": ("debug",)}, 1, 600),
+        (of_a_node(600) | {"cpus": 2}, of_a_node(50), 2, 50),
+    ],
+    ids=str,
+)
+def test_a_changed_job_pays_for_its_memory_as_if_it_had_been_submitted_so(asked, changes, cpus, mib):
+    site = site_with("MaxMemPerCPU=100")
+    job = site.submit(partition="p", **asked)
+    change(site, job, **changes)
+    site.wait()
+    assert site.states(job) == "RUNNING"
+    assert site.job(job).allocation.held == Resources(cpus, mib)
+    assert site.job(job).spec.tres_per_task == asked.get("tres_per_task")
+
+
+def test_what_was_paid_for_memory_at_the_start_is_given_back_with_that_memory():
+    site = site_with("MaxMemPerCPU=100", "PartitionName=closed Nodes=ALL State=DOWN")
+    job = site.run(partitions=("p", "closed"), **of_a_node(600))
+    site.do(RequeueJob(0, Target(job), now_s=site.now_s))
+    site.wait(1)
+    change(site, job, **of_a_node(50))
+    site.wait(200)
+    assert site.job(job).allocation.held == Resources(1, 50)
+
+
+def test_a_default_that_was_paid_for_stays_behind_in_its_partition():
+    site = site_with("MaxMemPerCPU=100 DefMemPerNode=400", "PartitionName=q Nodes=ALL DefMemPerNode=70")
+    job = site.submit(partition="p")
+    change(site, job, partitions=("q",))
+    site.wait()
+    assert site.job(job).allocation.held == Resources(1, 70)
+
+
+def test_a_job_is_refused_whose_least_time_no_partition_of_it_allows():
+    site = site_with("MaxTime=60")
+    site.qos("long", flags=PART_TIME_LIMIT)
+    assert site.submit(1, 120, partition="p", time_min_min=90) is Refusal.INVALID_TIME_MIN_LIMIT
+    for asked in ({"time_min_min": 60}, {"partitions": ("p", "debug")}, {"qos": "long"}):
+        assert site.states(site.run(1, 120, partition="p", **{"time_min_min": 90} | asked)) == "RUNNING"
 
 
 def test_more_memory_than_all_cpus_pay_for_comes_with_the_whole_node_alone():

@@ -180,6 +180,7 @@ ELSEWHERE = {
     "response_port": "where an allocation is answered",
     "size": "of the script",
     "spank_environment": "a list",
+    "unwidened": "is what was asked for before a limit changed it",
     "user_id": "from the credential",
     "user_name": "from the credential",
     "waivers": "follow from who has changed it",

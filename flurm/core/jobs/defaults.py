@@ -1,13 +1,16 @@
 """What a job is given where its user left something open: a partition, memory, a time limit."""
 
 import re
+from collections.abc import Collection
+
+import msgspec
 
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.memory import default_memory, usual_memory, within_limits
 from flurm.core.policy.terms import terms_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
-from flurm.core.records.jobs import Job, JobSpec
+from flurm.core.records.jobs import Job, JobSpec, Unwidened
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 
@@ -59,7 +62,7 @@ def with_defaults(cluster: Cluster, spec: JobSpec) -> JobSpec:
         return spec
     if spec.max_nodes is None and spec.min_nodes < first.min_nodes:
         spec = spec.with_(min_nodes=max(spec.min_nodes, terms_of(cluster, spec, first.name).relaxed(first).min_nodes))
-    return _within_limits(cluster, spec, first)
+    return widened(cluster, spec, first)
 
 
 def with_time_of_first(spec: JobSpec, first: Partition) -> JobSpec:
@@ -75,7 +78,7 @@ def as_it_runs(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec
         return spec
     if spec.takes_max_time and spec.time_limit_min is not None:  # its limits gave that for this run only
         spec = spec.with_(time_limit_min=None)
-    return _within_limits(cluster, with_usual_memory(cluster, spec, partition), partition)
+    return widened(cluster, with_usual_memory(cluster, spec, partition), partition)
 
 
 def with_usual_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
@@ -110,10 +113,20 @@ def _with_memory(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSp
     return spec.with_(**default_memory(cluster.settings, partition))
 
 
-def _within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
-    """Memory that has been paid for in CPUs stays as it is then."""
-    limited = within_limits(cluster, spec, partition)
-    return with_one_task_size(spec.with_(**limited, memory_is_default=False) if limited else spec)
+def widened(cluster: Cluster, spec: JobSpec, partition: Partition) -> JobSpec:
+    """With the CPUs that pay for its memory. Memory that has been paid for stays as it is, until an update."""
+    if limited := within_limits(cluster, spec, partition):
+        was = spec.unwidened or Unwidened(*(getattr(spec, name) for name in Unwidened.__struct_fields__))
+        spec = spec.with_(**limited, memory_is_default=False, unwidened=was)
+    return with_one_task_size(spec)
+
+
+def unwidened(spec: JobSpec, kept: Collection[str] = ()) -> JobSpec:
+    """As it was asked for before it was `widened`, but for the `kept` fields."""
+    if spec.unwidened is None:
+        return spec
+    fields = {name: value for name, value in msgspec.structs.asdict(spec.unwidened).items() if name not in kept}
+    return with_one_task_size(spec.with_(**fields, unwidened=None))
 
 
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:
@@ -141,7 +154,8 @@ def lacks_its_least_time(cluster: Cluster, spec: JobSpec) -> bool:
     if not spec.time_min_min:
         return False
     if spec.time_limit_min is not None:
-        return spec.time_limit_min < spec.time_min_min
+        relaxed = (terms_of(cluster, spec, name).relaxed(cluster.partitions[name]) for name in spec.partitions)
+        return all(min(spec.time_limit_min, each.max_time_min) < spec.time_min_min for each in relaxed)
     return all(cluster.partitions[n].usual_time_min(spec.takes_max_time) < spec.time_min_min for n in spec.partitions)
 
 

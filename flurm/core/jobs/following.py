@@ -1,13 +1,14 @@
 """What else changes when a waiting job is updated: what has followed from its old request follows from the new one.
 
 sbatch sends more than its user typed: `-n 6` comes with six CPUs, `-c 4` with four on each node. Were these kept, a job
-that is made smaller would wait for as much as before. What the update names itself is taken as it is.
+that is made smaller would wait for as much as before. So it is with the CPUs that MaxMemPerCPU has added. What the
+update names itself is taken as it is.
 """
 
 from collections.abc import Collection
 
 from flurm.core.jobs.accounts import filled_in
-from flurm.core.jobs.defaults import with_one_task_size, with_time_of_first, with_usual_memory
+from flurm.core.jobs.defaults import unwidened, widened, with_one_task_size, with_time_of_first, with_usual_memory
 from flurm.core.jobs.open_times import timed
 from flurm.core.places.asks import valid_asks_of
 from flurm.core.places.oversubscription import MAY_SHARE, WHOLE_NODES
@@ -24,6 +25,12 @@ _MOST = UNLIMITED - 2
 
 def followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     """`spec` is `was` with the `named` fields changed."""
+    spec = _followed(cluster, unwidened(was), unwidened(spec, kept=named), named)
+    partition = cluster.partitions.get(spec.partitions[0]) if len(spec.partitions) == 1 else None
+    return spec if partition is None else widened(cluster, spec, partition)
+
+
+def _followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
     if "node_counts" not in named and ("min_nodes" in named or "max_nodes" in named):
         spec = spec.with_(node_counts=())
     if "min_nodes" in named and "max_nodes" not in named and was.max_nodes is not None:  # as scontrol 22.05 sends it

@@ -52,6 +52,15 @@ class Login(Record, frozen=True):
     """Names and numbers."""
 
 
+class Unwidened(Record, frozen=True):
+    """Fields of a `JobSpec` as they were before MaxMemPerCPU had its memory paid for in CPUs."""
+
+    cpus_per_task: int | None = None
+    min_cpus_per_node: int | None = None
+    memory_per_cpu_mib: int | None = None
+    memory_is_default: bool = False
+
+
 class JobSpec(Record, frozen=True, cache_hash=True):
     """What a user asked for, after defaults: nothing here changes but by an update.
 
@@ -185,6 +194,8 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     A time limit beside it is the less that its limits allow (`flurm.core.jobs.open_times`)."""
     license_choice: str | None = None
     """What the `licenses` of this run were chosen from (`flurm.core.places.licenses`)."""
+    unwidened: Unwidened | None = None
+    """What an update starts from; None: no limit has changed the request."""
 
     @property
     def cpus(self) -> int:
