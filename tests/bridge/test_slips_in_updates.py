@@ -2,12 +2,15 @@
 
 import pytest
 
+from flurm.bridge.shown.jobs import job_info
 from flurm.core.commands import KillJob
 from flurm.core.effects import Done
 from flurm.core.jobs.targets import Target, parse_array
 from flurm.core.records.enums import Refusal
 from protocol import messages as wire
 from protocol.constants import MessageType, SuspendOp
+from protocol.versions import NEWEST
+from tests.resources.gpu_site import GpuSite
 from tests.scheduling.site import ALICE, Site
 
 
@@ -47,6 +50,34 @@ def test_a_job_that_was_suspended_ends_when_it_is_told_to():
 def test_what_would_change_nothing_is_refused(slip, code):
     site = Site()
     assert update(site, site.submit(), **slip).code is code
+
+
+@pytest.mark.parametrize(
+    ("asked", "change", "is_refused"),
+    [
+        ({"tres_per_job": "gres/gpu:2"}, {"tres_per_node": "gres/gpu:1"}, True),
+        ({"tres_per_node": "gres/gpu:1"}, {"tres_per_job": "gres/gpu:2"}, True),
+        ({"tres_per_job": "gres/gpu:2", "min_nodes": 2, "cpus": 2}, {"tres_per_job": "gres/gpu:1"}, True),
+        ({"tres_per_job": "gres/gpu:2", "min_nodes": 2, "cpus": 2}, {"tres_per_node": "gres/gpu:2"}, True),
+        ({"tres_per_job": "gres/gpu:2"}, {"tres_per_job": "gres/gpu:1"}, False),
+        ({"tres_per_job": "gres/gpu:2"}, {"tres_per_job": "gres/gpu:0", "tres_per_node": "gres/gpu:1"}, False),
+        ({"tres_per_job": "gres/gpu:2", "cpus": 4}, {"tres_per_node": "gres/gpu:1"}, False),
+        ({"tres_per_job": "gres/gpu:2", "num_tasks": None, "max_nodes": 4}, {"tres_per_node": "gres/gpu:1"}, False),
+    ],
+    ids=str,
+)
+def test_cards_that_contradict_the_jobs_number_of_nodes_are_refused(asked, change, is_refused):
+    site = GpuSite()
+    reply = update(site, site.submit(**asked), **change)
+    assert getattr(reply, "code", None) is (Refusal.INVALID_GRES if is_refused else None)
+
+
+def test_a_job_that_runs_is_shown_with_the_cpus_that_it_has_and_no_range():
+    site = Site()
+    job = site.submit()
+    update(site, job, min_cpus=1, max_cpus=2)
+    site.wait()
+    assert job_info(site.cluster, site.job(job), NEWEST, 0, str).max_cpus == 0
 
 
 def test_a_throttle_is_for_all_tasks_that_wait():

@@ -26,7 +26,7 @@ from flurm.core.jobs.updates import limit_until, with_changes
 from flurm.core.outcome import is_operator, is_super_user, may_touch
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 from flurm.core.records.record import UNLIMITED
 from protocol import messages as wire
 from protocol.constants import (
@@ -79,17 +79,28 @@ def update(record: wire.JobDescription, context: Context) -> Mapped:
         strict=bool(dependencies) and releases.refuses_what_never_fits(context.version),
         end_s=record.end_time if context.cluster.machine_version >= 2 else 0,
     )
-    return _check_move(context.cluster, command) or for_jobs(command)
+    return _check_move(context.cluster, command) or _check_devices(context.cluster, command) or for_jobs(command)
 
 
 def _check_move(cluster: Cluster, command: UpdateJob) -> Rejected | None:
     """EnforcePartLimits holds for a user who gives his waiting jobs other partitions, and not for an operator."""
     if not (names := command.spec_changes.get("partitions")) or is_operator(cluster, command.user_id):
         return None
-    his = (job for job in records_named(cluster, command.target) if may_touch(cluster, job, command.user_id))
-    alike = {job.spec: job for job in his if job.is_pending and job.spec.partitions != names}
-    specs = (with_changes(cluster, job, command).spec for job in alike.values())
+    specs = (spec for was, spec in _outcomes(cluster, command) if was.partitions != names)
     return next(filter(None, (check_move(cluster, spec) for spec in specs)), None)
+
+
+def _check_devices(cluster: Cluster, command: UpdateJob) -> Rejected | None:
+    if command.spec_changes.keys().isdisjoint(("tres_per_job", "tres_per_node")):
+        return None
+    return next(filter(None, (new_values.refusal_of_devices(*each) for each in _outcomes(cluster, command))), None)
+
+
+def _outcomes(cluster: Cluster, command: UpdateJob) -> Iterator[tuple[JobSpec, JobSpec]]:
+    """What the waiting jobs that he may change ask for, and what they would; once for those that are alike."""
+    his = (job for job in records_named(cluster, command.target) if may_touch(cluster, job, command.user_id))
+    alike = {job.spec: job for job in his if job.is_pending}
+    return ((was, with_changes(cluster, job, command).spec) for was, job in alike.items())
 
 
 def _to_change(record: wire.JobDescription, context: Context) -> Target | None:

@@ -10,13 +10,14 @@ from flurm.core.effects import Rejected
 from flurm.core.jobs.arrays import each_record_of, tasks_of
 from flurm.core.jobs.targets import Target
 from flurm.core.outcome import may_touch
+from flurm.core.places.asks import Ask, valid_asks_of
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import JobState, Refusal
-from flurm.core.records.jobs import Job
+from flurm.core.records.jobs import Job, JobSpec
 from protocol.constants import NO_VAL
 from protocol.messages import JobDescription
 
-__all__ = ["refusal", "throttle"]
+__all__ = ["refusal", "refusal_of_devices", "throttle"]
 
 _THROTTLE = re.compile(r"(?:.*%)?([0-9]{1,10})")
 _MOST_TASKS = 0x7FFFFFFF
@@ -41,10 +42,26 @@ def refusal(record: JobDescription, target: Target, jobs: list[Job], context: Co
     return None
 
 
+def refusal_of_devices(was: JobSpec, spec: JobSpec) -> Rejected | None:
+    """Of new amounts that make a job one of another number of nodes: `Gres=gpu:1` does not replace `--gpus=4`, and
+    the two together are four nodes."""
+    for ask in valid_asks_of(spec):
+        if ask not in valid_asks_of(was) and not _suits_nodes(ask, spec):
+            text = f"{ask.in_all} of {ask.name} in all (TresPerJob) do not suit the job's NumNodes and Gres"
+            return Rejected(Refusal.INVALID_GRES, text)
+    return None
+
+
 def throttle(record: JobDescription) -> int | None:
     """How many tasks of an array are to run at a time, 0 for all; None where nothing is said."""
     found = _THROTTLE.fullmatch(record.array_inx or "")
     return min(int(found[1]), _MOST_TASKS) if found else None
+
+
+def _suits_nodes(ask: Ask, spec: JobSpec) -> bool:
+    if not ask.in_all or not ask.per_node:
+        return not 0 < ask.in_all < spec.min_nodes
+    return spec.min_nodes <= ask.in_all // ask.per_node <= (spec.max_nodes or max(spec.min_nodes, spec.num_tasks or 1))
 
 
 def _is_giving_way(job: Job) -> bool:

@@ -331,7 +331,7 @@ def _show_nodes(info: JobInfo, cluster: Cluster, job: Job) -> None:
     allocation, partition = job.allocation, job.partition
     held = tres.given(cluster, job.spec, partition, allocation)
     info.partition = partition
-    info.num_cpus, info.billable_tres = held[CPU], held[BILLING]
+    info.num_cpus, info.max_cpus, info.billable_tres = held[CPU], 0, held[BILLING]
     info.num_nodes = lingering(job).bit_count() or held[NODE]
     if not job.spec.num_tasks:
         info.num_tasks = held[NODE]
