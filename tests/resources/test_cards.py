@@ -36,6 +36,29 @@ def test_what_nobody_can_have_is_refused(asked, refusal):
     assert GpuSite().submit(**asked) is refusal
 
 
+@pytest.mark.parametrize(
+    ("asked", "changes", "cpus"),
+    [
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:1"}, 2),
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:3"}, 6),
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:0"}, 1),
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 4}, {"tres_per_node": "gres/gpu:1", "min_cpus": 3}, 3),
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 5}, {"tres_per_node": "gres/gpu:1"}, 5),
+        ({"tres_per_node": "gres/gpu:2", "min_cpus": 8, "min_nodes": 2}, {"min_nodes": 1}, 4),
+        ({"tres_per_job": "gres/gpu:4", "min_cpus": 8}, {"cpus_per_tres": "gres/gpu:1"}, 4),
+        ({"tres_per_job": "gres/gpu:4", "min_cpus": 8, "num_tasks": 3}, {"tres_per_job": "gres/gpu:1"}, 3),
+    ],
+    ids=str,
+)
+def test_the_cpus_that_came_with_cards_go_with_them(asked, changes, cpus):
+    """Newer clients add them up."""
+    site = GpuSite()
+    job = site.submit(**{"num_tasks": None, "cpus_per_tres": "gres/gpu:2"} | asked)
+    site.do(c.UpdateJob(0, Target(job), spec_changes=changes, now_s=site.now_s))
+    site.wait()
+    assert site.job(job).allocation.held.cpus == cpus
+
+
 def test_no_card_is_given_out_before_its_node_has_told_of_it():
     site = GpuSite(found=None)
     job = site.gres("gpu")

@@ -42,6 +42,8 @@ def _followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[s
         spec = spec.with_(num_tasks=_tasks_of_nodes(spec) or spec.num_tasks)
     if (spec.num_tasks, spec.cpus_per_task, spec.min_nodes) != (was.num_tasks, was.cpus_per_task, was.min_nodes):
         spec = _with_cpus(was, spec, named)
+    if "min_cpus" not in named and was.min_cpus == _cpus_of_devices(was) != _cpus_of_devices(spec):
+        spec = spec.with_(min_cpus=max(_cpus_of_devices(spec), spec.min_nodes if spec.overcommit else _in_all(spec)))
     if "exclusive" in named and spec.exclusive == WHOLE_NODES:  # as scontrol sends OverSubscribe=NO
         spec = spec.with_(exclusive=None if was.exclusive == MAY_SHARE else was.exclusive)
     if "partitions" in named and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
@@ -53,12 +55,19 @@ def _tasks_of_nodes(spec: JobSpec) -> int:
     return min(spec.min_nodes * (spec.ntasks_per_node or 0), _MOST)
 
 
-def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
-    def in_all(each: JobSpec) -> int:
-        return min((each.num_tasks or each.min_nodes) * (each.cpus_per_task or 1), _MOST)
+def _in_all(spec: JobSpec) -> int:
+    return min((spec.num_tasks or spec.min_nodes) * (spec.cpus_per_task or 1), _MOST)
 
-    if "min_cpus" not in named and was.min_cpus <= in_all(was) and not spec.overcommit:
-        spec = spec.with_(min_cpus=in_all(spec))
+
+def _cpus_of_devices(spec: JobSpec) -> int:
+    """What --cpus-per-gpu comes to."""
+    size = spec.min_nodes, spec.num_tasks or spec.min_nodes, spec.sockets_per_node or 1
+    return min(sum(ask.total(*size) * ask.cpus_each for ask in valid_asks_of(spec)), _MOST)
+
+
+def _with_cpus(was: JobSpec, spec: JobSpec, named: Collection[str]) -> JobSpec:
+    if "min_cpus" not in named and was.min_cpus <= _in_all(was) and not spec.overcommit:
+        spec = spec.with_(min_cpus=_in_all(spec))
     if "min_cpus_per_node" not in named and was.min_cpus_per_node == was.cpus_per_task:
         spec = spec.with_(min_cpus_per_node=spec.cpus_per_task)
     return with_one_task_size(spec)
