@@ -32,6 +32,7 @@ class Client:
 
     def __init__(self, arrival: Arrival, listener: Listener, authority: Authority, lingering: Lingering) -> None:
         self.peer = arrival.peer
+        self.connection: socket.socket = arrival.connection
         self.identity = NOBODY
         self._arrival = arrival
         self._listener = listener
@@ -57,7 +58,7 @@ class Client:
             peer_uid=self.identity.uid,
             ret_list=list(others),
         )
-        connection = self._arrival.connection
+        connection = self.connection
         if self._lasts:
             send_all(connection, (data,), SEND_TIMEOUT_S)
             return
@@ -88,7 +89,7 @@ class Client:
 
     def _close(self) -> None:
         self._listener.served(self._arrival)
-        self._arrival.connection.close()
+        self.connection.close()
 
 
 def _sent_at_once(connection: socket.socket, data: bytes) -> int:

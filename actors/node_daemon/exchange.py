@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
@@ -26,6 +27,7 @@ class Exchange(msgspec.Struct):
     frame: Frame
     identity: Identity
     record: Any
+    connection: socket.socket
     peer: str = ""
     credential: CredentialBody | None = None
     """What the launch credential says that it carries, once that is proven."""

@@ -88,7 +88,7 @@ class Handler(GenServer[NodeEnvironment]):
             identity = client.identify(frame)
             record = record_in(frame)
             log.debug("request", message=message_name(frame.msg_type), uid=identity.uid)
-            exchange = Exchange(frame, identity, record, client.peer[0])
+            exchange = Exchange(frame, identity, record, client.connection, client.peer[0])
             response = refused(exchange, self.system)
             if response is None:
                 self._reply_leaving_room(client, exchange, state)

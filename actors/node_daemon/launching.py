@@ -7,7 +7,7 @@ import time
 import msgspec
 import structlog
 
-from actors.node_daemon import displays
+from actors.node_daemon import displays, wanted
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Response, code
@@ -46,7 +46,7 @@ def launch_prolog(exchange: Exchange, system: NodeSystem) -> Response:
     extern = _extern_step(credential, system)
     prolog = _prolog(facts, settings)
     request = m.Prepare(job_id, facts.restart_count, facts.uid, prolog, allocated_s, extern, facts.start_s)
-    if number := system.call(m.STEPS, request, CALL_TIMEOUT_S):
+    if number := wanted.begin(request, job_id, exchange, system, CALL_TIMEOUT_S):
         system.env.displays.close(job_id)
     return code(number)
 
@@ -85,7 +85,7 @@ def launch_batch(exchange: Exchange, system: NodeSystem) -> Response:
     request = m.Launch(
         looked_up(spec), allocated_s, _prolog(facts, settings), ends_at_once=record.profile == ENDS_AT_ONCE
     )
-    return code(system.call(m.STEPS, request, CALL_TIMEOUT_S))
+    return code(wanted.begin(request, job_id, exchange, system, CALL_TIMEOUT_S))
 
 
 def proven(

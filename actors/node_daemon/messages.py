@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import enum
+import math
 
 import msgspec
 
@@ -24,6 +25,8 @@ class Launch(msgspec.Struct, frozen=True):
     waits: bool = False
     ends_at_once: bool = False
     """Whether its controller would hear with the script's end that nothing of the job is left."""
+    until_s: float = math.inf
+    """By `time.monotonic`. Afterwards nothing comes of it, and the answer is TOO_SLOW."""
 
 
 class PartOf(msgspec.Struct, frozen=True):
@@ -77,6 +80,7 @@ class Prepare(msgspec.Struct, frozen=True):
     """The job's extern step, to begin after the prolog."""
     start_s: int = 0
     """When the job's run began; 0 where the controller does not say."""
+    until_s: float = math.inf
 
 
 class Terminate(msgspec.Struct, frozen=True):

@@ -11,7 +11,7 @@ import time
 import msgspec
 import structlog
 
-from actors.node_daemon import displays
+from actors.node_daemon import displays, wanted
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
@@ -98,7 +98,10 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
     )  # fmt: skip
     prolog = prolog_environment(facts, settings.node_name, settings.cluster_name, settings.programs.slurm_conf)
     request = m.Launch(looked_up(spec), credential.ctime, prolog, waits)
-    answer: int = system.call(m.STEPS, request, CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0))
+    timeout_s = CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0)
+    if record.flags & LaunchFlag.LOCAL_IO:  # no srun attends it
+        return wanted.begin(request, spec.job_id, exchange, system, timeout_s)
+    answer: int = system.call(m.STEPS, request, timeout_s)
     return answer
 
 

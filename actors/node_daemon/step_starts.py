@@ -4,24 +4,36 @@ from __future__ import annotations
 
 import errno
 import signal
+import time
+from pathlib import Path
 
 import structlog
-from msgspec import structs
+from msgspec import Struct, structs
 
 from actors.node_daemon import messages as m
-from actors.node_daemon import reports, step_ends
+from actors.node_daemon import reports, step_ends, wanted
 from actors.node_daemon.around import PrologRan
 from actors.node_daemon.jobs import Job, Process, State, configured
 from actors.node_daemon.registrar import PROLOG_FAILED
 from actors.node_daemon.settings import Settings
 from flurm.bridge.nodes.answers import NODE_FAILS
+from flurm.node import spool
 from flurm.node.plan import LaunchRefusedError, StepPrograms
 from flurm.node.private_dirs import NoPrivateDirs
-from flurm.node.spec import EXTERN_STEP, PROLOG_STAGE, StepKey
+from flurm.node.spec import BATCH_STEP, EXTERN_STEP, PROLOG_STAGE, StepKey
 from flurm.os_errors import is_shortage
+from flurm.threads import helper
 from protocol.errno import Errno
 
 log = structlog.get_logger(__name__)
+
+
+class Asked(Struct, frozen=True):
+    """The controllers have been asked about the job of a script that has waited long for this prolog."""
+
+    ran: PrologRan
+    script: StepKey
+    is_lost: bool
 
 
 def launch(steps: Process, request: m.Launch, state: State) -> int:
@@ -104,7 +116,49 @@ def prepare(steps: Process, request: m.Prepare, state: State) -> int:
 
 
 def prolog_ran(steps: Process, ran: PrologRan, state: State) -> None:
-    """Let the steps begin that have waited for it, unless it failed or the job has been ended meanwhile."""
+    """A prolog is over. A script that has waited long for it is as late as any launch that has lain (see `wanted`): the
+    daemon may have hung meanwhile, or been away."""
+    job, system, pid = state.jobs.get(ran.job_id), steps.system, steps.pid
+    script = StepKey(ran.job_id, ran.restart_count, BATCH_STEP)
+    if (
+        job is not None
+        and script in job.waiting
+        and not (job.ending or ran.failure)
+        and _has_waited_long(script, state)
+    ):
+
+        def ask() -> None:
+            system.info(pid, Asked(ran, script, is_lost=wanted.has_this_node(ran.job_id, system) is False))
+
+        helper(f"asks about job {ran.job_id}", ask).start()
+    else:
+        _go_on(steps, ran, state)
+
+
+def asked(steps: Process, word: Asked, state: State) -> None:
+    """A script whose job has lost this node does not begin, and no controller hears of it: it may run elsewhere."""
+    job = state.jobs.get(word.ran.job_id)
+    if word.is_lost and job is not None and word.script in job.waiting and not job.ending:
+        log.warning("late launch not begun", job=word.ran.job_id, reason="not here any more")
+        job.waiting.discard(word.script)
+        job.disowned.add(word.script)
+        refused = state.launcher.refuse(
+            word.script, "its job has lost this node", wait_status=int(signal.SIGTERM), slurm_rc=0, stage=PROLOG_STAGE
+        )
+        step_ends.ended(steps, refused, state)
+    _go_on(steps, word.ran, state)
+
+
+def _has_waited_long(key: StepKey, state: State) -> bool:
+    try:
+        since_s = Path(state.settings.spool_dir, key.name, spool.WAITS).stat().st_mtime
+    except OSError:
+        return True
+    return abs(time.time() - since_s) > wanted.FRESH_S
+
+
+def _go_on(steps: Process, ran: PrologRan, state: State) -> None:
+    """Let the steps begin that have waited for a prolog, unless it failed or the job has been ended meanwhile."""
     is_reported = state.around.prepared(ran)
     job = state.jobs.get(ran.job_id)
     if job is None:

@@ -4,7 +4,7 @@ Calls    Launch, Prepare -> Errno | 0, Terminate -> Fate, Signal, Suspend, Notif
          OwnerOf -> uid | None, ListSteps -> tuple[StepKey], HandOver -> bool, Attach -> dict[task, pid], PartOf -> id,
          WindDown -> bool
 Casts    Resend, Acknowledged, Disowned, EpilogDelivered(job_id), RetellSruns, SrunKnows(key)
-Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, EpilogRan
+Infos    the launcher's StepEnded, StepFailedToStart, TasksTold, StepGivesUp; PrologRan, Asked, EpilogRan
 Effects  starts, signals and ends steps, runs prologs and epilogs (see around.py); hands reports to the reporter, and
          what sruns are to know to who tells them
 
@@ -14,6 +14,7 @@ How a step starts is in step_starts.py, how it ends and is forgotten in step_end
 from __future__ import annotations
 
 import json
+import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -26,6 +27,7 @@ from actors.node_daemon.around import Around, EpilogRan, PrologRan
 from actors.node_daemon.environment import NodeEnvironment
 from actors.node_daemon.jobs import Job, State, owner_of
 from actors.node_daemon.untold import Untold
+from flurm.bridge.nodes.answers import TOO_SLOW
 from flurm.node import spool
 from flurm.node.launcher import Launcher, Which
 from flurm.node.pause_notes import PauseNotes
@@ -83,6 +85,8 @@ class Steps(GenServer[NodeEnvironment]):
 
     def handle_call(self, request: Any, sender: Sender, state: State) -> Reply | NoReply:
         match request:
+            case m.Launch() | m.Prepare() if request.until_s < time.monotonic():
+                return Reply(TOO_SLOW, state)
             case m.Launch():
                 rc = step_starts.launch(self, request, state)
                 if rc or not (request.waits and request.spec.key in state.jobs[request.spec.job_id].waiting):
@@ -149,6 +153,8 @@ class Steps(GenServer[NodeEnvironment]):
                 step_ends.ended(self, message, state)
             case PrologRan():
                 step_starts.prolog_ran(self, message, state)
+            case step_starts.Asked():
+                step_starts.asked(self, message, state)
             case EpilogRan():
                 step_ends.epilog_ran(self, message, state)
             case ("answer", key):

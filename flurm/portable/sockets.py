@@ -20,8 +20,8 @@ from flurm.portable import IS_LINUX
 
 __all__ = [
     "HANGS_UP", "LONGEST_PATH", "NO_SIGNAL", "UnixSocket",
-    "connect_in", "has_unsent", "ignore_callers", "message_pair", "peer_of", "receive_message", "send_message",
-    "unacknowledged",
+    "connect_in", "has_hung_up", "has_unsent", "ignore_callers", "message_pair", "peer_of", "receive_message",
+    "send_message", "unacknowledged", "unanswered_s",
 ]  # fmt: skip
 
 LONGEST_PATH = 107 if IS_LINUX else 103
@@ -34,6 +34,8 @@ HANGS_UP = select.POLLRDHUP if IS_LINUX else select.POLLHUP
 _UCRED, _XUCRED = struct.Struct("iII"), struct.Struct("IIh16I")
 _SOL_LOCAL, _LOCAL_PEERCRED, _LOCAL_PEERPID = 0, 1, 2
 _SIOCOUTQ, _SIOCOUTQNSD, _SO_NWRITE = 0x5411, 0x894B, 0x1024
+_LAST_DATA_SENT = struct.Struct("44xI")
+"""Of TCP_INFO: milliseconds since then, or since the connection was made."""
 _HEAD = struct.Struct("I?")
 """A message's length, and whether its sender waits to hear that it has come."""
 _PATIENCE_S = 30.0
@@ -72,6 +74,24 @@ def unacknowledged(connection: socket.socket) -> int:
     if IS_LINUX:
         return int(struct.unpack("i", fcntl.ioctl(connection, _SIOCOUTQ, bytes(4)))[0])
     return connection.getsockopt(socket.SOL_SOCKET, _SO_NWRITE)
+
+
+def unanswered_s(connection: socket.socket) -> float:
+    """How old a connection over TCP is on which nothing was written yet, with its time in the backlog.
+
+    Only Linux tells; elsewhere it is 0.
+    """
+    if not IS_LINUX:
+        return 0.0
+    info = connection.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _LAST_DATA_SENT.size)
+    return int(_LAST_DATA_SENT.unpack(info)[0]) / 1000
+
+
+def has_hung_up(connection: socket.socket) -> bool:
+    """Whether the peer has closed its side, or the connection is broken."""
+    watch = select.poll()
+    watch.register(connection, HANGS_UP)
+    return bool(watch.poll(0))
 
 
 def ignore_callers(listening: socket.socket) -> None:
