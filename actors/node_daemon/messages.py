@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import enum
 import math
+import socket
 
 import msgspec
 
@@ -12,6 +13,14 @@ from flurm.node.srun_spec import SrunSpec
 from protocol.schema import Record
 
 STEPS, REGISTRAR, REPORTER, SRUNS = "flurmd_steps", "flurmd_registrar", "flurmd_reporter", "flurmd_sruns"
+
+
+class StandIn(msgspec.Struct, frozen=True):
+    """What the zygote is given where the answer to a launch waits for a prolog (`flurm.node.stand_in`)."""
+
+    order: str
+    connection: socket.socket
+    line: socket.socket
 
 
 class Launch(msgspec.Struct, frozen=True):
@@ -27,6 +36,7 @@ class Launch(msgspec.Struct, frozen=True):
     """Whether its controller would hear with the script's end that nothing of the job is left."""
     until_s: float = math.inf
     """By `time.monotonic`. Afterwards nothing comes of it, and the answer is TOO_SLOW."""
+    stand_in: StandIn | None = None
 
 
 class PartOf(msgspec.Struct, frozen=True):

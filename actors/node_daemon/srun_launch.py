@@ -6,7 +6,10 @@ whose step it is, of which job, on which nodes and with how much of them. The re
 
 from __future__ import annotations
 
+import contextlib
+import socket
 import time
+from collections.abc import Iterator
 
 import msgspec
 import structlog
@@ -16,7 +19,7 @@ from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange, Later, Response
 from actors.node_daemon.steps import ANSWERS_WITHIN_S
-from flurm.node import from_wire, srun_from_wire
+from flurm.node import from_wire, srun_from_wire, stand_in
 from flurm.node.cards.granted import CardsDiffer
 from flurm.node.cpu_bind import CpuBindError
 from flurm.node.plan import looked_up
@@ -27,6 +30,7 @@ from protocol.constants import NO_VAL, LaunchFlag, MessageType
 from protocol.credential import open_launch_credential
 from protocol.errno import Errno
 from protocol.errors import DecodeError
+from protocol.exchange import make_reply
 from protocol.hostlist import HostlistError, expand
 from protocol.messages.credentials import CredentialBody
 from protocol.messages.launch import LaunchTasks
@@ -101,8 +105,31 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
     timeout_s = CALL_TIMEOUT_S + (ANSWERS_WITHIN_S if waits else 0)
     if record.flags & LaunchFlag.LOCAL_IO:  # no srun attends it
         return wanted.begin(request, spec.job_id, exchange, system, timeout_s)
-    answer: int = system.call(m.STEPS, request, timeout_s)
+    with _stand_in(exchange, system) if waits else contextlib.nullcontext() as wish:
+        answer: int = system.call(m.STEPS, msgspec.structs.replace(request, stand_in=wish), timeout_s)
     return answer
+
+
+@contextlib.contextmanager
+def _stand_in(exchange: Exchange, system: NodeSystem) -> Iterator[m.StandIn | None]:
+    """Who tells srun that its step is taken, should this daemon die meanwhile. None where the answer is to hold those
+    of further nodes, or there is no open file to spare."""
+    frame, pair = exchange.frame, None
+    if not (frame.forward and frame.forward.nodes):
+        with contextlib.suppress(OSError):
+            pair = socket.socketpair()
+    if pair is None:
+        yield None
+        return
+    with pair[0] as ours, pair[1] as theirs:
+        taken = make_reply(
+            frame, MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(), signer=system.env.authority.signer_for(frame),
+            now_s=time.time(), peer_uid=exchange.identity.uid,
+        )  # fmt: skip
+        try:
+            yield m.StandIn(stand_in.order_to_say(taken), exchange.connection, theirs)
+        finally:
+            stand_in.dismiss(ours)
 
 
 def _proven(exchange: Exchange, system: NodeSystem) -> CredentialBody | None:

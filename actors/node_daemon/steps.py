@@ -52,7 +52,7 @@ from protocol.constants import Signal
 SWEEP_S = 600.0
 ANSWERS_WITHIN_S = 2.0
 """So long the answer to a launch waits to say what became of the prolog. Then it says yes, and srun hears of a failure
-as of any other: it would give up on a late answer, and on a line that breaks with this daemon."""
+as of any other: it would give up on a late answer."""
 
 log = structlog.get_logger(__name__)
 
@@ -91,6 +91,8 @@ class Steps(GenServer[NodeEnvironment]):
                 rc = step_starts.launch(self, request, state)
                 if rc or not (request.waits and request.spec.key in state.jobs[request.spec.job_id].waiting):
                     return Reply(rc, state)
+                if request.stand_in and state.around.is_preparing(request.spec.job_id):
+                    self._have_a_stand_in(request.stand_in, state)
                 state.untold.wait(request.spec.key, sender)
                 self.send_after(ANSWERS_WITHIN_S, ("answer", request.spec.key))
                 return NoReply(state)
@@ -224,6 +226,11 @@ class Steps(GenServer[NodeEnvironment]):
             except OSError:
                 return False
         return state.launcher.hand_over(json.dumps(order), handles)
+
+    def _have_a_stand_in(self, wish: m.StandIn, state: State) -> None:
+        handles = wish.connection.fileno(), wish.line.fileno()
+        if min(handles) >= 0:  # else its handler has given up
+            state.launcher.hand_over(wish.order, handles)
 
     def _suspend(self, request: m.Suspend, state: State) -> bool:
         if request.resume:

@@ -3,8 +3,8 @@
 A daemon with threads must not fork, and starting an interpreter takes tens of milliseconds; this process is started
 once, imports what a step manager needs and then only forks. A request is one message: the name of the step's
 directory, and with it the manager's end of a socket pair to the daemon; or an order in JSON about a user's file
-(`errands`). There is no answer: the daemon sees on its own end what becomes of it. The zygote ends with its daemon; the
-managers that it forked live on.
+(`errands`) or an srun that waits (`stand_in`). There is no answer: the daemon sees on its own end what becomes of it.
+The zygote ends with its daemon; the managers that it forked live on.
 Standard library only.
 """
 
@@ -21,6 +21,7 @@ from pathlib import Path
 
 from flurm.node import file_limit
 from flurm.node.errands import run_errand
+from flurm.node.stand_in import STAND_IN, stand_in
 from flurm.node.tenure import manage_steps
 from flurm.portable.sockets import receive_message
 
@@ -56,7 +57,9 @@ def _fork(request: str, handles: list[int], requests: socket.socket, directory: 
         try:
             requests.close()
             if request.startswith("{"):
-                run_errand(json.loads(request), handles[0], socket.socket(fileno=handles[1]))
+                order = json.loads(request)
+                carry_out = stand_in if order["do"] == STAND_IN else run_errand
+                carry_out(order, handles[0], socket.socket(fileno=handles[1]))
             else:
                 manage_steps(directory, request, socket.socket(fileno=handles[0]))
             status = 0

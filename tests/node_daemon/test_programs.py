@@ -150,7 +150,8 @@ def test_a_prolog_that_a_crash_of_the_daemon_cut_off_is_run_again(site):
 
 
 @thorough_only
-def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(site):
+@pytest.mark.parametrize("is_answered", [False, True])
+def test_an_srun_that_waits_for_a_prolog_outlasts_a_crash_of_the_daemon(site, is_answered):
     site.says("prolog", "$$", "exec sleep 600")
     site.start()
     srun = Srun(site.signer, step_of(7))
@@ -159,10 +160,12 @@ def test_an_srun_that_waits_for_a_long_prolog_outlasts_a_crash_of_the_daemon(sit
         answer = beside.submit(node.ask, MessageType.REQUEST_LAUNCH_TASKS, srun.request("touch", f"{site.work}/ran"))
         first = int(site.said("prolog"))
         try:
-            assert answer.result().body.return_code == 0
+            assert not is_answered or answer.result().body.return_code == 0
+            site.node.ask(MessageType.REQUEST_DAEMON_STATUS)  # the steps process is done with the launch
         finally:
             site.stop(signal.SIGKILL)
             os.kill(first, signal.SIGKILL)
+        assert answer.result().body.return_code == 0
         site.program("prolog", "true")
         site.start()
         until((site.work / "ran").exists)
