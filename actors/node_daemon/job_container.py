@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Mapping
 from pathlib import Path
 
@@ -30,7 +31,8 @@ def private_dirs(config: Config, conf_dir: str, node: str, host: str) -> dict[st
         if not own and "BasePath" not in said and any(_has_base(each.settings) for each in lines):
             return {}  # the file is for other nodes
     base = said.get("BasePath", "").replace("%n", node).replace("%h", host)
-    folders = [] if base.lower() == "none" else said.get("Dirs", _USUAL).split(",")
+    named = [] if base.lower() == "none" else said.get("Dirs", _USUAL).split(",")
+    folders = [os.path.normpath(each) for each in named if each]
     if folders and base and said.get("AutoBasePath", "").lower() in ("yes", "true", "1"):
         try:
             Path(base).mkdir(0o755, parents=True, exist_ok=True)

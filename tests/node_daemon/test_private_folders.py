@@ -4,6 +4,8 @@ import os
 
 import pytest
 
+from actors.node_daemon import job_container
+from flurm.config import Config
 from flurm.node import private_dirs
 from protocol.constants import MessageType
 from protocol.messages.replies import ReturnCode
@@ -77,3 +79,9 @@ def test_and_by_the_next_daemon_where_one_did_not_come_to_it(site, scratch):
     private_dirs.give_up(spool, 7)
     site.start()
     until(lambda: not [*base.iterdir(), *spool.glob("private*")])
+
+
+def test_shared_memory_stays_in_memory_however_its_name_is_written(tmp_path):
+    (tmp_path / "job_container.conf").write_text("BasePath=/base\nDirs=/dev/shm/,/var//tmp/,\n")
+    found = job_container.private_dirs(Config(job_container_type="job_container/tmpfs"), str(tmp_path), "n1", "host")
+    assert found == {"/dev/shm": "/dev/shm", "/var/tmp": "/base"}
