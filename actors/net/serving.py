@@ -233,7 +233,7 @@ class Service:
             return (yield from self._told(made, exchange, context, system))  # a limit may be reached by that very job
         call = self._objection(exchange, context, system) or self._mapped(exchange, request, context, system)
         if isinstance(call, _SETTLED):
-            return self._framer.reply(frame, *replies.to_wire(request.form, call, context))
+            return self._worded(call, exchange, context)
         if isinstance(call, tuple) and not isinstance(call, Call):
             if isinstance(call[1], WillRunResponse):
                 call[1].job_submit_user_msg = exchange.message or call[1].job_submit_user_msg
@@ -319,7 +319,14 @@ class Service:
             return (yield from self._allocation(exchange, system))
         if isinstance(reply, Submitted) and exchange.message:
             reply = Submitted(reply.job_id, exchange.message)
-        return self._framer.reply(frame, *replies.to_wire(request.form, reply, context))
+        return self._worded(reply, exchange, context)
+
+    def _worded(self, reply: Any, exchange: Exchange, context: Context) -> Reply:
+        frame = exchange.frame
+        answer = replies.to_wire(find(frame.msg_type).form, reply, context)
+        if exchange.message and frame.msg_type == MessageType.REQUEST_UPDATE_JOB:
+            answer = replies.with_words(answer, exchange.message)
+        return self._framer.reply(frame, *answer)
 
     def _allocation(self, exchange: Exchange, system: SystemPort) -> Asking[Reply]:
         """What srun and salloc hear of a job that they have just submitted."""

@@ -17,7 +17,10 @@ from protocol.constants import BATCH_STEP, NO_VAL, MessageType
 from protocol.errno import Errno, errno_text
 from protocol.versions import Version
 
-__all__ = ["NO_CHANGE", "STANDBY", "Form", "code_of", "errno_of_unavailable", "is_unchanged", "number", "to_wire"]
+__all__ = [
+    "NO_CHANGE", "STANDBY", "Form", "code_of", "errno_of_unavailable", "is_unchanged", "number", "to_wire",
+    "with_words",
+]  # fmt: skip
 
 
 class Form(Enum):
@@ -98,6 +101,18 @@ def to_wire(form: Form, reply: Reply, context: Context) -> Answer:
         case Done() if form is Form.RESOURCES:
             return MessageType.RESPONSE_NODE_REGISTRATION, _registered(context)
     return _code(form, 0, None, context)
+
+
+def with_words(answer: Answer, words: str) -> Answer:
+    """With what job submit plugins have said of a change that they let pass. Of an array it stands with the tasks that
+    took the change: clients show a text in place of a refusal's own."""
+    match answer[1]:
+        case wire.ReturnCodeText() as told:
+            told.err_msg = f"{words}\n{told.err_msg or errno_text(told.return_code)}" if told.return_code else words
+        case wire.JobArrayErrors() as told:
+            for each in told.job_array:
+                each.err_msg = each.err_msg if each.error_code else words
+    return answer
 
 
 def code_of(refusal: Refusal) -> int:
