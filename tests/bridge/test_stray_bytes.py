@@ -97,9 +97,10 @@ def test_prologs_and_plugins_on_nodes_have_them(running):
     assert (credential.job_comment, credential.job_extra) == (GIVEN, GIVEN)
 
 
-def test_each_part_of_a_job_is_called_as_it_was(running):
+@pytest.mark.parametrize("word", ["HET", "PACK"])
+def test_each_part_of_a_job_is_called_as_it_was(running, word):
     cluster, job = running
-    assert f"SLURM_JOB_NAME_HET_GROUP_0={GIVEN}" in launch._of_parts(job.with_(parts=(job.id,)), cluster)
+    assert f"SLURM_JOB_NAME_{word}_GROUP_0={GIVEN}" in launch._of_parts(job.with_(parts=(job.id,)), cluster)
 
 
 def test_a_step_without_srun_has_them():

@@ -5,6 +5,7 @@ import os
 import pytest
 
 from flurm.client.errors import CommandError
+from flurm.client.sbatch.request import Script, describe
 from flurm.client.srun import files, mpi, parts, step, whole
 from flurm.client.steps import groups
 from flurm.client.steps.asking import described
@@ -94,6 +95,13 @@ def test_a_part_goes_by_its_own_variables_and_not_by_those_of_the_first(monkeypa
         {"jobid": "7", "nodes": "1", "ntasks": "4"},
         {"jobid": "7", "nodes": "2", "mem": "50"},
     ]
+
+
+def test_parts_are_told_of_by_their_old_names_too_and_each_name_has_one_number():
+    inherited = {"SLURM_JOB_ID_PACK_GROUP_5": "3"}
+    told = groups.of_groups([{"SLURM_JOB_ID": "7"} | inherited, {"SLURM_JOB_ID": "8"}])
+    old = {name: value for name, value in told.items() if "PACK" in name}
+    assert old == {"SLURM_PACK_SIZE": "2", "SLURM_JOB_ID_PACK_GROUP_0": "7", "SLURM_JOB_ID_PACK_GROUP_1": "8"}
 
 
 def test_tasks_inherit_nothing_that_is_told_of_another_part():
@@ -186,3 +194,9 @@ def test_a_step_with_just_what_its_tasks_want_has_the_cpus_that_they_are_told(ty
     monkeypatch.setenv("SLURM_CPUS_PER_TASK", "4")
     assert parts_of(f"-n1 {typed} a", PLAIN)[0].options.get("cpus_per_task") == cpus
     assert "cpus_per_task" not in parts_of("--exclusive a")[0].options
+
+
+def test_tasks_are_not_told_two_numbers_of_cpus_in_a_job_of_a_newer_sbatch():
+    here = {"SLURM_JOB_ID": "7", "SLURM_CPUS_PER_TASK": "2", "SLURM_TRES_PER_TASK": "cpu=2,gres/gpu=1"}
+    told = describe({"cpus_per_task": "1"}, Script("", "a", []), "srun -c1 a", 0, here).environment
+    assert {"SLURM_CPUS_PER_TASK=1", "SLURM_TRES_PER_TASK=cpu=1,gres/gpu=1"} <= {*told}

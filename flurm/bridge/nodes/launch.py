@@ -34,6 +34,7 @@ from protocol.constants import (
 )
 from protocol.credential import sluid_text, unsigned_or_token
 from protocol.hostlist import fold
+from protocol.job_ids import PART_WORDS
 from protocol.nothing_left import ENDS_AT_ONCE
 from protocol.versions import NEWEST
 
@@ -202,7 +203,7 @@ def _as_it_is_now(item: str, job: Job) -> str:
 
 def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
     """The variables that tell of each part of a heterogeneous job."""
-    yield from [f"SLURM_HET_SIZE={len(job.parts)}"] if job.parts else ()
+    yield from (f"SLURM_{word}_SIZE={len(job.parts)}" for word in PART_WORDS if job.parts)
     for part in cluster.parts_of(job) if job.parts else ():
         spec, cpus = part.spec, expand_counts(*cpu_groups(part))
         told = {
@@ -213,7 +214,8 @@ def _of_parts(job: Job, cluster: Cluster) -> Iterator[str]:
             "MEM_PER_CPU": spec.memory_per_cpu_mib, "MEM_PER_NODE": spec.memory_per_node_mib,
             "TASKS_PER_NODE": tasks_on_nodes(part, cluster),
         }  # fmt: skip
-        yield from (f"SLURM_{key}_HET_GROUP_{job.parts.index(part.id)}={value}" for key, value in told.items() if value)
+        for mark in (f"{word}_GROUP_{job.parts.index(part.id)}" for word in PART_WORDS):
+            yield from (f"SLURM_{key}_{mark}={value}" for key, value in told.items() if value)
 
 
 def _or(value: int | None, otherwise: int) -> int:

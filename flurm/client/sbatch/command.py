@@ -27,6 +27,7 @@ from flurm.client.texts import moment
 from protocol.constants import JobState, MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.hostlist import expand, fold_sorted
+from protocol.job_ids import PART_WORDS
 from protocol.messages import (
     JobDescription,
     JobDescriptionList,
@@ -200,7 +201,7 @@ def _submit(jobs: list[JobDescription], options: Options, controller: Controller
         sizes = (
             (n, each) for n, job in enumerate(jobs) for each in job.environment if each and each.startswith(_SIZES)
         )
-        own = [each.replace("=", f"_HET_GROUP_{n}=", 1) for n, each in sizes]
+        own = [each.replace("=", f"_{word}_GROUP_{n}=", 1) for n, each in sizes for word in PART_WORDS]
         jobs[0].environment = [*(each for each in jobs[0].environment if each and not each.startswith(_SIZES)), *own]
         answer = _ask(JobDescriptionList(jobs), MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, controller, failure)
     if not isinstance(answer, SubmitResponse):

@@ -66,6 +66,10 @@ def describe(
     else:
         theirs = exported(for_another_job(callers) if script.text else callers, options.get("export"))
     variables = theirs | own_variables(options, job.name or "", tasks) | told
+    if (inherited := variables.get("SLURM_TRES_PER_TASK")) and options.get("cpus_per_task"):
+        from flurm.core.jobs.defaults import with_cpus_of_a_task  # seldom needed, and slow to import
+
+        variables["SLURM_TRES_PER_TASK"] = with_cpus_of_a_task(inherited, job.cpus_per_task)  # two numbers end an srun
     job.environment = [f"{key}={value}" for key, value in variables.items()]
     plugins.present().put_into(job)
     return job

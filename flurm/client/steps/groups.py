@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from protocol.job_ids import PART_WORDS
+
 __all__ = ["SIZE", "for_tasks", "of_groups", "seen_by"]
 
 SIZE = "SLURM_HET_SIZE"
@@ -23,9 +25,10 @@ def of_groups(each: Sequence[Mapping[str, str]]) -> dict[str, str]:
         return dict(each[0])
     found = {name: value for name, value in each[0].items() if not name.startswith(_OF_A_PART)}
     for group, told in enumerate(each):
-        own = (name for name in told if name.startswith(_OF_A_PART) and _MARK not in name)
-        found |= {f"{name}{_MARK}{group}": told[name] for name in own}
-    return found | {SIZE: str(len(each)), "SLURM_JOB_ID": each[0]["SLURM_JOB_ID"]}
+        own = (name for name in told if name.startswith(_OF_A_PART) and "_GROUP_" not in name)
+        found |= {f"{name}_{word}_GROUP_{group}": told[name] for name in own for word in PART_WORDS}
+    sizes = {f"SLURM_{word}_SIZE": str(len(each)) for word in PART_WORDS}
+    return found | sizes | {"SLURM_JOB_ID": each[0]["SLURM_JOB_ID"]}
 
 
 def for_tasks(exported: Mapping[str, str], here: Mapping[str, str], seen: Mapping[str, str]) -> dict[str, str]:
