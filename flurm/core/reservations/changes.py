@@ -2,6 +2,7 @@
 
 from flurm.core.commands import Reserve, Unreserve
 from flurm.core.effects import Done, Reserved
+from flurm.core.jobs.accounts import are_demanded
 from flurm.core.jobs.defaults import default_partition
 from flurm.core.nodes.partitions import SIGNS, edited_nodes, resolve_nodes
 from flurm.core.outcome import Outcome, is_operator, rejected
@@ -47,6 +48,7 @@ def reserve(cluster: Cluster, command: Reserve) -> Outcome:
     was = known.at(now_s) if known else Reservation(command.name, cluster.next_reservation)
     try:
         new = _with_people(cluster, _with_times(_with_flags(was.with_(**wish.plain), wish), wish, now_s), wish)
+        _check_associations(cluster, new, was)
         new = _with_resources(cluster, new, was, wish, now_s)
         if known is not None and wish.lists:
             _check_jobs(cluster, new, was)
@@ -121,6 +123,27 @@ def _with_people(cluster: Cluster, new: Reservation, wish: Wish) -> Reservation:
         raise _Refused(Refusal.RESERVATION_EMPTY)
     uids = new.uids | wish.uids
     return new.with_(uids={name: uids[name] for name in (each.removeprefix("-") for each in new.users)})
+
+
+def _check_associations(cluster: Cluster, new: Reservation, was: Reservation) -> None:
+    """Whoever is named anew has those that he needs. One who has lost his since is in the way of no change."""
+    if not are_demanded(cluster) or not (needed := _payers(new) - _payers(was)):
+        return
+    registry, here = cluster.registry, cluster.settings.cluster_name.lower()
+    rows = (row for row in registry.associations.values() if row.cluster == here and not row.deleted)
+    known = {(row.user, account) for row in rows for account in (row.account, None)}
+    for name, account in needed:
+        by_number = registry.user_with(new.uids[name])
+        if known.isdisjoint({(name.lower(), account), (by_number.name if by_number else name.lower(), account)}):
+            raise _Refused(Refusal.INVALID_ACCOUNT)
+
+
+def _payers(reservation: Reservation) -> set[tuple[str, str | None]]:
+    """Each of its users with each of its accounts, where both are those who may; else with None, for any account."""
+    users, accounts = reservation.users, reservation.accounts
+    are_paired = accounts and not any(name.startswith("-") for name in (*users, *accounts))
+    wanted = [name.lower() for name in accounts] if are_paired else [None]
+    return {(user.removeprefix("-"), account) for user in users for account in wanted}
 
 
 def _check_jobs(cluster: Cluster, new: Reservation, was: Reservation) -> None:
