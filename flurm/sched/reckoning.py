@@ -82,10 +82,11 @@ def _ranking(cluster: Cluster, now_s: int, dampening: int) -> Ranking:
 
 
 def _ageless(cluster: Cluster, now_s: int) -> dict[str, int]:
-    """The oldest jobs age, as many as the limits on accruing allow."""
+    """The oldest jobs age, as many as the limits on accruing allow in each of their partitions."""
     ageing, found = Counter[object](), dict[str, int]()
     for job in map(cluster.jobs.__getitem__, sorted(cluster.pending) if cluster.accounting.has_limits else ()):
-        bounds = [e for e in terms_of(cluster, job.spec, job.partition).bounds if e.limit.measure is Measure.AGEING]
+        every = (terms_of(cluster, job.spec, name) for name in job.possible_partitions)
+        bounds = [each for terms in every for each in terms.bounds if each.limit.measure is Measure.AGEING]
         if any(ageing[each.group] >= each.most for each in bounds):
             found.setdefault(ageless_key(job), job.id)
         elif bounds and is_ready(job, now_s):

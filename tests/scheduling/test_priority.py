@@ -264,3 +264,22 @@ def test_all_memory_of_a_node_weighs_as_that_of_the_smallest():
     site = full(*nodes, "SelectTypeParameters=CR_Core_Memory", "PriorityWeightTRES=mem=400")
     jobs = [site.submit(partition="mixed", memory_per_node_mib=each) for each in (0, 1000)]
     assert [site.job(each).priority for each in jobs] == [100, 100]
+
+
+@pytest.mark.parametrize(("of_partition", "of_job", "ages"), [(1, None, True), (3, 1, False), (1, 3, True)])
+def test_a_partitions_qos_has_no_say_in_how_many_jobs_age(of_partition, of_job, ages):
+    site = full(*AGEING, "AccountingStorageEnforce=limits", "PartitionName=a Nodes=ALL QOS=its")
+    site.qos("its", max_jobs_accrue_pu=of_partition)
+    site.qos("own", **{"max_jobs_accrue_pu": of_job} if of_job else {})
+    jobs = [site.run(partition="a", qos="own") for _ in range(2)]
+    site.wait(600)
+    assert [site.job(each).priority for each in jobs] == [100, 100 if ages else 1]
+
+
+@pytest.mark.parametrize("named", [("a", "debug"), ("debug", "a")])
+def test_a_job_ages_within_the_limits_of_its_associations_in_all_its_partitions(named):
+    site = full(*AGEING, "AccountingStorageEnforce=limits", "PartitionName=a Nodes=ALL")
+    site.rows(Association("here", "physics", "alice", "a", id=10, limits={"max_jobs_accrue": 1}))
+    jobs = [site.run(partitions=named), site.run(partitions=named), site.run()]
+    site.wait(600)
+    assert [site.job(each).priority for each in jobs] == [100, 1, 100]

@@ -123,7 +123,7 @@ def _total(factors: Factors) -> int:
 
 def ageless_key(job: Job) -> str:
     """Its payer, as `Ranking.ageless` has him."""
-    return "\t".join(map(str, payer_of(job.spec, job.partition)))
+    return "\t".join(map(str, payer_of(job.spec, ",".join(job.possible_partitions))))
 
 
 def rank(cluster: Cluster, command: Rank) -> Outcome:

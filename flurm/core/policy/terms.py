@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from flurm.core.policy import waivers
-from flurm.core.policy.limits import Bound, Group, Measure, bounds_of, groups_of
+from flurm.core.policy.limits import OF_QOS, Bound, Group, Measure, bounds_of, groups_of
 from flurm.core.policy.tres import WALL, there_for
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.jobs import JobSpec
@@ -20,6 +20,7 @@ DENY_LIMIT, OVER_PART_QOS, NO_DECAY, USAGE_FACTOR_SAFE, RELATIVE = 0x40, 0x80, 0
 """Of `Qos.flags`."""
 MOST_KEPT = 20_000
 _NO_QOS = Qos("", 0)
+_OF_AGEING = frozenset(each.name for each in OF_QOS if each.measure is Measure.AGEING)
 
 
 @dataclass(frozen=True, eq=False, slots=True)
@@ -111,11 +112,17 @@ def _terms(cluster: Cluster, payer: Payer) -> Terms:
     if payer.partition and of_partition is None and not (association and association.partition):
         return terms_of(cluster, payer, "")  # the partition has no say: all such share them
     lineage, own = tuple(cluster.registry.lineage(association)), qos_named(cluster, payer.qos)
-    both = [(of_partition, partition), (None if own is of_partition else own, None)]
+    its = of_partition if of_partition is None or of_partition is own else _without_ageing(of_partition)
+    both = [(its, partition), (None if own is of_partition else own, None)]
     in_order = both[::-1] if own and own.flags & OVER_PART_QOS else both
     qos = tuple(_absolute(cluster, each, where) for each, where in in_order if each is not None)
     bounds = tuple(bounds_of(cluster.registry, payer, qos, lineage)) if cluster.accounting.has_limits else ()
     return Terms(lineage, own or _NO_QOS, qos, groups_of(payer, qos, lineage), bounds)
+
+
+def _without_ageing(qos: Qos) -> Qos:
+    """As in Slurm, how many jobs age is not for a partition's QOS to say."""
+    return qos.with_(limits={name: most for name, most in qos.limits.items() if name not in _OF_AGEING})
 
 
 def _waived(terms: Terms, names: tuple[str, ...]) -> Terms:
