@@ -13,6 +13,7 @@ from operator import itemgetter
 from typing import NamedTuple
 
 from flurm.core.jobs.accounts import is_qos_welcome, is_welcome
+from flurm.core.jobs.entitlement import beyond_reach
 from flurm.core.places import features, licenses
 from flurm.core.places.names import BadNodeList, names_unknown_nodes
 from flurm.core.places.placement import Free, Layout, demand_of, eligible_for, misfit_of, wanted_of
@@ -70,15 +71,16 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
 
 
 def _welcoming(cluster: Cluster, job: Job) -> list[str]:
-    """Its partitions, without those that keep it out while another does not."""
+    """Its partitions, without those that keep it out, by a rule or for good by a limit, while another does not."""
     spec, names = job.spec, partitions_to_try(cluster, job)
-    return [
+    welcoming = [
         each.name
         for each in filter(None, map(cluster.partitions.get, names))
         if is_welcome(cluster, spec, each)
         and is_qos_welcome(spec, each)
         and (spec.reservation or not each.requires_reservation)
-    ] or names
+    ]
+    return [name for name in welcoming if beyond_reach(cluster, spec, name) is None] or welcoming or names
 
 
 def _licensed_s(cluster: Cluster, spec: JobSpec, calendar: Calendar, fence: Fence, from_s: int, length_s: int) -> int:

@@ -3,8 +3,9 @@
 import pytest
 
 from flurm.core import commands as c
+from flurm.core.jobs import acceptance
 from flurm.core.jobs.entitlement import completed
-from flurm.core.policy.terms import PART_MIN_NODE
+from flurm.core.policy.terms import DENY_LIMIT, PART_MIN_NODE
 from flurm.core.records.enums import Reason, Refusal
 from flurm.core.records.registry import CPU, Association
 from flurm.sched.admission import admitted
@@ -124,3 +125,24 @@ def test_it_is_not_told_of_a_reservation_that_only_one_of_them_requires(named):
     site.limit("physics", max_jobs=1)
     site.run()
     assert site.reason(site.run(partitions=named)) == "AssocMaxJobsLimit"
+
+
+@BOTH_ORDERS
+@pytest.mark.parametrize(("most", "is_refused"), [(3, True), (4, False)])
+def test_deny_on_limit_counts_parts_together_in_each(named, most, is_refused):
+    site = Site("AccountingStorageEnforce=limits", f"{APART[0]} QOS=few", APART[1])
+    site.qos("few", DENY_LIMIT, grp_tres={CPU: most})
+    site.limit("physics", grp_tres={CPU: 4}, max_tres_pj={CPU: 4})
+    part = c.SubmitJob(spec_of(2, partitions=named), now_s=site.now_s)
+    assert (acceptance.check(site.cluster, part.with_(followers=(part,))) is not None) == is_refused
+
+
+@BOTH_ORDERS
+@pytest.mark.parametrize("limit", [{"max_tres_pj": {CPU: 1}}, {"grp_tres": {CPU: 1}}, {"max_wall_pj": 5}])
+def test_a_forecast_passes_over_a_partition_whose_limit_it_could_never_keep(named, limit):
+    site = Site("AccountingStorageEnforce=limits", f"{APART[0]} QOS=few", APART[1])
+    site.qos("few", **limit)
+    foretold = [
+        will_run(site.cluster, completed(site.cluster, spec_of(2, partitions=e)), site.now_s) for e in (named, ("a",))
+    ]
+    assert [each.partition for each in foretold] == [site.job(site.run(2, partitions=named)).partition, "a"]

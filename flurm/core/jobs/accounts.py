@@ -67,21 +67,34 @@ def _lacks_defaults(cluster: Cluster, spec: JobSpec) -> bool:
     return is_open and association_of(cluster, spec, spec.partitions[0]) is not None
 
 
+def are_demanded(cluster: Cluster) -> bool:
+    """Whether users need associations. They do not before a daemon has told who may run jobs."""
+    is_known = cluster.settings.cluster_name.lower() in cluster.registry.sites
+    return is_known and "associations" in cluster.accounting.enforced
+
+
 def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
-    """Why AccountingStorageEnforce keeps a job out. Nothing does before a daemon has told who may run jobs."""
-    enforced, registry = cluster.accounting.enforced, cluster.registry
-    if "associations" not in enforced or cluster.settings.cluster_name.lower() not in registry.sites:
+    """Why AccountingStorageEnforce keeps a job out."""
+    if not are_demanded(cluster):
         return None
-    found, *others = (association_of(cluster, spec, name) for name in spec.partitions)
-    if found is None or None in others:
+    if any(association_of(cluster, spec, name) is None for name in spec.partitions):
         return Refusal.INVALID_ACCOUNT
     welcome = [is_welcome(cluster, spec, cluster.partitions[n]) for n in spec.partitions if n in cluster.partitions]
     if not (all if cluster.settings.enforce_part_limits == "ALL" else any)(welcome):
         return Refusal.INVALID_ACCOUNT
+    return refusal_of_key(cluster, spec)
+
+
+def refusal_of_key(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    """Why it keeps a job out for its key."""
+    if "wckeys" not in cluster.accounting.enforced or not are_demanded(cluster):
+        return None
+    found = next(filter(None, (association_of(cluster, spec, name) for name in spec.partitions)), None)
+    if found is None:
+        return Refusal.INVALID_ACCOUNT
+    registry = cluster.registry
     wckey = (spec.wckey or "").removeprefix("*") or registry.users[found.user].default_wckeys.get(found.cluster, "")
-    if "wckeys" in enforced and not registry.has(WcKey(found.cluster, found.user, wckey.lower())):
-        return Refusal.INVALID_WCKEY
-    return None
+    return None if registry.has(WcKey(found.cluster, found.user, wckey.lower())) else Refusal.INVALID_WCKEY
 
 
 def is_welcome(cluster: Cluster, spec: JobSpec, partition: Partition) -> bool:

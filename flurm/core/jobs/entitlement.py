@@ -1,13 +1,13 @@
 """Whether a job may have the account, the QOS and the reservation that it names, and room in the queue: asked when it
-is submitted, and again when it is changed."""
+is submitted, and again when it is changed: then of what is new in it, for the rules may have changed under it."""
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 
 from flurm.core.effects import Rejected
 from flurm.core.jobs import accounts, open_times
 from flurm.core.jobs.defaults import partition_names, time_limit_of, with_defaults
 from flurm.core.places import licenses
-from flurm.core.policy import tally
+from flurm.core.policy import tally, waivers
 from flurm.core.policy.terms import ENFORCE_USAGE_THRES, Bound, groups_in, terms_of
 from flurm.core.records import bulk
 from flurm.core.records.cluster import Cluster
@@ -41,7 +41,8 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
     """Why so many tasks of a `completed` job are kept out."""
     if cluster.machine_version < 2:
         return None
-    if code := accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec):
+    before = was.spec if was and _keeps_its_terms(was, spec) else None
+    if code := _of_changes(cluster, before, spec) if before else _of_terms(cluster, spec):
         is_list = code is Refusal.INVALID_QOS and "," in (spec.qos or "")
         return Rejected(code, "FLURM does not choose between QOS: name one" if is_list else None)
     counted = groups_in(cluster, was.spec, was.possible_partitions) if was else ()
@@ -49,11 +50,16 @@ def refusal(cluster: Cluster, spec: JobSpec, tasks: int, was: Job | None = None)
         terms = terms_of(cluster, spec, name)
         bound = tally.too_many(cluster, terms, tasks, counted)
         if bound is None and terms.denies:
-            minutes = time_limit_of(Job(0, spec), cluster.partitions[name])
-            bound = _bars_all(tally.beyond_reach(cluster, way, name, minutes) for (way,) in licenses.ways([spec]))
+            bound = beyond_reach(cluster, spec, name, {*_broken(cluster, before, name)} if before else ())
         if bound is not None:
             return Rejected(Refusal.ACCOUNTING_POLICY, None if was else bound.reason)
     return None
+
+
+def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, spared: Container[Bound] = ()) -> Bound | None:
+    """The first limit, other than these, that a job breaks in a partition by what it asks for."""
+    ways = (_broken(cluster, way, partition) for (way,) in licenses.ways([spec]))
+    return _bars_all(next((each for each in broken if each not in spared), None) for broken in ways)
 
 
 def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
@@ -65,8 +71,29 @@ def refusal_together(cluster: Cluster, specs: list[JobSpec]) -> Rejected | None:
     return None if bound is None else Rejected(Refusal.ACCOUNTING_POLICY, bound.reason)
 
 
-def _timed(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, str, int]:
-    return spec, spec.partitions[0], time_limit_of(Job(0, spec), cluster.partitions[spec.partitions[0]])
+def _keeps_its_terms(was: Job, spec: JobSpec) -> bool:
+    """Its account, its QOS, the right to that, and its partitions."""
+    then, now = ((each.account, each.qos, waivers.QOS in each.waivers) for each in (was.spec, spec))
+    return then == now and was.possible_partitions == spec.partitions
+
+
+def _of_terms(cluster: Cluster, spec: JobSpec) -> Refusal | None:
+    return accounts.refusal(cluster, spec) or _of_qos(cluster, spec) or access.refusal(cluster, spec)
+
+
+def _of_changes(cluster: Cluster, before: JobSpec, spec: JobSpec) -> Refusal | None:
+    if spec.wckey != before.wckey and (code := accounts.refusal_of_key(cluster, spec)):
+        return code
+    is_wider = spec.reservation and spec.min_nodes > before.min_nodes
+    return access.refusal(cluster, spec) if is_wider or spec.reservation != before.reservation else None
+
+
+def _broken(cluster: Cluster, spec: JobSpec, partition: str) -> Iterable[Bound]:
+    return tally.beyond_reach(cluster, spec, partition, time_limit_of(Job(0, spec), cluster.partitions[partition]))
+
+
+def _timed(cluster: Cluster, spec: JobSpec) -> tuple[JobSpec, dict[str, int]]:
+    return spec, {name: time_limit_of(Job(0, spec), cluster.partitions[name]) for name in spec.partitions}
 
 
 def _bars_all(broken: Iterable[Bound | None]) -> Bound | None:

@@ -163,7 +163,8 @@ def _entitled(cluster: Cluster, was: Job, job: Job, command: UpdateJob) -> Job |
     spec = waivers.after_a_change(spec, changes, by_operator=is_operator(cluster, command.user_id))
     looked_at = (*accounts.DECIDING, "reservation", *(Wanted._fields if job.is_pending else ()))
     tasks = arrays.tasks_of(job).bit_count() if job.array else 1
-    refusal = None if changes.keys().isdisjoint(looked_at) else entitlement.refusal(cluster, spec, tasks, was)
+    there = spec if job.is_pending else spec.with_(partitions=(job.partition,))
+    refusal = None if changes.keys().isdisjoint(looked_at) else entitlement.refusal(cluster, there, tasks, was)
     return refusal or job.with_(spec=spec, revision=job.revision + 1)
 
 

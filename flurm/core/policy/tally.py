@@ -1,7 +1,7 @@
 """Whether one more job would be too much: what each group of jobs has, held against its limits."""
 
 from collections import Counter, defaultdict
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from functools import cached_property
 
 import msgspec
@@ -202,8 +202,8 @@ def _on_a_node(key: int, need: Need) -> int:
     return (need.densest or {}).get(key) or need.amounts.get(key, 0) // need.amounts[NODE]
 
 
-def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Bound | None:
-    """The first limit that a job breaks by what it asks for."""
+def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) -> Iterator[Bound]:
+    """The limits that a job breaks by what it asks for."""
     need = Need(_named(cluster, spec, partition), minutes)
     for bound in terms_of(cluster, spec, partition).bounds:
         asked, measure = need.amounts.get(bound.tres, 0), bound.limit.measure
@@ -211,18 +211,21 @@ def beyond_reach(cluster: Cluster, spec: JobSpec, partition: str, minutes: int) 
         is_dense = measure is Measure.SIZE_ON_A_NODE and spec.max_nodes and asked > bound.most * spec.max_nodes
         is_dear = measure is Measure.MINUTES_SPENT and asked * minutes > bound.most
         if is_small or is_dense or is_dear or alone(bound, need):
-            return bound
-    return None
+            yield bound
 
 
-def beyond_reach_together(cluster: Cluster, parts: list[tuple[JobSpec, str, int]]) -> Bound | None:
-    """The first limit under DenyOnLimit that parts of a job, each with its partition and minutes, add up to break."""
+def beyond_reach_together(cluster: Cluster, parts: list[tuple[JobSpec, dict[str, int]]]) -> Bound | None:
+    """The first limit under DenyOnLimit that parts of a job, each with its minutes by partition, add up to break in
+    some choice of their partitions."""
     sums = Counter[Bound]()
-    for spec, partition, minutes in parts:
-        terms, amounts = terms_of(cluster, spec, partition), _named(cluster, spec, partition)
-        for bound in terms.bounds if terms.denies else ():
-            if bound.tres != WALL and (measure := bound.limit.measure) in (Measure.SIZE, Measure.HELD, *_TIMED):
-                sums[bound] += amounts.get(bound.tres, 0) * (minutes if measure in _TIMED else 1)
+    for spec, minutes_in in parts:
+        most = Counter[Bound]()
+        for partition, minutes in minutes_in.items():
+            terms, amounts = terms_of(cluster, spec, partition), _named(cluster, spec, partition)
+            for bound in terms.bounds if terms.denies else ():
+                if bound.tres != WALL and (measure := bound.limit.measure) in (Measure.SIZE, Measure.HELD, *_TIMED):
+                    most[bound] = max(most[bound], amounts.get(bound.tres, 0) * (minutes if measure in _TIMED else 1))
+        sums.update(most)
     return next((bound for bound, asked in sums.items() if asked > bound.most), None)
 
 
