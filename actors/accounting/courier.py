@@ -2,6 +2,7 @@
 
 How far it has come goes into the log. Until then every controller keeps the reports, for it may be the next to lead.
 One that went on from a snapshot has none of the time before, and asks the others when it leads.
+After a restore the daemon hears first what waited from before it, then what it has undone, and only then what is new.
 The audit trail, for which Slurm has no message, stays in each controller's own books.
 """
 
@@ -10,8 +11,8 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
-from collections.abc import Iterable
-from typing import Any
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any
 
 import msgspec
 import structlog
@@ -20,19 +21,22 @@ from msgspec.structs import replace
 from actors.accounting.embedded import UNSENT, Embedded
 from actors.net.peers import PeerError
 from flurm.accounting import reports
-from flurm.accounting.chronicle import census_of_jobs, texts_of
+from flurm.accounting.chronicle import census, census_of_jobs, texts_of
 from flurm.accounting.chronicle.nodes import absences, resources
 from flurm.accounting.errors import Away
 from flurm.accounting.inherited import record_number, record_numbers, unknown_runs
 from flurm.accounting.outbox import Outbox, Stretch
 from flurm.accounting.registry.copying import differences, rows_of
 from flurm.accounting.reports import Own, Report, Text
+from flurm.accounting.undone import corrections
 from flurm.bridge import users
 from flurm.config.accounting import daemon_addresses
 from flurm.core.commands import Reported
 from flurm.net.persistent import Connection, TurnedDown, connect
 from flurm.net.rpc import Unreachable
 from flurm.otp import SystemPort
+from flurm.storage.errors import StorageError
+from flurm.storage.files import make_directory, sync_directory, write_atomically
 from protocol import messages as wire
 from protocol.constants import SELECT_CONS_TRES, JobStateFlag, MessageType
 from protocol.constants import DbdMessageType as Dbd
@@ -43,12 +47,16 @@ from protocol.nested import Message, pack_messages, unpack_messages
 from protocol.persist import Form
 from protocol.versions import Version
 
+if TYPE_CHECKING:
+    from flurm.accounting.history.database import Database
+
 __all__ = ["Courier"]
 
 AT_ONCE = 500
 ASK_S = 10.0
 COPY_S = 60.0
 """The daemon says when its registry changes; that may get lost."""
+_RESTORE = "restore"
 _NONE = "-no feature is called so"
 _NEWS = (
     MessageType.ACCOUNTING_FIRST_REG,
@@ -59,12 +67,24 @@ _NEWS = (
 log = structlog.get_logger(__name__)
 
 
+class _Restore(msgspec.Struct):
+    """In a file until the daemon has been told of it, which may be away for any time."""
+
+    time_s: int
+    reported_index: int
+    last_before: int
+    """The number of the last stretch that is of the log which was replaced."""
+    census: bytes
+
+
 class Courier(Embedded):
     """The only ones who connect to it are daemons with news."""
 
     form = Form.CONTROLLER
     _resized: tuple[int, int] | None = None
     """The entry and the time at which the daemon has found the cluster changed, until it has heard of nodes again."""
+    _last_before: int | None = None
+    """`_Restore.last_before`, from the start after a restore until that is written."""
 
     def __init__(self, system: SystemPort[Any]) -> None:
         super().__init__(system)
@@ -81,6 +101,8 @@ class Courier(Embedded):
         """Up to this entry nothing is left to report."""
         self._registered: tuple[int, int] | None = None
         """The entry and the time of a registration, until the daemon has been brought up to date."""
+        if self._restored_s is not None:
+            self._last_before = self._to_send.close()
 
     def note(self, index: int, time_s: int, told: list[Report]) -> None:
         self.books.outbox.add(index, time_s, [each for each in told if each[0] == Own.DEED])
@@ -115,7 +137,7 @@ class Courier(Embedded):
     def _try_to_deliver(self) -> bool:
         try:
             return self._deliver()
-        except (Unreachable, TurnedDown, OSError) as error:
+        except (Unreachable, TurnedDown, OSError, StorageError) as error:
             self._hang_up()
             raise Away(f"the accounting daemon: {error}") from error
 
@@ -132,6 +154,9 @@ class Courier(Embedded):
             self._have_siblings_told(self._connection)
         if self._connection is not None and time.monotonic() >= self._copy_at_s:
             self._copy_registry(self._connection)
+        self._note_restore()
+        if not self._has_told_of_restore():
+            return False
         if self._to_send.waiting == 1 or (self._connection is not None and not self._to_send.waiting):
             self._to_send.close()
         for number, stretch in self._to_send.oldest().items():
@@ -144,6 +169,59 @@ class Courier(Embedded):
         if self._connection is not None and self._resized is not None:
             self._tell_of_absences(self._connection, *self._resized)
         return self._to_send.waiting > 1
+
+    def _take_census(self, database: Database) -> None:
+        self._note_restore()  # while the books still say that there was one
+        super()._take_census(database)
+
+    def _note_restore(self) -> None:
+        """Not for an import, of which the daemon knows all."""
+        if (at_s := self._restored_s) is None or self._last_before is None or not self.leads:
+            return
+        cluster = self._env.published.cluster
+        if cluster.accounting.keeper == "daemon" and (cluster.reported_index or not cluster.imported_s):
+            restore = _Restore(at_s, cluster.reported_index, self._last_before, reports.encode(census(cluster, at_s)))
+            write_atomically(make_directory(self.books.directory) / _RESTORE, [msgspec.msgpack.encode(restore)])
+        self._last_before = None
+
+    def _has_told_of_restore(self) -> bool:
+        """Or there is none to tell of. It is too late where another controller has reported meanwhile."""
+        file = self.books.directory / _RESTORE
+        if not file.exists():
+            return self._last_before is None
+        if self._connection is None:
+            return False
+        try:
+            restore = msgspec.msgpack.decode(file.read_bytes(), type=_Restore)
+            if restore.reported_index == self._env.published.cluster.reported_index:
+                self._tell_of_restore(self._connection, restore)
+            else:
+                log.warning("the accounting daemon is not told of the restore: it has heard of later times")
+                self._forget_upto(restore.last_before, lambda told: None)
+        except msgspec.DecodeError as error:
+            log.error("the accounting daemon is not told of the restore", file=str(file), reason=str(error))
+        file.unlink()
+        sync_directory(file.parent)
+        return True
+
+    def _tell_of_restore(self, connection: Connection, restore: _Restore) -> None:
+        self._forget_upto(restore.last_before, lambda told: self._send(connection, told))
+        try:
+            told = corrections(connection.ask, self.own_cluster, reports.decode(restore.census), restore.time_s)
+        except TurnedDown as answer:
+            if answer.number == Errno.ESLURM_DB_CONNECTION:
+                raise
+            log.error("the accounting daemon is not told of the restore", reason=str(answer))
+            return  # else nothing would ever be reported again
+        self._send(connection, told)
+        log.info("the accounting daemon is told what the restore has undone", reports=len(told))
+
+    def _forget_upto(self, last: int, send: Callable[[list[Report]], None]) -> None:
+        """Stretches of the replaced log, whose entries have numbers that mean nothing in this one."""
+        while old := {number: each for number, each in self._to_send.oldest().items() if number <= last}:
+            for number, stretch in old.items():
+                send([each for _, _, told in stretch.entries for each in told])
+                self._to_send.taken(number)
 
     def _tell_of_absences(self, connection: Connection, index: int, resized_s: int) -> None:
         """slurmdbd takes all nodes to be back when the cluster's resources change. What it has heard since stays."""

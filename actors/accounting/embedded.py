@@ -47,11 +47,16 @@ log = structlog.get_logger(__name__)
 class Embedded(Keeper):
     """Belongs to the application, and outlives every process."""
 
+    _restored_s: int | None = None
+    """Where it has started out of a backup: the last second before, in which nothing new can have begun."""
+
     def __init__(self, system: SystemPort[Any]) -> None:
         self._system, self._env = system, system.env
         self.own_cluster = self.config.cluster_name.lower()
         super().__init__(Books(Path(self.config.state_dir), self.config.accounting_url, self.own_cluster))
-        self.books.bring = self._bring
+        self.books.bring, self.books.check = self._bring, self._end_undone_runs
+        if self.books.is_restored and self._env.store.snapshot is not None:
+            self._restored_s = int(time.time()) - 1
         if self._env.peers and self._env.store.snapshot is None and not self._env.store.segments.last_index:
             self.books.expect_another_log()
 
@@ -107,6 +112,16 @@ class Embedded(Keeper):
             self.books.settle_restore(self._take_census)
         return super().go_on()
 
+    def _end_undone_runs(self) -> None:
+        """Jobs that waited in the backup may start sooner than the census is taken, and would overwrite their runs."""
+        if (at_s := self._restored_s) is None or not (self.books.is_restored and self.leads):
+            return
+        from flurm.accounting.history.taking import end_runs
+
+        jobs = self._env.published.cluster.jobs.values()
+        waited = {(job.id, job.entered_s) for job in jobs if job.is_pending or job.start_s > at_s}
+        end_runs(self.books.database(), self.own_cluster, waited, at_s)
+
     def _bring(self, database: Database, after: int, upto: int) -> None:
         silent = []
         for member in self._others() if self.has_copies else ():
@@ -126,6 +141,7 @@ class Embedded(Keeper):
     def _take_census(self, database: Database) -> None:
         from flurm.accounting.history.taking import take_census
 
+        self._end_undone_runs()
         cluster, now_s = self._env.published.cluster, int(time.time())
         told = [
             *chronicle.census(cluster, now_s),

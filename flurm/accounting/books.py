@@ -39,7 +39,7 @@ class Books:
         self.bring: Callable[[Database, int, int], None] = lambda database, after, upto: None
         """Gets what the database has missed of the log, behind one entry up to another."""
         self.check: Callable[[], object] = lambda: None
-        """Raises Away where the database must not be written to."""
+        """Comes before each writing. Raises Away where the database must not be written to."""
         self.has_gap = self.is_closed = False
         self._restored = state_dir / RESTORED_HISTORY
         self._may_be_restored = True
@@ -55,6 +55,11 @@ class Books:
     def is_open(self) -> bool:
         """Whether the database has been needed."""
         return self._database is not None
+
+    @property
+    def is_restored(self) -> bool:
+        """Whether the state is out of a backup, and `settle_restore` is still to come."""
+        return self._may_be_restored and self._restored.is_dir()
 
     @property
     def long_work(self) -> str | None:
@@ -133,7 +138,7 @@ class Books:
 
     def settle_restore(self, take_census: Callable[[Database], None]) -> None:
         """Once after a backup was restored: the history may have jobs that the cluster will never report the end of."""
-        if self._may_be_restored and self._restored.is_dir():
+        if self.is_restored:
             with self._alone():
                 database = self.current()
                 self._restoring = "the history is being compared with the jobs that the cluster has now"

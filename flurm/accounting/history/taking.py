@@ -7,7 +7,6 @@ from collections.abc import Callable
 from itertools import groupby
 
 import sqlalchemy as sa
-from msgspec.structs import replace
 
 from flurm.accounting import reports
 from flurm.accounting.history import schema as t
@@ -15,11 +14,12 @@ from flurm.accounting.history.database import Database, having
 from flurm.accounting.history.intake import Intake
 from flurm.accounting.history.job_filter import one_of
 from flurm.accounting.outbox import Stretch
+from flurm.accounting.undone import to_these_reservations
 from flurm.core.records.enums import JobState
 from protocol.constants import DbdMessageType as Dbd
 from protocol.messages import DbdJobStart, DbdJobSuspend, DbReservation
 
-__all__ = ["position_of", "take", "take_census"]
+__all__ = ["end_runs", "position_of", "take", "take_census"]
 
 _OF_ITS_VALUES = (sa.exc.StatementError, OverflowError, ValueError)
 
@@ -76,6 +76,18 @@ def _fits(database: Database, cluster: str, one: reports.Report, put_aside: Call
     return True
 
 
+def end_runs(database: Database, cluster: str, which: set[tuple[int, int]], at_s: int) -> None:
+    """Those of these jobs, each with its time of submission, that had begun by then and not ended."""
+    job = t.jobs.c
+    with database.writing() as connection:
+        intake = Intake(connection, cluster)
+        going_on = having(t.jobs, cluster=cluster, end=t.NEVER) & job.start.between(1, at_s)
+        for job_id, submit_s in connection.execute(sa.select(job.jobid, job.submit).where(going_on)).all():
+            if (job_id, submit_s) in which:
+                intake.end_jobs(having(t.jobs, jobid=job_id, submit=submit_s), at_s)
+        intake.finish()
+
+
 def take_census(database: Database, cluster: str, told: list[reports.Report], ids: list[int], now_s: int) -> None:
     """In the place of what nobody has any more: what is known now. Jobs that are not among `ids` are over, and so
     are other runs of those that are."""
@@ -88,7 +100,7 @@ def take_census(database: Database, cluster: str, told: list[reports.Report], id
         known = set(map(tuple, connection.execute(over)))
         intake.take(each for each in told if each[0] != Dbd.DBD_ADD_RESV and _job_of(each[1]) not in known)
         reservations = [each for _, each in told if isinstance(each, DbReservation)]
-        intake.take(_to_these_reservations(connection, cluster, reservations, now_s))
+        intake.take(to_these_reservations(_reservations(connection, cluster, reservations, now_s), reservations, now_s))
         intake.finish()
 
 
@@ -115,29 +127,18 @@ def _end_what_is_unknown(
             intake.end_jobs(its & (t.jobs.c.start > 0), now_s)
 
 
-def _to_these_reservations(
-    connection: sa.Connection, cluster: str, current: list[DbReservation], now_s: int
-) -> list[reports.Report]:
-    """Those that the history has end now, and these go on from now, unless nothing differs. The past stays."""
+def _reservations(
+    connection: sa.Connection, cluster: str, named: list[DbReservation], now_s: int
+) -> list[DbReservation]:
+    """Those that have not ended in the history, and all that it has of these."""
     held = t.reservations.c
-    its = (held.cluster == cluster) & ((held.end > now_s) | one_of(held.id, [0, *(each.id for each in current)]))
-    known = connection.execute(t.reservations.select().where(its, held.start < held.end).order_by(held.start))
-    last, told = {row.id: row for row in known}, list[reports.Report]()
-    for each in current:
-        if (row := last.get(each.id)) is None:
-            told.append((Dbd.DBD_ADD_RESV, each))
-        elif each.time_end > now_s:
-            rest = replace(each, time_start=max(each.time_start, now_s))
-            if _what_it_holds(rest) == (max(row.start, now_s), row.end, row.nodes, row.tres_str, row.assocs):
-                del last[each.id]
-            else:
-                told.append((Dbd.DBD_ADD_RESV, rest))
-    ended = (DbReservation(id=row.id, time_start_prev=now_s) for row in last.values() if row.end > now_s)
-    return [*((Dbd.DBD_REMOVE_RESV, each) for each in ended), *told]
-
-
-def _what_it_holds(told: DbReservation) -> tuple[object, ...]:
-    return told.time_start, told.time_end, told.nodes, told.tres_str, told.assocs
+    its = (held.cluster == cluster) & ((held.end > now_s) | one_of(held.id, [0, *(each.id for each in named)]))
+    return [
+        DbReservation(
+            row.assocs, id=row.id, nodes=row.nodes, time_start=row.start, time_end=row.end, tres_str=row.tres_str
+        )
+        for row in connection.execute(t.reservations.select().where(its, held.start < held.end))
+    ]
 
 
 def _job_of(told: object) -> tuple[int, int]:
