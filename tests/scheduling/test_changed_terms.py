@@ -120,3 +120,10 @@ def test_a_reservation_can_be_changed_after_one_of_its_users_has_been_deleted():
     assert edit(users=("+carol",)) is Refusal.INVALID_ACCOUNT
     assert edit(accounts=("arts",)) is Refusal.INVALID_ACCOUNT
     assert edit(users=("-alice",), accounts=("arts",)) is None
+
+
+def test_an_account_is_known_to_a_reservation_by_its_association_as_a_daemon_tells_no_more():
+    site = Site(ENFORCED)
+    site.rows(Association("here", "music", id=10, parent="root"))
+    assert site.reserve(nodes="n1", lists={"accounts": ("music",)}).name == "r"
+    assert site.reserve("s", nodes="n2", lists={"accounts": ("dance",)}).code is Refusal.INVALID_ACCOUNT

@@ -10,7 +10,6 @@ from flurm.core.places import features
 from flurm.core.policy.terms import qos_named
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Refusal
-from flurm.core.records.registry import Account
 from flurm.core.records.reservations import PERIODS_S, Reservation, Wish
 from flurm.core.reservations import choosing, upkeep
 from flurm.core.reservations.access import admits, gres_of, jobs_in, nodes_of
@@ -177,7 +176,8 @@ def _exists(cluster: Cluster, wish: Wish, field: str, name: str) -> bool:
         case "users":
             return name in wish.uids
         case "accounts":
-            return "associations" not in cluster.accounting.enforced or cluster.registry.has(Account(name))
+            here = cluster.settings.cluster_name.lower()  # a copy of a daemon's registry has associations, no accounts
+            return not are_demanded(cluster) or cluster.registry.association(here, name.lower()) is not None
         case "qos":
             return qos_named(cluster, name) is not None
     return field == "groups" or name in cluster.partitions
