@@ -87,3 +87,22 @@ def test_a_node_that_takes_no_more_jobs_is_replaced(state):
     site.do(UpdateNode(now_s=site.now_s, user_id=0, names="n1", state=state, reason="fan"))
     site.wait()
     assert site.cluster.reservations["r"].nodes == ("n2",)
+
+
+@pytest.mark.parametrize(
+    ("wish", "cores"),
+    [
+        ({"node_count": 3, "core_counts": (6,)}, [2, 2, 2]),
+        ({"node_count": 3, "core_counts": (9,)}, [2, 1, 6]),
+        ({"node_count": 2, "core_counts": (8,)}, [2, 6]),
+        ({"nodes": "n2,wide", "core_counts": (7,)}, [1, 6]),
+        ({"nodes": "n2,wide", "core_counts": (9,)}, None),
+        ({"node_count": 2, "core_counts": (3,), "is_per_node": True}, None),
+    ],
+    ids=str,
+)
+def test_larger_nodes_give_the_cores_that_smaller_ones_lack(wish, cores):
+    site = Site("NodeName=wide CPUs=6")
+    site.reserve(**wish)
+    made = site.cluster.reservations.get("r")
+    assert (made and [each.bit_count() for each in made.cores.values()]) == cores

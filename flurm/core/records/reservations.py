@@ -46,6 +46,7 @@ class Reservation(Record, frozen=True):
     gres: str | None = None
     """As asked for: in all, or for each node."""
     has_gres_per_node: bool = False
+    """Its cores are the same number on each node too."""
     grants: dict[str, Grants] = {}
     """By node, beside `cores`."""
 

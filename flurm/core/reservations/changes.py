@@ -203,7 +203,7 @@ def _with_resources(cluster: Cluster, new: Reservation, was: Reservation, wish: 
     new = new.with_(node_count=wish.node_count or new.node_count, core_counts=wish.core_counts or new.core_counts)
     if wish.is_per_node and wish.core_counts:
         new = new.with_(node_count=new.node_count or 1, core_counts=(wish.core_counts[0] * (new.node_count or 1),))
-    if "gres" in wish.plain:
+    if "gres" in wish.plain or (wish.core_counts and not new.gres):
         new = new.with_(has_gres_per_node=wish.is_per_node, node_count=new.node_count or int(wish.is_per_node))
     is_elsewhere = (new.features, new.partition) != (was.features, was.partition) and not new.has("SPEC_NODES")
     is_elsewhere |= bool(new.gres and (gres_of(new) != gres_of(was) or wish.nodes))

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 from flurm.core.places import licenses
 from flurm.core.places.asks import Ask
-from flurm.core.places.devices import has_all
+from flurm.core.places.devices import dealt, has_all
 from flurm.core.places.free import mask_of
 from flurm.core.places.placement import Demand, Free, Layout, eligible_for, place
 from flurm.core.records.bits import as_mask, bits_of, lowest
@@ -150,7 +150,7 @@ def _nodes(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[
 
 
 def _cores(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[int, int]:
-    """So many on each node, where there is a count of nodes; else all that each has, until there are enough."""
+    """With a count of nodes equally many on each, if that can be; else all that each has, until there are enough."""
     counts, nodes, found = list(wanted.core_counts), wanted.node_count, {}
     if len(counts) == 1 and nodes:
         counts = [counts[0] // nodes + (place < counts[0] % nodes) for place in range(min(nodes, counts[0]))]
@@ -164,7 +164,19 @@ def _cores(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[
             counts[:1] = filter(None, [counts[0] - cores.bit_count()])
         if not counts:
             return found
-    return {}
+    is_total = len(wanted.core_counts) == 1 and nodes and not (wanted.has_gres_per_node or wanted.has("FIRST_CORES"))
+    return _uneven_cores(wanted, free, candidates, kept) if is_total else {}
+
+
+def _uneven_cores(wanted: Reservation, free: Free, candidates: int, kept: int) -> dict[int, int]:
+    """Where not all nodes have an equal part, those with most make up for it."""
+    total = wanted.core_counts[0]
+    count, rooms = min(wanted.node_count, total), {node: free.cores[node].bit_count() for node in bits_of(candidates)}
+    nodes = sorted(filter(rooms.get, rooms), key=lambda node: (not kept >> node & 1, -rooms[node]))[:count]
+    counts = dealt(total, [rooms[node] for node in nodes])
+    if len(nodes) < count or sum(counts) < total:
+        return {}
+    return {node: lowest(free.cores[node], each) for node, each in zip(nodes, counts, strict=True)}
 
 
 def _reserved(cluster: Cluster, wanted: Reservation, now_s: int) -> dict[int, int]:
