@@ -145,7 +145,12 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a waiting job counts for `max_jobs_per_user` in all its partitions (`flurm.core.jobs.acceptance`);
 - jobs may have burst buffers (`flurm.core.buffers`);
 - clusters may be in a federation (`flurm.core.federation`);
-- what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`).
+- what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`);
+- an update is judged by what it changes (`flurm.core.jobs.entitlement`), starts from the request that MaxMemPerCPU has
+  widened, and the CPUs of cards follow it (`flurm.core.jobs.following`);
+- a reservation's users and accounts need associations (`flurm.core.reservations.changes`), and its cores are dealt
+  unevenly where equal parts do not fit (`flurm.core.reservations.choosing`);
+- a job ages within the limits of all its associations (`flurm.core.policy.priority`).
 """
 
 
