@@ -185,3 +185,10 @@ def test_more_cpus_on_a_node_than_the_whole_partition_has_are_refused_unless_the
     site = site_with("")
     refusal = check(site.cluster, SubmitJob(spec_of(partition="p", **asked), strict=False, now_s=site.now_s))
     assert (refusal and refusal.code) == (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE if is_refused else None)
+
+
+@pytest.mark.parametrize("memory", ["RealMemory=4000", ""])
+def test_memory_that_is_not_counted_keeps_a_job_off_nodes_that_are_known_to_be_too_small(memory):
+    site = Site("SelectTypeParameters=CR_Core", f"NodeName=big CPUs=2 {memory}")
+    jobs = [site.job(site.run(memory_per_node_mib=3000)) for _ in range(2)]
+    assert [(*site.cluster.names_by_share(each), each.allocation.held.memory_mib) for each in jobs] == [("big", 0)] * 2

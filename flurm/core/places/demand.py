@@ -58,6 +58,8 @@ class Demand(msgspec.Struct, frozen=True):
     memory_per_cpu_mib: int = 0
     memory_per_node_mib: int = 0
     all_memory: bool = False
+    node_memory_mib: int = 0
+    """In the place of these three where memory is not counted: what its nodes have at least, whoever else uses it."""
     whole_nodes: bool = False
     contiguous: bool = False
     threads: int = UNLIMITED
@@ -219,6 +221,7 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     whole_nodes = takes_whole_nodes(wanted, partition)
     cpus = max(wanted.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1)
     too_large, too_much_memory = _beyond_limit(cluster, wanted, partition, memory, floor, cpus)
+    held = memory if cluster.settings.memory_is_consumed else Memory()
     return Demand(
         cpus=cpus,
         floor=floor,
@@ -230,9 +233,10 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         target_nodes=target,
         is_even=bool(wanted.spreads),
         node_counts=wanted.node_counts,
-        memory_per_cpu_mib=memory.per_cpu_mib,
-        memory_per_node_mib=memory.per_node_mib,
-        all_memory=memory.all_of_node,
+        memory_per_cpu_mib=held.per_cpu_mib,
+        memory_per_node_mib=held.per_node_mib,
+        all_memory=held.all_of_node,
+        node_memory_mib=0 if held is memory else memory.per_cpu_mib or memory.per_node_mib,
         whole_nodes=whole_nodes,
         contiguous=wanted.contiguous,
         threads=threads,

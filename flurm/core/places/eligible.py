@@ -33,6 +33,7 @@ def is_big_enough(demand: Demand, node: Node) -> bool:
     """Whether the node, when idle, gives the floor of CPUs with their memory, and has the shape asked for."""
     return (
         node.tmp_disk_mib >= demand.tmp_disk_mib
+        and (node.job_memory_mib >= demand.node_memory_mib or node.real_memory_mib <= 1)  # 1: nobody has said
         and node.sockets >= demand.sockets
         and node.cores_per_socket >= demand.cores_per_socket
         and node.threads_per_core >= demand.threads_per_core

@@ -3,6 +3,9 @@
 A partition's limit takes the place of the site's. Who asks for more of each CPU than one may have pays for it in CPUs;
 who asks for more than a node may give waits. All memory of a node (--mem=0) is paid for as that of the partition's
 poorest one, unless the job has the whole node anyway.
+
+Where memory is not counted, jobs hold none. An amount that one names is still held to these limits, and to the size of
+its nodes.
 """
 
 from typing import Any, NamedTuple
@@ -48,9 +51,9 @@ class Memory(NamedTuple):
 def memory_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Memory:
     """What is asked for, else what the partition gives, else the site."""
     settings = cluster.settings
-    if not settings.memory_is_consumed:
-        return Memory()
     per_cpu, per_node = _asked(settings, wanted, partition)
+    if not _matters(cluster, per_cpu or per_node):
+        return Memory()
     most_per_cpu, most_per_node = _limits(settings, partition)
     times = _times(per_cpu, most_per_cpu)
     return Memory(
@@ -88,7 +91,7 @@ def default_memory(settings: Settings, partition: Partition) -> dict[str, Any]:
 def within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict[str, object]:
     """What of a new job's request the limit of each CPU changes, so that clients and scripts are told what it gets."""
     limit, _ = _limits(cluster.settings, partition)
-    if not cluster.settings.memory_is_consumed or not limit:
+    if not limit or not _matters(cluster, spec.memory_per_cpu_mib or spec.memory_per_node_mib):
         return {}
     times = _times(spec.memory_per_cpu_mib or 0, limit)
     if spec.memory_per_cpu_mib and times > 1:
@@ -99,6 +102,10 @@ def within_limits(cluster: Cluster, spec: JobSpec, partition: Partition) -> dict
         return {}
     # srun and mpirun start as many tasks as there is room for, unless they are told a number
     return {"min_cpus_per_node": least} | ({"cpus_per_task": least} if _is_one_task_a_node(spec) else {})
+
+
+def _matters(cluster: Cluster, amount_mib: int | None) -> bool:
+    return cluster.settings.memory_is_consumed or bool(amount_mib and cluster.machine_version >= 2)
 
 
 def _cpus_for(cluster: Cluster, job: JobSpec | Wanted, partition: Partition, per_node_mib: int | None) -> int:
