@@ -196,7 +196,7 @@ class NodeManagerCalls(_Part):
         for name in cluster.node_order:
             node = cluster.nodes[name]
             if node.is_schedulable:
-                cpus = node.cpus - node.used.cpus
+                cpus = node.cpus - node.taken_cpus
                 rows.append({"node": name, "cpus": cpus, "memory_mib": node.real_memory_mib - node.used.memory_mib})
         return {
             "usable_nodes": len(rows),
@@ -329,7 +329,7 @@ def _node_row(node: Node) -> dict[str, Any]:
     return {
         "node": node.name,
         "state": "+".join([node.shown_state.name, *(flag.name or "" for flag in node.flags)]),
-        "cpus": f"{node.used.cpus}/{node.cpus}",
+        "cpus": f"{node.taken_cpus}/{node.cpus}",
         "memory_mib": f"{node.used.memory_mib}/{node.real_memory_mib}",
         "jobs": len(node.jobs),
         "reason": node.reason,

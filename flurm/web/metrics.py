@@ -135,7 +135,7 @@ def _nodes(nodes: list[Node]) -> Iterator[Metric]:
 def _resources(nodes: list[Node]) -> Iterator[Metric]:
     """What the nodes that are up have for jobs, and what jobs hold of it."""
     for name, total, allocated in (
-        ("cpus", sum(node.job_cpus for node in nodes), sum(node.used.cpus for node in nodes)),
+        ("cpus", sum(node.job_cpus for node in nodes), sum(node.taken_cpus for node in nodes)),
         (
             "memory_bytes",
             sum(node.job_memory_mib for node in nodes) << 20,

@@ -179,10 +179,10 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
     load = load or _UNKNOWN_LOAD
     features = ",".join(node.features) or None
     active = features if node.active_features is None else ",".join(node.active_features) or None
-    used = tres.amounts(cluster, "", node.used.cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
+    used = tres.amounts(cluster, "", node.taken_cpus, node.used.memory_mib, 0, tres.by_name(node.used_gres))
     unsaid = (BILLING,) if node.used.cpus else (BILLING, CPU)  # suspended jobs keep all but their CPUs
     used_tres = tres_text(cluster, used, *unsaid) or None
-    used_cpus = min(node.used.cpus, node.job_cpus)  # it may have had more; clients subtract without a sign
+    used_cpus = min(node.taken_cpus, node.job_cpus)  # it may have had more; clients subtract without a sign
     threads = node.cpus_per_core
     system_cpus = sum((1 << threads) - 1 << core * threads for core in bits_of(node.system_cores))
     return NodeInfo(
@@ -220,7 +220,7 @@ def node_info(node: Node, load: Load | None, show_flags: int = 0, cluster: Clust
         last_busy=node.last_busy_s,
         slurmd_start_time=facts.daemon_start_s if facts else 0,
         select_nodeinfo=SelectNodeInfo(
-            SELECT_CONS_TRES, used_cpus, node.used.memory_mib, used_tres, float(node.used.cpus)
+            SELECT_CONS_TRES, used_cpus, node.used.memory_mib, used_tres, float(node.taken_cpus)
         ),
         alloc_cpus=used_cpus,
         alloc_memory=node.used.memory_mib,

@@ -49,6 +49,8 @@ class Room(NamedTuple):
     all_stock: Devices = ()
     asks: tuple[Ask, ...] = ()
     sockets: tuple[int, ...] = (-1,)
+    all_cpus: int = UNLIMITED
+    """What the job is charged for: under CR_CPU not every thread of its cores."""
 
     def most(self, ask: Ask) -> int:
         """How many devices it has for an ask, each with its CPUs and its memory."""
@@ -230,7 +232,7 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
             Room(
                 node.name, threads, node.cpus_per_core, cores, held.cores, all_mib - used, all_mib, others,
                 own if spec.overlap or not own else devices.left(own, granted.get(node.name, ())), own,
-                asks, (*sockets[build], gone) if gone else sockets[build],
+                asks, (*sockets[build], gone) if gone else sockets[build], held.held.cpus,
             )
         )  # fmt: skip
     return rooms
@@ -305,7 +307,7 @@ def _share(room: Room, tasks: int, picked: Devices, spec: StepSpec) -> StepShare
         count = max(-(-used // room.threads), tasks * room.cores_apart(spec))
         cores = cores_for(count, tasks, [cores & e for e in room.sockets], spec.distribution)
     counts_cores = spec.whole_nodes or room.threads < room.all_threads or room.cores_apart(spec)
-    cpus = cores.bit_count() * room.all_threads if counts_cores else used
+    cpus = min(cores.bit_count() * room.all_threads if counts_cores else used, room.all_cpus)
     memory_mib = spec.memory_per_node_mib or _memory_of_cpus(room, cores, used, spec) or room.all_memory_mib
     memory_mib = min(_coming_with(picked, spec.mem_per_tres), room.all_memory_mib) or memory_mib
     grants = tuple(sorted(each.grant(each.count) for each in picked))

@@ -153,6 +153,11 @@ class Node(Record, frozen=True):
         return self.cpus - self.system_cores.bit_count() * self.cpus_per_core
 
     @property
+    def taken_cpus(self) -> int:
+        """Those that no further job gets: under CR_CPU also the other threads of a job's cores."""
+        return max(self.used.cpus, self.used_cores.bit_count() * self.cpus_per_core) if self.used.cpus else 0
+
+    @property
     def job_memory_mib(self) -> int:
         """The memory that jobs are given out of."""
         return max(0, self.real_memory_mib - self.system_memory_mib)
@@ -206,7 +211,7 @@ class Node(Record, frozen=True):
         """The state that clients see: ALLOCATED and MIXED come from what runs there."""
         if self.state is not NodeState.IDLE or not self.used.cpus:
             return self.state
-        return NodeState.ALLOCATED if self.exclusive_job or self.used.cpus >= self.job_cpus else NodeState.MIXED
+        return NodeState.ALLOCATED if self.exclusive_job or self.taken_cpus >= self.job_cpus else NodeState.MIXED
 
 
 class Partition(Record, frozen=True):

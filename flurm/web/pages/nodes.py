@@ -30,7 +30,7 @@ class Load:
             self.nodes += 1
             self.in_service += node.is_schedulable
             self.cpus += node.cpus
-            self.used_cpus += node.used.cpus
+            self.used_cpus += node.taken_cpus
             self.memory_mib += node.real_memory_mib
             self.used_memory_mib += node.used.memory_mib
             if node.gres or node.found:
@@ -44,7 +44,7 @@ class Card:
     def __init__(self, node: Node) -> None:
         self.node, self.load, self.group = node, Load([node]), _group(node)
         self.tone = GROUPS[self.group]
-        self.state = node_state(with_use(state_word(node), node.used.cpus, node.job_cpus)).lower()
+        self.state = node_state(with_use(state_word(node), node.taken_cpus, node.job_cpus)).lower()
         self.gpu_types = sorted({each.type for each in node.devices if each.name == GPU and each.type})
 
 
