@@ -11,7 +11,9 @@ from __future__ import annotations
 import contextlib
 import threading
 import time
+import zlib
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 import msgspec
@@ -103,6 +105,9 @@ class Courier(Embedded):
         """The entry and the time of a registration, until the daemon has been brought up to date."""
         if self._restored_s is not None:
             self._last_before = self._to_send.close()
+        elif self._lacks_a_log():  # what waits here is the others' to report, or undone
+            self._forget_upto(self._to_send.close(), lambda told: None)
+            (self.books.directory / _RESTORE).unlink(missing_ok=True)
 
     def note(self, index: int, time_s: int, told: list[Report]) -> None:
         self.books.outbox.add(index, time_s, [each for each in told if each[0] == Own.DEED])
@@ -180,9 +185,24 @@ class Courier(Embedded):
             return
         cluster = self._env.published.cluster
         if cluster.accounting.keeper == "daemon" and (cluster.reported_index or not cluster.imported_s):
-            restore = _Restore(at_s, cluster.reported_index, self._last_before, reports.encode(census(cluster, at_s)))
-            write_atomically(make_directory(self.books.directory) / _RESTORE, [msgspec.msgpack.encode(restore)])
+            self._write_restore(at_s, self._last_before)
         self._last_before = None
+
+    def _write_restore(self, at_s: int, last_before: int) -> _Restore:
+        """Compressed for the checksum: a census that has lost a job would end it."""
+        cluster = self._env.published.cluster
+        restore = _Restore(at_s, cluster.reported_index, last_before, reports.encode(census(cluster, at_s)))
+        content = zlib.compress(msgspec.msgpack.encode(restore), 1)
+        write_atomically(make_directory(self.books.directory) / _RESTORE, [content])
+        return restore
+
+    def _read_restore(self, file: Path) -> _Restore:
+        """Where the file is damaged, the restore counts as of now, and all that waits as from before it."""
+        try:
+            return msgspec.msgpack.decode(zlib.decompress(file.read_bytes()), type=_Restore)
+        except (zlib.error, msgspec.DecodeError) as error:
+            log.error("the note of a restore is damaged: what that undid ends now", file=str(file), reason=str(error))
+            return self._write_restore(int(time.time()), self._to_send.close())
 
     def _has_told_of_restore(self) -> bool:
         """Or there is none to tell of. It is too late where another controller has reported meanwhile."""
@@ -191,15 +211,12 @@ class Courier(Embedded):
             return self._last_before is None
         if self._connection is None:
             return False
-        try:
-            restore = msgspec.msgpack.decode(file.read_bytes(), type=_Restore)
-            if restore.reported_index == self._env.published.cluster.reported_index:
-                self._tell_of_restore(self._connection, restore)
-            else:
-                log.warning("the accounting daemon is not told of the restore: it has heard of later times")
-                self._forget_upto(restore.last_before, lambda told: None)
-        except msgspec.DecodeError as error:
-            log.error("the accounting daemon is not told of the restore", file=str(file), reason=str(error))
+        restore = self._read_restore(file)
+        if restore.reported_index == self._env.published.cluster.reported_index:
+            self._tell_of_restore(self._connection, restore)
+        else:
+            log.warning("the accounting daemon is not told of the restore: it has heard of later times")
+            self._forget_upto(restore.last_before, lambda told: None)
         file.unlink()
         sync_directory(file.parent)
         return True

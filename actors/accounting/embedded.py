@@ -57,8 +57,12 @@ class Embedded(Keeper):
         self.books.bring, self.books.check = self._bring, self._end_undone_runs
         if self.books.is_restored and self._env.store.snapshot is not None:
             self._restored_s = int(time.time()) - 1
-        if self._env.peers and self._env.store.snapshot is None and not self._env.store.segments.last_index:
+        if self._lacks_a_log():
             self.books.expect_another_log()
+
+    def _lacks_a_log(self) -> bool:
+        """The one that it will get from the others may be of a restored backup."""
+        return bool(self._env.peers) and self._env.store.snapshot is None and not self._env.store.segments.last_index
 
     @property
     def config(self) -> Config:

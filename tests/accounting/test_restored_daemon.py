@@ -94,3 +94,29 @@ def test_a_job_that_starts_again_at_once_has_both_runs(keeper):
         office.does(f"flurm backup restore --force {CONFIG} /mnt/root/backup", host=True)
         start_controller(office)
         shows(office, JOBS, "twice|CANCELLED|00:10:00", "twice|RUNNING|00:10:00")
+
+
+@thorough_only
+@pytest.mark.parametrize("keeper", ["flurmdbd", "slurmdbd"])
+def test_tasks_of_arrays_and_parts_of_jobs_are_as_in_the_backup(keeper):
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    told = "sacct -nPXD -S now-1hour -o jobid,state"
+    cast = Cast(keeper, "sqlite" if keeper == "flurmdbd" else "mariadb", "flurm")
+    parts = "-J parts --mem=10 : -J parts --mem=10"
+    with Office(cast, nodes=("n1", "n2", "n3", "n4")) as office:
+        office.does(f"{JOB} tasks -a 1-4%1; sbatch -Q -H -o /dev/null {parts} --wrap 'sleep 600'")
+        office.until("squeue -ht R | grep -q tasks")
+        office.does(f"flurm backup create {CONFIG} /mnt/root/backup", host=True)
+        office.does("sleep 1; scontrol update job=70000 arraytaskthrottle=2; scancel 70000_4")
+        office.does(f"{JOB} more -a 1-3%1; sbatch -Q -o /dev/null {parts} --wrap 'sleep 600'")
+        office.until(f"[ $({told} | grep -c RUNNING) = 5 ]")
+        stop_controller(office)
+        office.does(f"flurm backup restore --force {CONFIG} /mnt/root/backup", host=True)
+        start_controller(office)
+        undone = [f"{each}|CANCELLED" for each in ("70000_2", "70005_1", "70007+0", "70007+1")]
+        shows(office, told, "70000_1|RUNNING", *undone)
+        shows(office, "sacct -nPX -j 70005 -o state", "CANCELLED", "CANCELLED")
+        office.does("scontrol update job=70000 arraytaskthrottle=4; scontrol release 70002")
+        again = [f"{each}|RUNNING" for each in ("70000_1", "70000_2", "70000_3", "70000_4", "70002+0", "70002+1")]
+        shows(office, told, *again, *undone)
