@@ -53,6 +53,8 @@ def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list
         needs += f" and {asked[MEMORY]} MiB{_scarce_memory(spec, asked[CPU], asked[MEMORY], nodes)}"
     elif counts_memory and 0 in (spec.memory_per_node_mib, spec.memory_per_cpu_mib):
         needs += " and all memory of its nodes"
+    elif counts_memory and any(_idle_cpus(each) and 0 < each.job_memory_mib <= each.used.memory_mib for each in nodes):
+        needs += " where there is some memory left"
     for ask in valid_asks_of(spec):
         total = ask.total(spec.min_nodes, spec.num_tasks or 1, spec.sockets_per_node or 1)
         idle = sum(devices.most(devices.left(node.devices, node.used_gres), ask) for node in nodes)

@@ -84,6 +84,8 @@ def _with_time(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSp
 def _with_memory(cluster: Cluster, spec: JobSpec, named: Collection[str]) -> JobSpec:
     """The way to ask for memory that was named last counts; that for each GPU goes with the last of them."""
     if "memory_per_cpu_mib" in named or "memory_per_node_mib" in named:
+        if spec.memory_per_cpu_mib == 0:  # as at the submission: all that its nodes have
+            spec = spec.with_(memory_per_cpu_mib=None, memory_per_node_mib=0)
         return spec.with_(memory_is_default=False, mem_per_tres=None)
     if "mem_per_tres" in named and spec.mem_per_tres:
         return spec.with_(memory_is_default=False)

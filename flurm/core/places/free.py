@@ -243,6 +243,7 @@ class Layout:
 
     __slots__ = (
         "all_cores", "all_memory", "by_weight", "kind_of", "kinds", "most_cores", "most_threads", "nodes", "switches",
+        "without_memory",
     )  # fmt: skip
 
     def __init__(self, cluster: Cluster) -> None:
@@ -259,6 +260,7 @@ class Layout:
         kinds = [self.kind_of[index] for index in range(len(self.nodes))]
         self.all_cores = tuple(map([node.job_cores for node, _ in self.kinds].__getitem__, kinds))
         self.all_memory = tuple(map([node.job_memory_mib for node, _ in self.kinds].__getitem__, kinds))
+        self.without_memory = sum([alike for node, alike in self.kinds if not node.job_memory_mib])
         masks: dict[int, int] = {}
         for node, mask in self.kinds:
             weight = node.sleep << 32 | node.weight  # what has to be powered up comes after the heaviest that is there

@@ -38,7 +38,7 @@ def capacity(demand: Demand, room: Room) -> int:
     node, cores, memory, _ = room
     if (demand.whole_nodes and cores != node.job_cores) or (demand.all_memory and memory < node.job_memory_mib):
         return 0
-    if demand.memory_per_node_mib > memory:
+    if demand.memory_per_node_mib > memory or memory <= 0 < node.job_memory_mib:
         return 0
     if demand.whole_nodes and demand.shared_in and _all_of(room.stock, demand) != _all_of(node.devices, demand):
         return 0

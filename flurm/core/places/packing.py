@@ -123,6 +123,8 @@ def _able(demand: Demand, free: Free, candidates: int) -> int:
         mask &= free.with_memory(demand.memory_per_node_mib)
     elif demand.memory_per_cpu_mib:
         mask &= free.with_memory(demand.memory_per_cpu_mib * demand.floor)
+    else:  # who counts for no memory still uses some
+        mask &= free.with_memory(1) | free.layout.without_memory
     for ask in demand.gres:
         mask &= free.with_gres(ask, ask.on_a_node(1, demand.sockets))
     if demand.required & ~mask or not demand.min_nodes <= min(mask.bit_count(), demand.max_nodes):
