@@ -59,6 +59,26 @@ def test_the_cpus_that_came_with_cards_go_with_them(asked, changes, cpus):
     assert site.job(job).allocation.held.cpus == cpus
 
 
+@pytest.mark.parametrize(
+    ("in_all", "on_a_node", "nodes", "then"),
+    [
+        ("gres/gpu:1", None, (2, 2), "gres/gpu:2"),
+        ("gres:gpu:a:1", None, (2, 2), "gres:gpu:a:2"),
+        ("gres/gpu", None, (2, 2), "gres/gpu:2"),
+        ("gres/gpu=4", None, (2, 2), "gres/gpu=4"),
+        ("gres/gpu:2", "gres/gpu:2", (2, 2), "gres/gpu:4"),
+        ("gres/gpu:4", "gres/gpu:2", (1, 1), "gres/gpu:2"),
+        ("gres/gpu:4", "gres/gpu:2", (2, 3), "gres/gpu:4"),
+    ],
+)
+def test_the_cards_in_all_follow_a_number_of_nodes_that_they_do_not_suit(in_all, on_a_node, nodes, then):
+    site = GpuSite()
+    job = site.submit(num_tasks=None, tres_per_job=in_all, tres_per_node=on_a_node)
+    site.do(c.UpdateJob(0, Target(job), {"min_nodes": nodes[0], "max_nodes": nodes[1]}, now_s=site.now_s))
+    site.wait()
+    assert (len(site.job(job).node_names), site.job(job).spec.tres_per_job) == (nodes[0], then)
+
+
 def test_no_card_is_given_out_before_its_node_has_told_of_it():
     site = GpuSite(found=None)
     job = site.gres("gpu")

@@ -10,7 +10,7 @@ from collections.abc import Collection
 from flurm.core.jobs.accounts import filled_in
 from flurm.core.jobs.defaults import unwidened, widened, with_one_task_size, with_time_of_first, with_usual_memory
 from flurm.core.jobs.open_times import timed
-from flurm.core.places.asks import valid_asks_of
+from flurm.core.places.asks import TEXTS, valid_asks_of, with_count
 from flurm.core.places.oversubscription import MAY_SHARE, WHOLE_NODES
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.gres import GPU
@@ -36,6 +36,8 @@ def _followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[s
     if "min_nodes" in named and "max_nodes" not in named and was.max_nodes is not None:  # as scontrol 22.05 sends it
         is_exact = was.max_nodes == was.min_nodes
         spec = spec.with_(max_nodes=spec.min_nodes if is_exact else max(spec.min_nodes, was.max_nodes))
+    if (spec.min_nodes, spec.max_nodes) != (was.min_nodes, was.max_nodes) and not any(e in named for e in TEXTS):
+        spec = _with_devices_of_nodes(spec)
     has_followed = was.num_tasks and was.num_tasks == _tasks_of_nodes(was)
     is_decided = "ntasks_per_node" in named and (not was.num_tasks or spec.max_nodes == spec.min_nodes)
     if "num_tasks" not in named and (has_followed or is_decided):
@@ -49,6 +51,17 @@ def _followed(cluster: Cluster, was: JobSpec, spec: JobSpec, named: Collection[s
     if "partitions" in named and len(spec.partitions) > 1 and (first := cluster.partitions.get(spec.partitions[0])):
         spec = with_time_of_first(spec, first)
     return _with_time(cluster, _with_memory(cluster, spec, named), named)
+
+
+def _with_devices_of_nodes(spec: JobSpec) -> JobSpec:
+    """As many in all (--gpus) as its nodes come to: at least one for each, or what it says of each."""
+    for ask in valid_asks_of(spec):
+        if not (spec.tres_per_job and ask.in_all) or ask.per_task or ask.per_socket:
+            continue
+        most = ask.per_node * (spec.max_nodes or 0) or ask.in_all
+        if (count := max(min(ask.in_all, most), (ask.per_node or 1) * spec.min_nodes)) != ask.in_all:
+            spec = spec.with_(tres_per_job=with_count(spec.tres_per_job, ask, count))
+    return spec
 
 
 def _tasks_of_nodes(spec: JobSpec) -> int:

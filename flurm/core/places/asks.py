@@ -85,6 +85,12 @@ def counts_in(text: str | None) -> dict[tuple[str, str], int]:
     return found
 
 
+def with_count(text: str, ask: Ask, count: int) -> str:
+    """A text that has the ask, with another amount of it."""
+    key, named = (ask.name, ask.type), ":".join(filter(None, (ask.name, ask.type, str(count))))
+    return ",".join(item[:5] + named if key in counts_in(item) else item for item in text.split(","))
+
+
 @lru_cache(1024)
 def _read(texts: tuple[str | None, ...]) -> tuple[Ask, ...]:
     *amounts, cpus, memory = map(counts_in, texts)
