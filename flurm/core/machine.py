@@ -147,7 +147,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - clusters may be in a federation (`flurm.core.federation`);
 - what a request was answered is known for as long as somebody may send it again (`flurm.core.answers`);
 - an update is judged by what it changes (`flurm.core.jobs.entitlement`), starts from the request that MaxMemPerCPU has
-  widened, and the CPUs of cards follow it (`flurm.core.jobs.following`);
+  widened, and cards and their CPUs follow it (`flurm.core.jobs.following`);
 - a reservation's users and accounts need associations (`flurm.core.reservations.changes`), and its cores are dealt
   unevenly where equal parts do not fit (`flurm.core.reservations.choosing`);
 - where memory is not counted, an amount is still held to limits and to the nodes' size (`flurm.core.places.memory`);
