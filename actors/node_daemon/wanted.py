@@ -18,7 +18,9 @@ from actors.node_daemon.environment import NodeSystem
 from actors.node_daemon.exchange import CALL_TIMEOUT_S, Exchange
 from flurm.bridge.nodes.answers import TOO_SLOW
 from flurm.net import rpc
+from flurm.otp import OtpError
 from flurm.portable.sockets import has_hung_up, unanswered_s
+from flurm.threads import helper
 from protocol.constants import NO_VAL, MessageType
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -29,6 +31,8 @@ from protocol.messages.common import StepId
 __all__ = ["FRESH_S", "begin", "has_this_node"]
 
 FRESH_S = 1.0
+_KEPT_S = 600.0
+"""A controller that is back later than that misses the job when this node registers."""
 _RUNS_NOWHERE = (Errno.ESLURM_INVALID_JOB_ID, Errno.ESLURM_JOB_PENDING, Errno.ESLURM_ALREADY_DONE)
 
 log = structlog.get_logger(__name__)
@@ -36,7 +40,8 @@ log = structlog.get_logger(__name__)
 
 def begin(request: m.Launch | m.Prepare, job_id: int, exchange: Exchange, system: NodeSystem, timeout_s: float) -> int:
     """Have the steps process carry out a controller's order; 0, or why not. Where no controller says whether a late one
-    still holds, it does for as long as its sender waits for the answer. Raises OtpError."""
+    still holds, it does for as long as its sender waits for the answer; afterwards it is kept until one says so, for
+    slurmctld sends none again when it is back. Raises OtpError."""
 
     def within(seconds: float) -> int:
         number: int = system.call(
@@ -44,14 +49,28 @@ def begin(request: m.Launch | m.Prepare, job_id: int, exchange: Exchange, system
         )
         return number
 
+    def act_on(word: bool | None) -> int:
+        if word:
+            return within(CALL_TIMEOUT_S)
+        log.warning("late launch not begun", job=job_id, reason="nobody waits" if word is None else "not here any more")
+        is_script = isinstance(request, m.Launch) and request.spec.key.is_batch
+        return 0 if is_script else Errno.ESLURMD_CREDENTIAL_REVOKED  # slurmctld ends the job of a refused one, anywhere
+
+    def keep() -> None:
+        try:
+            if act_on(_word_at_last(job_id, system)) and isinstance(request, m.Prepare):
+                system.env.displays.close(job_id)
+        except OtpError as error:
+            log.error("launch failed", job=job_id, reason=str(error))
+
     connection = exchange.connection
     if not has_hung_up(connection) and (number := within(FRESH_S - unanswered_s(connection))) != TOO_SLOW:
         return number
     word = has_this_node(job_id, system)
-    if word is False or (word is None and has_hung_up(connection)):
-        log.warning("late launch not begun", job=job_id, reason="nobody waits" if word is None else "not here any more")
-        return Errno.ESLURMD_CREDENTIAL_REVOKED
-    return within(CALL_TIMEOUT_S)
+    if word is None and has_hung_up(connection):
+        helper(f"asks about job {job_id}", keep).start()
+        return 0
+    return act_on(word is not False)
 
 
 def has_this_node(job_id: int, system: NodeSystem) -> bool | None:
@@ -66,3 +85,12 @@ def has_this_node(job_id: int, system: NodeSystem) -> bool | None:
         log.info("no word on a late launch", job=job_id, reason=str(error))
         return None
     return False if return_code(answer) in _RUNS_NOWHERE else None
+
+
+def _word_at_last(job_id: int, system: NodeSystem) -> bool | None:
+    """`has_this_node`, once a controller is back; None where none is within `_KEPT_S`."""
+    word, until_s = None, time.monotonic() + _KEPT_S
+    while word is None and time.monotonic() < until_s:
+        time.sleep(FRESH_S)
+        word = has_this_node(job_id, system)
+    return word

@@ -63,11 +63,32 @@ def is_refused(cluster):
     return REFUSED in cluster.log.read_text() and not list(cluster.place.glob("spool/job*"))
 
 
-@pytest.mark.parametrize("word", ["n2", Errno.ESLURM_JOB_PENDING, Errno.ESLURM_IN_STANDBY_MODE])
+@pytest.mark.parametrize("word", ["n2", Errno.ESLURM_JOB_PENDING])
 def test_a_launch_that_its_sender_has_given_up_is_not_begun_without_a_yes(cluster, word):
     says(cluster, word)
     with hanging(cluster):
         sent(cluster, BATCH, script(cluster)).close()
+    assert is_refused(cluster)
+
+
+@pytest.mark.parametrize("nodes", ["n1", "n2"])
+def test_a_launch_of_a_controller_that_restarts_waits_for_its_word(cluster, nodes):
+    says(cluster, Errno.ESLURM_IN_STANDBY_MODE)
+    with hanging(cluster):
+        sent(cluster, BATCH, script(cluster)).close()
+    until(lambda: "no word on a late launch" in cluster.log.read_text())
+    assert not list(cluster.place.glob("spool/job*"))
+    says(cluster, nodes)
+    assert is_refused(cluster) if nodes == "n2" else cluster.ended(7).job_rc == 3 << 8
+
+
+def test_a_script_that_runs_elsewhere_is_not_refused_aloud_for_slurmctld_would_end_it_there(cluster):
+    says(cluster, "n2")
+    with hanging(cluster):
+        connection = sent(cluster, BATCH, script(cluster))
+        connection.shutdown(socket.SHUT_WR)  # it counts as late at once
+    with connection, connection.makefile("rb") as answer:
+        assert rpc.answer_of(answer.read()[4:], cluster.node.address).body.return_code == 0
     assert is_refused(cluster)
 
 
