@@ -27,7 +27,7 @@ from actors.net.forwarding import ForwardedConnection
 from actors.net.listener import Arrival
 from actors.net.reception import SERVE, Reception
 from actors.net.serving import CALL_TIMEOUT_S, NotInCharge, Service
-from actors.net.sockets import has_hung_up, send_all
+from actors.net.sockets import send_all
 from actors.tracer import TRACER, Span, Spans
 from flurm.otp import (
     CallTimeout,
@@ -44,6 +44,7 @@ from flurm.otp import (
     Stop,
     Timeout,
 )
+from flurm.portable.sockets import has_hung_up
 from flurm.raft.events import TransferLeadership
 from flurm.storage.errors import StorageError
 from flurm.threads import step_aside, when_waiting

@@ -10,7 +10,7 @@ from itertools import product
 from flurm.net.ports import families_of, to_bind
 from flurm.threads import waiting
 
-__all__ = ["accepted", "bound", "has_hung_up", "received", "send_all"]
+__all__ = ["accepted", "bound", "received", "send_all"]
 
 
 def bound(host: str, ports: Iterable[int], *, in_each_family: bool = False) -> list[socket.socket]:
@@ -73,11 +73,3 @@ def send_all(connection: socket.socket, parts: Sequence[bytes], timeout_s: float
             if sent < len(part):
                 connection.sendall(memoryview(part)[sent:])
             sent = max(0, sent - len(part))
-
-
-def has_hung_up(connection: socket.socket) -> bool:
-    """Whether a client whose request was read waits for no answer any more."""
-    try:
-        return not connection.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
-    except OSError as error:
-        return not isinstance(error, BlockingIOError)
