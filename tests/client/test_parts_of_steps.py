@@ -5,6 +5,7 @@ import os
 import pytest
 
 from flurm.client.errors import CommandError
+from flurm.client.sbatch.command import with_sizes_of_parts
 from flurm.client.sbatch.request import Script, describe
 from flurm.client.srun import files, mpi, parts, step, whole
 from flurm.client.steps import groups
@@ -102,6 +103,11 @@ def test_parts_are_told_of_by_their_old_names_too_and_each_name_has_one_number()
     told = groups.of_groups([{"SLURM_JOB_ID": "7"} | inherited, {"SLURM_JOB_ID": "8"}])
     old = {name: value for name, value in told.items() if "PACK" in name}
     assert old == {"SLURM_PACK_SIZE": "2", "SLURM_JOB_ID_PACK_GROUP_0": "7", "SLURM_JOB_ID_PACK_GROUP_1": "8"}
+
+
+def test_a_heterogeneous_job_that_submits_itself_again_gathers_no_variables():
+    first = with_sizes_of_parts([["HOME=/", "SLURM_NTASKS=1"], ["HOME=/", "SLURM_NTASKS=2"]])
+    assert with_sizes_of_parts([[*first, "SLURM_NTASKS=1"], [*first, "SLURM_NTASKS=2"]]) == first
 
 
 def test_tasks_inherit_nothing_that_is_told_of_another_part():

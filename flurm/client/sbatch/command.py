@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from itertools import zip_longest
 from pathlib import Path
 
@@ -37,7 +37,7 @@ from protocol.messages import (
     WillRunResponse,
 )
 
-__all__ = ["OPTIONS", "foretell", "run"]
+__all__ = ["OPTIONS", "foretell", "run", "with_sizes_of_parts"]
 
 _WRAP = "#!/bin/sh\n# This script was created by sbatch --wrap.\n\n{}\n"
 _FIRST_POLL_S, _LONGEST_POLL_S = 1.0, 10.0
@@ -193,16 +193,20 @@ def _ask(
     return answer
 
 
+def with_sizes_of_parts(environments: Sequence[Sequence[str | None]]) -> list[str | None]:
+    """The variables of a script whose parts have these; without the sizes of the parts of another job."""
+    sizes = ((n, each) for n, told in enumerate(environments) for each in told if each and each.startswith(_SIZES))
+    plain = ((n, each) for n, each in sizes if "_GROUP_" not in each.partition("=")[0])
+    own = [each.replace("=", f"_{word}_GROUP_{n}=", 1) for n, each in plain for word in PART_WORDS]
+    return [*(each for each in environments[0] if each and not each.startswith(_SIZES)), *own]
+
+
 def _submit(jobs: list[JobDescription], options: Options, controller: Controller, where: str | None) -> int:
     failure = "sbatch: error: Batch job submission failed: "
     if len(jobs) == 1:
         answer = _ask(jobs[0], MessageType.REQUEST_SUBMIT_BATCH_JOB, controller, failure)
     else:
-        sizes = (
-            (n, each) for n, job in enumerate(jobs) for each in job.environment if each and each.startswith(_SIZES)
-        )
-        own = [each.replace("=", f"_{word}_GROUP_{n}=", 1) for n, each in sizes for word in PART_WORDS]
-        jobs[0].environment = [*(each for each in jobs[0].environment if each and not each.startswith(_SIZES)), *own]
+        jobs[0].environment = with_sizes_of_parts([job.environment for job in jobs])
         answer = _ask(JobDescriptionList(jobs), MessageType.REQUEST_SUBMIT_BATCH_HET_JOB, controller, failure)
     if not isinstance(answer, SubmitResponse):
         raise CommandError("sbatch: error: Batch job submission failed: Unexpected message received")
