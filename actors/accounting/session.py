@@ -25,9 +25,9 @@ from flurm.accounting.desk import Desk
 from flurm.accounting.keeper import Keeper
 from flurm.bridge.configure import slurm_user_id
 from flurm.bridge.readable import make_readable
+from flurm.keepalive import keep_alive
 from flurm.net.persistent import TurnedDown
 from flurm.otp import GenServer, NoReply, Ok, OtpError, Stop, SystemPort
-from flurm.portable.keepalive import keep_alive
 from protocol.auth import CredentialError
 from protocol.constants import MessageType
 from protocol.errno import Errno

@@ -31,8 +31,8 @@ from flurm.core.effects import Done, Rejected, Reply
 from flurm.core.federation import origin
 from flurm.core.records.enums import Refusal
 from flurm.core.records.letters import Lock, Sync
+from flurm.keepalive import keep_alive
 from flurm.otp import GenServer, NoReply, Ok, Overloaded, Stop
-from flurm.portable.keepalive import keep_alive
 from protocol import messages as wire
 from protocol.constants import MessageType
 from protocol.errno import Errno

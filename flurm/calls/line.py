@@ -13,7 +13,7 @@ import os
 import socket
 import time
 
-from flurm.portable.keepalive import keep_alive
+from flurm.keepalive import keep_alive
 
 __all__ = ["Broken", "Line"]
 

@@ -9,8 +9,8 @@ import time
 from collections.abc import Sequence
 from typing import Any
 
+from flurm.keepalive import keep_alive
 from flurm.net.rpc import DEFAULT_TIMEOUT_S, Unreachable
-from flurm.portable.keepalive import keep_alive
 from flurm.portable.sockets import NO_SIGNAL
 from protocol.auth import FrameSigner
 from protocol.dbd_constants import PersistType
