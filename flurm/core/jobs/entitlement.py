@@ -30,7 +30,8 @@ def completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
 
 
 def _completed(cluster: Cluster, spec: JobSpec) -> JobSpec:
-    spec = accounts.filled_in(cluster, spec.with_(partitions=partition_names(cluster, spec)))
+    spec = accounts.without_strange_account(cluster, spec.with_(partitions=partition_names(cluster, spec)))
+    spec = accounts.filled_in(cluster, spec)
     spec = with_defaults(cluster, spec)  # its QOS may free it of MinNodes
     if spec.takes_max_time and spec.time_limit_min is None and (most := open_times.allowed(cluster, spec)):
         return spec.with_(time_limit_min=most)

@@ -278,6 +278,8 @@ def with_changes(cluster: Cluster, job: Job, command: UpdateJob) -> Job:
     if not changes:
         return job
     before, spec = job.spec, job.spec.with_(**changes)
+    if "account" in changes and spec.partitions:
+        spec = accounts.without_strange_account(cluster, spec)
     if "licenses" in changes:
         spec = spec.with_(license_choice=None)
     if job.state is JobState.PENDING and cluster.machine_version >= 2:
