@@ -27,7 +27,7 @@ from flurm.core.reservations.access import names_in
 from flurm.sched.preemption import Preemptor
 from flurm.sched.queue import partitions_to_try
 from flurm.sched.reserved import Calendar, Fence
-from flurm.sched.shapes import Shape, duration_s, shape_of
+from flurm.sched.shapes import Shape, duration_s, shape_of, until_its_deadline
 from flurm.sched.timeline import Timeline
 
 
@@ -58,9 +58,10 @@ def will_run(cluster: Cluster, request: JobSpec | Job, now_s: int) -> Forecast |
             continue
         fence = calendar.fence(reservation, calendar.borrowed_by(job.spec))
         opens_s = now_s if reservation is None else calendar.opens_s(reservation, job.spec, name) or now_s
-        length_s = duration_s(wanted_of(job.spec), cluster.partitions[name])
+        timed = job.with_(spec=until_its_deadline(cluster, job, cluster.partitions[name], now_s))
+        length_s = duration_s(wanted_of(timed.spec), cluster.partitions[name])
         from_s = _licensed_s(cluster, job.spec, calendar, fence, max(opens_s, job.spec.begin_s), length_s)
-        found = _in_partition(cluster, layout, job, name, from_s, fence, is_now=from_s <= now_s)
+        found = _in_partition(cluster, layout, timed, name, from_s, fence, is_now=from_s <= now_s)
         if isinstance(found, Forecast) and fence.is_over(found.start_s):
             found = Refusal.RESERVATION_INVALID
         if isinstance(found, Refusal):

@@ -298,7 +298,7 @@ class Pass:
 
     def _ways(self, spec: JobSpec, shape: Shape, standing: Standing) -> Iterable[Shape]:
         """On nodes that it would rather have (--prefer); as it is; until something is in the way (--time-min)."""
-        if spec.time_min_min and shape.duration_s < YEAR_S:
+        if (spec.time_min_min or spec.deadline_s) and shape.duration_s < YEAR_S:
             spec = spec.with_(time_limit_min=shape.duration_s // 60)
         if spec.prefer and is_expression(spec.prefer, is_accepted=True):
             yield self._screen.shape_of(

@@ -69,7 +69,7 @@ class Screen:
 
     def prepare(self, job: Job, partition: Partition, reservation: str | None) -> tuple[Shape, Standing] | Verdict:
         """For a try in one partition and reservation."""
-        spec, name = job.spec, partition.name
+        spec, name = shapes.until_its_deadline(self._cluster, job, partition, self._now_s), partition.name
         if reservation is not None and (opens_s := self.calendar.opens_s(reservation, spec, name)) != self._now_s:
             return Verdict(Reason.RESERVATION, start_s=opens_s or 0, reservation=reservation)
         standing = self._standing_of(spec, partition)

@@ -6,13 +6,14 @@ from dataclasses import dataclass, field, replace
 
 import msgspec
 
+from flurm.core.jobs.defaults import time_limit_at, time_limit_of
 from flurm.core.places.asks import BadGres
 from flurm.core.places.names import BadNodeList, compress
 from flurm.core.places.placement import Demand, Free, Layout, Wanted, demand_of, eligible_for, fits_when_idle, misfit_of
 from flurm.core.policy.tally import Need
 from flurm.core.records.cluster import Cluster
 from flurm.core.records.enums import Reason
-from flurm.core.records.jobs import Allocation
+from flurm.core.records.jobs import Allocation, Job, JobSpec
 from flurm.core.records.nodes import Partition
 from flurm.core.records.record import UNLIMITED
 from flurm.sched.reserved import OPEN, Fence
@@ -110,6 +111,15 @@ def unavailable(shape: Shape, idle: Free, now_s: int) -> Verdict | None:
     first = min((each.reservation for each in met), key=lambda each: (not each.has("MAINT"), each.start_s))
     why = "Reserved for maintenance" if first.has("MAINT") else "May be reserved for other job"
     return Verdict(Reason.NODE_NOT_AVAIL, f"{Reason.NODE_NOT_AVAIL}, {why}", reservation=first.name)
+
+
+def until_its_deadline(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> JobSpec:
+    """A job without a time limit, with the one that its deadline would give it if it started now."""
+    spec = job.spec
+    if not spec.deadline_s or spec.time_limit_min is not None or cluster.machine_version < 2:
+        return spec
+    minutes = time_limit_at(job, partition, now_s)
+    return spec.with_(time_limit_min=minutes) if minutes < time_limit_of(job, partition) else spec
 
 
 def duration_s(wanted: Wanted, partition: Partition) -> int:
