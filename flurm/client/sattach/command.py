@@ -16,7 +16,7 @@ from flurm.client.steps.asking import number
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import step_named
 from flurm.client.steps.nodes import Nodes
-from flurm.client.steps.streams import End, Streams, Unwritable, feed
+from flurm.client.steps.streams import Broken, End, Streams, Unwritable, feed
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
@@ -77,6 +77,7 @@ class _Attached:
         carrier = wire.LaunchCredential(credential=wire.CredentialBody(step_id=step), signature=key.encode() + b"\0")
         asked = wire.ReattachTasks(None, step, key, [self._inbox.port], [self._streams.port], carrier)
         answers = Nodes(controller, expand(layout.node_list)).ask_all(MessageType.REQUEST_REATTACH_TASKS, asked)
+        self._names = list(answers)
         self._nodes: set[int] = set()
         self._running: set[int] = set()
         for place, (name, answer) in enumerate(answers.items()):
@@ -91,6 +92,8 @@ class _Attached:
         """Until all have ended."""
         statuses = []
         while self._running or self._nodes - self._streams.drained:
+            if not self._running:
+                self._streams.expect_end()
             match self._inbox.next(time.monotonic() + ENDS_S):
                 case wire.TaskExit(return_code=status, task_id_list=tasks):
                     statuses.append(status)
@@ -99,6 +102,8 @@ class _Attached:
                         f"killed by signal {status & 0x7F}" if status & 0x7F else f"exited with exit code {status >> 8}"
                     )
                     self._voice.complain("\n".join(f"task {task} {how}" for task in tasks if status))
+                case Broken() as broken:
+                    self._voice.complain(broken.in_words(self._names))
                 case signal.SIGPIPE:
                     raise BrokenPipeError
                 case Unwritable(reason):

@@ -233,7 +233,7 @@ class _Srun:
         tasks, takers = [], []
         for each, layout in zip(ready, layouts, strict=True):
             streams = each.listen(self._inbox, told)
-            tasks.append(Tasks(each.request.step_id, layout, streams.drained))
+            tasks.append(Tasks(each.request.step_id, layout, streams))
             takers += [(end, streams, set(range(layout.node_cnt))) for end in each.sources]
         watch = Watch(tasks, self._controller, self._voice, self._manners)
         watch.window = window

@@ -18,7 +18,7 @@ from flurm.client.jobs import ranges
 from flurm.client.steps import ends
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.names import name_of
-from flurm.client.steps.streams import Unwritable
+from flurm.client.steps.streams import Broken, Streams, Unwritable
 from flurm.client.steps.terminal import Window
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
@@ -52,9 +52,9 @@ class NotLaunched(NamedTuple):
 
 
 class Tasks:
-    """Those of one part of a step, by their numbers within it; `drained` is that of its `Streams`."""
+    """Those of one part of a step, by their numbers within it."""
 
-    def __init__(self, step: wire.StepId, layout: wire.StepLayout, drained: set[int]) -> None:
+    def __init__(self, step: wire.StepId, layout: wire.StepLayout, streams: Streams) -> None:
         self.step, self.name = step, f"StepId={name_of(step)}"
         self.on = dict(zip(expand(layout.node_list), layout.tids, strict=True))
         self.node_of = {task: node for node, tasks in self.on.items() for task in tasks}
@@ -63,7 +63,7 @@ class Tasks:
         """Nodes whose output is waited for, by their place."""
         self.unlaunched = set(self.on)
         """Nodes that have not said yet how their launch went."""
-        self._drained = drained
+        self.streams = streams
 
     @property
     def are_running(self) -> bool:
@@ -73,7 +73,7 @@ class Tasks:
     @property
     def are_over(self) -> bool:
         """Whether nothing more comes of them."""
-        return not self.are_running and self.awaited <= self._drained
+        return not self.are_running and self.awaited <= self.streams.drained
 
     def is_named_by(self, ended: wire.StepId) -> bool:
         """Whether the controller means them. slurmctld 22.05 names no job, and has its id where the step's would be."""
@@ -108,6 +108,9 @@ class Watch:
     def follow(self, inbox: Inbox) -> int:
         """Until the step is over; its wait status."""
         while not all(part.are_over for part in self._parts):
+            for part in self._parts:
+                if not part.are_running:
+                    part.streams.expect_end()
             heard = inbox.next(self._leave_at_s or self._kill_at_s if self._is_running() else None)
             if isinstance(heard, signal.Signals):
                 self._signalled(heard)
@@ -153,6 +156,10 @@ class Watch:
                 if error.number == Errno.ESLURM_PROTOCOL_INCOMPLETE_PACKET:
                     self._voice.complain(f"{node} cannot read the request, as when its flurmd is of the first release")
                 self._not_launched(part, node, error.number)
+            case Broken(part.streams, place):
+                self._voice.complain(heard.in_words(list(part.on)))
+                if not self._manners.outlives_nodes and not part.ended.keys() >= {*list(part.on.values())[place]}:
+                    self._kill()
             case wire.StepId() if part.is_named_by(heard):
                 if self._leave_at_s is None:  # else this is the echo of what was sent from here
                     self._send(signal.SIGKILL, but=part)

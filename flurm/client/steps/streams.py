@@ -19,11 +19,12 @@ from typing import NamedTuple
 from flurm.client.steps.inbox import Inbox
 from flurm.client.steps.ports import listen
 from flurm.config import Config
+from flurm.keepalive import keep_alive
 from flurm.streams import write_all
 from flurm.threads import helper
 from protocol.stdio import ALL_TASKS, Output, PacketType, SrunStreams
 
-__all__ = ["End", "Streams", "Unwritable", "feed"]
+__all__ = ["Broken", "End", "Streams", "Unwritable", "feed"]
 
 _WRITING = threading.Lock()
 """The parts of a step may write to one pipe."""
@@ -40,6 +41,17 @@ class Unwritable(NamedTuple):
     """For the inbox: output is lost from now on."""
 
     reason: str
+
+
+class Broken(NamedTuple):
+    """For the inbox: the connection of a node, by its place, was reset or is dead, and had not brought all output."""
+
+    streams: Streams
+    node: int
+
+    def in_words(self, names: Sequence[str]) -> str:
+        """What the user is told; `names` are those of the step's nodes."""
+        return f"the connection to {names[self.node]} has broken: output of its tasks is lost"
 
 
 class Streams:
@@ -65,6 +77,10 @@ class Streams:
         self._ends = {PacketType.STDOUT: out, PacketType.STDERR: err}
         self._width = len(str(sum(map(len, tasks)) - 1)) if labels else 0
         self._nodes: dict[int, tuple[socket.socket, SrunStreams]] = {}
+        self._failed: set[int] = set()
+        """Nodes whose connection has given an error. Only one thread gets it: the one that reads, or one that sends."""
+        self._unfinished: set[int] = set()
+        self._expects_end = False
         self._arrived = threading.Condition()
         self.port = listen(config, self._read, lasting=len(tasks))
 
@@ -75,11 +91,26 @@ class Streams:
             self._arrived.wait_for(lambda: meant <= self._nodes.keys())
 
         def send(data: bytes) -> None:
-            for connection, streams in (self._nodes[node] for node in meant):
-                with contextlib.suppress(OSError):
+            for node in meant:
+                connection, streams = self._nodes[node]
+                try:
                     connection.sendall(streams.send_input(data, task) if data else streams.end_input(task))
+                except (ConnectionResetError, TimeoutError):
+                    self._note(node, self._failed)
+                except OSError:
+                    pass
 
         return send
+
+    def expect_end(self) -> None:
+        """The tasks have ended: find out where a node has lost its connection unknown to this end. Earlier, a network
+        that is away for some minutes would cost a quiet step its streams."""
+        with self._arrived:
+            if not self._expects_end:
+                self._expects_end = True
+                for connection, _ in self._nodes.values():
+                    with contextlib.suppress(OSError):
+                        keep_alive(connection)
 
     def _read(self, connection: socket.socket) -> None:
         streams = SrunStreams(self._key, self._tasks)
@@ -92,8 +123,13 @@ class Streams:
                     self._show(said)
                     if not streams.streams_left:
                         self._drain(streams.init.nodeid)
+        except (ConnectionResetError, TimeoutError):
+            if streams.init is not None:
+                self._note(streams.init.nodeid, self._failed)
         finally:
             if streams.init is not None:
+                if streams.streams_left:
+                    self._note(streams.init.nodeid, self._unfinished)
                 self._drain(streams.init.nodeid)
 
     def _welcome(self, node: int, connection: socket.socket, streams: SrunStreams) -> None:
@@ -102,6 +138,13 @@ class Streams:
             with self._arrived:
                 self._nodes[node] = connection, streams
                 self._arrived.notify_all()
+
+    def _note(self, node: int, among: set[int]) -> None:
+        with self._arrived:
+            among.add(node)
+            if node in self._failed and node in self._unfinished:
+                self._unfinished.remove(node)
+                self._inbox.put(Broken(self, node))
 
     def _drain(self, node: int) -> None:
         self.drained.add(node)
