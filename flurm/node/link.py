@@ -25,6 +25,8 @@ class Link:
 
     def __init__(self, loop: Loop, take: Callable[[int, bytes], None], changed: Callable[[], None]) -> None:
         self.is_connected = self.is_lost = False
+        self.was_reset = False
+        """Whether it was lost in a way that a firewall can bring about as well."""
         self.unsent = bytearray()
         self._loop, self._take, self._changed = loop, take, changed
         self._connection = socket.socket()
@@ -87,10 +89,12 @@ class Link:
             if events & select.POLLIN:
                 self._receive()
             elif events & (HANGS_UP | select.POLLHUP | select.POLLERR):
+                self.was_reset = self._connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == errno.ECONNRESET
                 self.lose()
         except BlockingIOError:
             pass
-        except (OSError, ValueError):
+        except (OSError, ValueError) as error:
+            self.was_reset = isinstance(error, ConnectionResetError)
             self.lose()
 
     def _receive(self) -> None:

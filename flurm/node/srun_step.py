@@ -41,6 +41,8 @@ TOGETHER_S = 0.1
 REST_S = 5.0
 """So long srun has for the rest of the output of a step that was to end, and an sattach for that of any."""
 PROBE_S = 1.0
+DOUBT_S = 60.0
+"""So long after a reset srun is looked for: a firewall that has reset one connection may refuse others for a while."""
 
 
 class SrunStep(StepManager):
@@ -58,6 +60,7 @@ class SrunStep(StepManager):
         self.told: list[dict[str, Any]] = []
         self.untold: list[Child] = []
         self.tell_at_s: float | None = None
+        self.look_at_s: float | None = None
 
     def close(self) -> bool:
         """As of any step."""
@@ -182,12 +185,15 @@ class SrunStep(StepManager):
         self.control.tell(self.told[-1])
 
     def _serve(self, most_ms: int | None = None) -> None:
-        if self.tell_at_s is not None:
-            due_ms = max(0, int((self.tell_at_s - time.monotonic()) * 1000) + 1)
+        for due_s in filter(None, (self.tell_at_s, self.look_at_s)):
+            due_ms = max(0, int((due_s - time.monotonic()) * 1000) + 1)
             most_ms = due_ms if most_ms is None else min(due_ms, most_ms)
         super()._serve(most_ms)
         if self.tell_at_s is not None and time.monotonic() >= self.tell_at_s:
             self._tell_ended()
+        if self.look_at_s is not None and time.monotonic() >= self.look_at_s:
+            self.look_at_s = None
+            self._look_for_srun()
 
     def _has_started(self, child: Child) -> None:
         """Nobody is told of one: all begin at once."""
@@ -273,6 +279,12 @@ class SrunStep(StepManager):
         super()._obey(command)
 
     def _srun_is_lost(self) -> None:
+        if self.streams.srun.was_reset:
+            self.look_at_s = time.monotonic() + DOUBT_S
+        else:
+            self._look_for_srun()
+
+    def _look_for_srun(self) -> None:
         """Ends the step where srun is no more. Where it only cannot be reached, the tasks go on without it."""
         if not self.streams.srun.is_connected or not any(child.lives for child in self.tasks):
             return
