@@ -1,9 +1,10 @@
 """Registrar: tells the controllers that this node is here, at start, when asked, and when none has been heard of.
 
 Casts    "register", "prolog failed": register, and say that the node is not fit to run jobs
-Infos    "register" (retry), "heartbeat", "partitions"
+Infos    "register" (retry), "heartbeat", "partitions", "programs"
 Effects  registrations to the controller in charge; before the first of them the site's health check; a warning for each
-         partition that this node says it belongs to, and that the controllers do not have it in
+         partition that this node says it belongs to, and that the controllers do not have it in, and one where the
+         site has programs for nodes and this one has no slurm.conf
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ import structlog
 from actors.node_daemon import messages as m
 from actors.node_daemon.controllers import Controllers, refusal, retry_delay_s, return_code
 from actors.node_daemon.environment import NodeEnvironment
-from actors.node_daemon.registration import left_out, registration, shape
+from actors.node_daemon.registration import left_out, programs_named, registration, shape
 from actors.node_daemon.settings import Settings
 from flurm.net import rpc
 from flurm.node import inventory
@@ -29,9 +30,9 @@ from protocol.constants import MessageType, ShowFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
 from protocol.hostlist import HostlistError
-from protocol.messages import PartitionInfoRequest, PartitionInfoResponse, ReturnCodeText
+from protocol.messages import BuildInfoResponse, LastUpdate, PartitionInfoRequest, PartitionInfoResponse, ReturnCodeText
 
-REGISTER, HEARTBEAT, PARTITIONS = "register", "heartbeat", "partitions"
+REGISTER, HEARTBEAT, PARTITIONS, PROGRAMS = "register", "heartbeat", "partitions", "programs"
 PROLOG_FAILED = "prolog failed"
 LAST_RETRY_S = 10.0
 SETTLED_S = 1.0
@@ -57,6 +58,8 @@ class State(msgspec.Struct):
     last_s: float = 0.0
     left_out: dict[str, str] = {}
     """Partitions that do not have this node though it names them, and why: what was logged last."""
+    compared: Settings | None = None
+    """Those for which the site's programs were last asked about: it is done once for each reconfiguration."""
     lacks: bool = False
     """Whether a card was missing at the last heartbeat."""
     unheard: bool = False
@@ -105,6 +108,8 @@ class Registrar(GenServer[NodeEnvironment]):
                 self.send_after(state.settings.heartbeat_s, HEARTBEAT)
             case "partitions":
                 self._look_at_partitions(state)
+            case "programs":
+                self._look_at_programs(state)
         return NoReply(state)
 
     def _look_at_partitions(self, state: State) -> None:
@@ -121,6 +126,20 @@ class Registrar(GenServer[NodeEnvironment]):
             if state.left_out.get(name) != why:
                 log.warning("this node is not in a partition that it names", partition=name, reason=why)
         state.left_out = found
+
+    def _look_at_programs(self, state: State) -> None:
+        try:
+            site = state.controllers.call(MessageType.REQUEST_BUILD_INFO, LastUpdate()).body
+        except (rpc.Unreachable, ProtocolError) as error:
+            log.debug("programs not looked at", reason=str(error))
+            return
+        state.compared = state.settings
+        if isinstance(site, BuildInfoResponse) and (keys := programs_named(site)):
+            log.warning(
+                "the site's programs do not run on this node, which has no slurm.conf",
+                keys=",".join(keys),
+                remedy="name a copy as slurm_conf in its flurm.toml, or start it as `flurm slurmd --conf-server HOST`",
+            )
 
     def _register(self, state: State) -> None:
         if state.retry is not None:
@@ -159,6 +178,8 @@ class Registrar(GenServer[NodeEnvironment]):
             log.info("registered", controller=f"{address[0]}:{address[1]}", version=hex(version), jobs=len(steps))
         if state.joins and state.settings.partitions:
             self.send_after(SETTLED_S, PARTITIONS)
+        if not state.settings.programs.slurm_conf and state.compared is not state.settings:
+            self.send_after(SETTLED_S, PROGRAMS)
         state.joins, state.status = False, 0
         state.registered, state.failures, state.last_s = True, 0, time.monotonic()
 

@@ -19,7 +19,7 @@ from flurm.node.spec import StepKey
 from protocol.codec import pack
 from protocol.constants import NO_VAL, DynamicNode
 from protocol.hostlist import expand
-from protocol.messages import PartitionInfo
+from protocol.messages import BuildInfoResponse, PartitionInfo
 from protocol.messages.common import StepId
 from protocol.messages.nodes import NodeRegistration, PingResponse, SlurmdStatus
 
@@ -106,6 +106,20 @@ def left_out(settings: Settings, partitions: Iterable[PartitionInfo]) -> dict[st
         elif settings.node_name not in expand(known[name]):
             why[name] = "the controller goes by its own configuration, which does not have this node there"
     return why
+
+
+def programs_named(site: BuildInfoResponse) -> list[str]:
+    """The keys by which a controller's configuration has nodes run a program."""
+    named = {
+        "Prolog": site.prolog or any(site.prologs),
+        "Epilog": site.epilog or any(site.epilogs),
+        "TaskProlog": site.task_prolog,
+        "TaskEpilog": site.task_epilog,
+        "HealthCheckProgram": site.health_check_program,
+        "RebootProgram": site.reboot_program,
+        "UnkillableStepProgram": site.unkillable_program,
+    }
+    return [key for key, program in named.items() if program]
 
 
 def _node_line(settings: Settings, hardware: Hardware) -> str:
