@@ -73,7 +73,7 @@ def test_another_slurmd_timeout_is_not_said_to_take_a_restart():
     assert in_force(old, new).slurmd.heartbeat_interval == 10_000
 
 
-def test_reports_go_to_the_accounting_daemon_that_is_named_now(monkeypatch):
+def test_reports_go_to_the_accounting_daemon_that_is_named_now(monkeypatch, tmp_path):
     called, closed = [], []
 
     def connect(addresses, *_):
@@ -91,7 +91,7 @@ def test_reports_go_to_the_accounting_daemon_that_is_named_now(monkeypatch):
     one = object.__new__(courier.Courier)
     vars(one).update(
         _env=env, own_cluster="here", is_missed=False, _connection=None, _addresses=[], _registered=None,
-        _to_send=SimpleNamespace(waiting=0, close=lambda: None, oldest=dict),
+        _to_send=SimpleNamespace(waiting=0, close=lambda: None, oldest=dict), books=SimpleNamespace(directory=tmp_path),
     )  # fmt: skip
     for host in ("old", "old", "new", "new"):
         env.config = config_of("AccountingStoragePort=6819", f"AccountingStorageHost={host}")
