@@ -151,6 +151,7 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a reservation's users and accounts need associations (`flurm.core.reservations.changes`), and its cores are dealt
   unevenly where equal parts do not fit (`flurm.core.reservations.choosing`);
 - where memory is not counted, an amount is still held to limits and to the nodes' size (`flurm.core.places.memory`);
+- a job in an account that is not its user's has his default one, unless that is refused (`flurm.core.jobs.accounts`);
 - a job ages within the limits of all its associations (`flurm.core.policy.priority`).
 """
 

@@ -65,6 +65,14 @@ def test_where_associations_are_enforced_it_is_refused():
 
 def test_before_any_account_is_made_the_name_stays():
     site = Site()
-    accounts = site.cluster.registry.accounts.delete("arts").delete("physics")
-    site.cluster = site.cluster.with_(own_registry=site.cluster.registry.with_(accounts=accounts))
-    assert site.job(site.submit(account="project")).spec.account == "project"
+    others = [each for each in site.cluster.registry.associations.values() if each.account != "root"]
+    site.rows(*(each.with_(deleted=True) for each in others), Association("here", "root", "root", id=2))
+    assert charged(site, site.submit(user=0)) == ("root", 2)
+    assert charged(site, site.submit(user=0, account="project")) == ("project", None)
+
+
+def test_under_a_daemon_it_is_the_same_though_the_copy_of_its_registry_has_only_associations():
+    site = Site()
+    registry = site.cluster.registry
+    site.cluster = site.cluster.with_(own_registry=registry.with_(accounts=type(registry.accounts)()))
+    assert charged(site, site.run(account="nowhere")) == ("physics", 5)

@@ -30,12 +30,13 @@ def without_strange_account(cluster: Cluster, spec: JobSpec) -> JobSpec:
     """Unless that is refused, a job that names an account which is not its user's has his default one: else it would be
     charged to nobody. Before anybody has made an account, the name is a label and stays."""
     is_open = cluster.accounting.is_named and "associations" not in cluster.accounting.enforced
-    if not (spec.account and is_open and len(cluster.registry.accounts) > 1 and cluster.machine_version >= 2):
+    if not (spec.account and is_open and cluster.machine_version >= 2):
         return spec
     if any(association_of(cluster, spec, name) for name in spec.partitions):
         return spec
     plain = spec.with_(account=None)
-    return plain if association_of(cluster, plain, spec.partitions[0]) else spec
+    has_accounts = any(each.account != "root" and not each.deleted for each in cluster.registry.associations.values())
+    return plain if has_accounts and association_of(cluster, plain, spec.partitions[0]) else spec
 
 
 def filled_in(cluster: Cluster, spec: JobSpec) -> JobSpec:
