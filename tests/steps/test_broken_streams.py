@@ -45,3 +45,9 @@ def test_sattach_ends_after_the_tasks_and_says_that_output_is_lost(site):
 def test_a_step_is_aborted_that_would_wait_for_its_input_for_ever(site, srun):
     done = with_resets(site, AT_SRUN, f"while echo .; do sleep 0.2; done | {srun} -w n1 sh -c 'touch up; wc -l'")
     assert done.exit == 137, done
+
+
+def test_with_no_kill_it_goes_on(site):
+    srun = "flurm srun --no-kill -w n1 sh -c 'touch up; sleep 8; touch done'"
+    done = with_resets(site, AT_SRUN, f"while echo .; do sleep 0.2; done | {srun} && ls done")
+    assert (done.exit, done.stdout, BROKEN in done.stderr) == (0, "done\n", True), done
