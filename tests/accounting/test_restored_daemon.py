@@ -105,11 +105,15 @@ def test_tasks_of_arrays_and_parts_of_jobs_are_as_in_the_backup(keeper):
     cast = Cast(keeper, "sqlite" if keeper == "flurmdbd" else "mariadb", "flurm")
     parts = "-J parts --mem=10 : -J parts --mem=10"
     with Office(cast, nodes=("n1", "n2", "n3", "n4")) as office:
-        office.does(f"{JOB} tasks -a 1-4%1; sbatch -Q -H -o /dev/null {parts} --wrap 'sleep 600'")
-        office.until("squeue -ht R | grep -q tasks")
+        office.does(f"{JOB} tasks -a 1-4%1")
+        office.until("squeue -ht R | grep -q tasks")  # a task takes an id when it starts
+        office.does(f"sbatch -Q -H -o /dev/null {parts} --wrap 'sleep 600'")
         office.does(f"flurm backup create {CONFIG} /mnt/root/backup", host=True)
         office.does("sleep 1; scontrol update job=70000 arraytaskthrottle=2; scancel 70000_4")
-        office.does(f"{JOB} more -a 1-3%1; sbatch -Q -o /dev/null {parts} --wrap 'sleep 600'")
+        office.until("[ $(squeue -ht R | grep -c tasks) = 2 ]")
+        office.does(f"{JOB} more -a 1-3%1")
+        office.until("squeue -ht R | grep -q more")
+        office.does(f"sbatch -Q -o /dev/null {parts} --wrap 'sleep 600'")
         office.until(f"[ $({told} | grep -c RUNNING) = 5 ]")
         stop_controller(office)
         office.does(f"flurm backup restore --force {CONFIG} /mnt/root/backup", host=True)
