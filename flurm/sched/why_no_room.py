@@ -42,7 +42,7 @@ def counted(number: int, noun: str) -> str:
 
 
 def _idle_cpus(node: Node) -> int:
-    return max(0, node.job_cpus - node.used.cpus)
+    return max(0, node.job_cpus - node.taken_cpus)
 
 
 def _how_much(cluster: Cluster, spec: JobSpec, partition: Partition, nodes: list[Node]) -> str:

@@ -233,3 +233,10 @@ def test_a_part_with_several_partitions_is_told_of_one_in_which_it_can_run():
 def test_a_limit_of_the_partition_that_has_its_node_tells_more_than_that_another_lacks_it():
     site = Site(SHORT, "PartitionName=long Nodes=n2")
     assert site.reason(site.run(1, 60, partitions=("long", "short"), required_nodes="n1")) == "PartitionTimeLimit"
+
+
+def test_the_other_threads_of_jobs_cores_are_not_called_idle():
+    threads = "NodeName=two Sockets=1 CoresPerSocket=2 ThreadsPerCore=2 RealMemory=1000"
+    site = Site("SelectTypeParameters=CR_CPU", threads, "PartitionName=p Nodes=two")
+    *_, third = (site.run(partition="p") for _ in range(3))
+    assert "0 of 4 CPUs in service are idle" in site.why(third)
