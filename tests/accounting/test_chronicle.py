@@ -5,6 +5,7 @@ from typing import get_args
 import pytest
 from msgspec import structs
 
+from flurm.accounting.chronicle import reports_of
 from flurm.accounting.chronicle.deeds import ACTIONS
 from flurm.accounting.history.listings import deeds
 from flurm.bridge.context import Context
@@ -18,6 +19,7 @@ from flurm.core.records.enums import JobState, Reason, Refusal
 from flurm.core.records.registry import ENERGY, MEMORY
 from flurm.core.records.steps import StepSpec, id_of
 from flurm.core.records.used import Gauge, Used
+from flurm.core.watching import watched
 from flurm.sched.admission import admitted
 from protocol import messages as w
 from protocol.constants import NO_VAL, JobReason, JobStateFlag
@@ -362,3 +364,16 @@ def test_a_job_asks_for_all_memory_of_a_node_also_where_none_is_counted(ledger):
     ledger.submit(user=ANN, memory_per_node_mib=0)
     (job,) = ledger.sacct()
     assert f",2={min(node.job_memory_mib for node in ledger.cluster.nodes.values())}," in job.tres_req_str
+
+
+@pytest.mark.parametrize(("is_cancelled", "told"), [(False, [(JobState.FAILED, 3 << 8, 2 << 8)]), (True, [])])
+def test_a_step_whose_failure_comes_after_the_end_of_the_script_is_in_the_jobs_end(ledger, is_cancelled, told):
+    job = ledger.start(user=ANN, digest="script")
+    ledger.do(c.CreateStep(ANN, job, StepSpec(), now_s=1000))
+    if is_cancelled:  # who has done that is known only once
+        ledger.kill(job, ANN)
+    else:
+        ledger.do(c.BatchEnded(now_s=1001, job_id=job, node="n1", exit_status=3 << 8))
+    late = watched(ledger.cluster, c.StepEnded(job, 0, exit_status=2 << 8, now_s=1002))
+    ends = [each for kind, each in reports_of(late, str.encode) if kind == Dbd.DBD_JOB_COMPLETE]
+    assert [(each.job_state, each.exit_code, each.derived_ec) for each in ends] == told

@@ -83,6 +83,7 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
             was = None
     if was is not None:
         if was.state.is_finished and job.state.is_finished:
+            yield from _end_once_more(was, job, change)
             return
         if runs(was) and was.spec.reservation and not job.spec.reservation and was.state is job.state:
             return  # it has outlived its reservation, which stays in its record
@@ -111,6 +112,13 @@ def of(was: Job | None, job: Job, change: Change) -> Iterator[Report]:
     if job.state.is_finished:
         ended = job.with_(end_s=job.queued_s) if job.end_s < job.queued_s else job  # it began a second ahead
         yield _end(ended, JobStateFlag.REQUEUE if job.tie and job.tie.requeue else job.state, change)
+
+
+def _end_once_more(was: Job, job: Job, change: Change) -> Iterator[Report]:
+    """A node may tell of a step that has failed only after the end of the script. slurmdbd derives no code itself."""
+    has_ended_by_itself = job.state in (JobState.COMPLETED, JobState.FAILED) and not (job.tie and job.tie.requeue)
+    if has_ended_by_itself and job.derived_exit_status != was.derived_exit_status:
+        yield _end(job.with_(end_s=max(job.end_s, job.queued_s)), job.state, change)
 
 
 def _waits_for_others(job: Job) -> tuple[bool, bool]:
