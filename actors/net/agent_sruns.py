@@ -60,11 +60,11 @@ def grant(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Step
 def look_for_submitter(task: Task, attempt: int, cluster: Cluster, env: Surroundings) -> Steps:
     """End an allocation whose salloc or srun has not answered for InactiveLimit."""
     limit_s = env.config.inactive_limit
-    if not limit_s or (yield from _is_there(cluster.jobs[task.job_id])):
+    if not limit_s or not (silence := (yield from _why_not_taken(_ping(cluster.jobs[task.job_id])))):
         return Sent(task, attempt, reached=True, done=True)
     if attempt < FURTHER_LOOKS:
         return Sent(task, attempt, reached=True, done=False, retry_after_s=limit_s / FURTHER_LOOKS)
-    log.info("allocation ended for InactiveLimit", job=task.job_id)
+    log.info("allocation ended for InactiveLimit", job=task.job_id, reason=silence)
     ended = c.SubmitterGone(now_s=int(env.clock.time()), job_id=task.job_id)
     return Sent(task, attempt, reached=True, done=True, commands=(ended,))
 
@@ -119,9 +119,14 @@ def _ping(job: Job) -> Question:
 
 def _is_taken(question: Question) -> Generator[Question, rpc.Answer, bool]:
     """Whether somebody takes a message, whatever he makes of it."""
+    return not (yield from _why_not_taken(question))
+
+
+def _why_not_taken(question: Question) -> Generator[Question, rpc.Answer, str]:
+    """Nothing where it is."""
     try:
         with contextlib.suppress(rpc.NoAnswer, ProtocolError):
             yield question
-    except rpc.Unreachable:
-        return False
-    return True
+    except rpc.Unreachable as error:
+        return str(error) or "no answer"
+    return ""
