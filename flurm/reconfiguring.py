@@ -1,4 +1,4 @@
-"""Reading the configuration again in a running controller: all of it is taken, or nothing.
+"""Reading the configuration again in a running controller: all of it is taken, or nothing but a set of keys.
 
 `Reconfiguring.reconfigure` is what `scontrol reconfigure` and SIGHUP ask for. The controller in charge reads its files,
 makes them a command and, once that is committed, goes by them; one that is not in charge has the one that is do it.
@@ -22,6 +22,7 @@ from flurm import client_conf
 from flurm.bridge import configure, users
 from flurm.bridge.configure import Reading
 from flurm.config import Config, in_force, validate_for_reconfigure
+from flurm.config.auth import read_keys_again
 from flurm.config.reconfigure import check_not_emptied
 from flurm.core.effects import Rejected, Reply
 from flurm.core.records.enums import Refusal
@@ -103,6 +104,7 @@ class Reconfiguring:
 
     def _read(self) -> Reading:
         users.forget()
+        read_keys_again(self._system.env.authority.signer)
         config = self._load()
         self._check(config)
         reading, before = configure.read_from(config), self._system.env.reading

@@ -93,7 +93,7 @@ class Configurations:
         signer = self._env.authority.signer
         if isinstance(signer, NoneSigner):
             return b""
-        secret = signer.key.mac_key if isinstance(signer, Signer) else signer.key.secret
+        secret = signer.key.mac_key if isinstance(signer, Signer) else signer.key.signing().secret
         return hmac.digest(secret, b"whether controllers have the same key", "sha256")
 
     def reconfigure_cluster(self) -> Reply:

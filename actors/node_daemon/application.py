@@ -33,6 +33,7 @@ from actors.node_daemon.settings import LASTING, Settings, settings_of
 from actors.node_daemon.upkeep import Upkeep
 from flurm.bridge.users import ids_of
 from flurm.config import Config, ConfigError, authority_of, munge_key_path
+from flurm.config.auth import read_keys_again
 from flurm.config.munge_key import read_key
 from flurm.config.reconfigure import check_not_emptied
 from flurm.log_levels import LEVELS
@@ -184,6 +185,7 @@ class NodeDaemon:
         if self.at_reconfigure is not None:
             self.at_reconfigure()
         try:
+            read_keys_again(self.system.env.authority.signer)
             if sent is not None and self._take_files is not None:
                 self._take_files(sent)
             config = self._read_config()

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from flurm.cli.daemons.daemon import DaemonError
 from flurm.config import Config, munge_key_path, signer_of
-from flurm.config.auth import SYSTEM_SLURM_KEY
+from flurm.config.auth import system_slurm_key
 from flurm.config.records import bracketed
 from flurm.net import rpc
 from flurm.storage import trusted_paths
@@ -102,9 +102,9 @@ def _ask(address: tuple[str, int]) -> ConfigResponse:
 def _signers() -> list[FrameSigner]:
     """Nothing tells the cluster's AuthType yet, so each key of this machine is tried."""
     munge = Config(state_dir="/var/lib/flurm")
-    if not os.access(SYSTEM_SLURM_KEY, os.R_OK):
+    if not os.access(key := system_slurm_key(), os.R_OK):
         return [signer_of(munge)]
-    tokens = signer_of(Config(auth_type="slurm", slurm_key=SYSTEM_SLURM_KEY))
+    tokens = signer_of(Config(auth_type="slurm", slurm_key=key))
     return [tokens, signer_of(munge)] if os.access(munge_key_path(munge), os.R_OK) else [tokens]
 
 

@@ -1,10 +1,11 @@
 """Keys and plugins of authentication: from the configuration to the one object that says who sent a frame.
 
-`auth_type` is the main plugin: munge, slurm (tokens signed with slurm.key) or none (believed of this host alone).
-`auth_alt_types` may add jwt: tokens of users, signed with jwt_key. A key that is named must be there; one that is not
-is found where Slurm keeps it, or made below the state directory on first use. Both keys are a file's bytes as they are,
-however many, be it a PEM file or a line of text: sites have such. Without a slurm.conf a controller gives and
-takes tokens anyway, so that page and REST work from the first start: their key is then derived from the main plugin's.
+`auth_type` is the main plugin: munge, slurm (tokens signed with slurm.key, or a key of slurm.jwks) or none (believed of
+this host alone). `auth_alt_types` may add jwt: tokens of users, signed with jwt_key. A key that is named must be there;
+one that is not is found where Slurm keeps it, or made below the state directory on first use. Both keys are a file's
+bytes as they are, however many, be it a PEM file or a line of text: sites have such. Without a slurm.conf a controller
+gives and takes tokens anyway, so that page and REST work from the first start: their key is then derived from the main
+plugin's.
 
 With none everybody is believed to be who he says he is. A daemon that is root would run his jobs as whoever that is,
 root too: it does not start unless that is meant, and nobody but the users of this host can reach it.
@@ -18,6 +19,7 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
+from flurm.config.key_set import SUFFIX, KeySet
 from flurm.config.munge_key import (
     ANYBODYS,
     NOT_FOR_OTHERS,
@@ -32,7 +34,7 @@ from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, 
 from protocol.auth.authority import UserIds
 from protocol.credential import LaunchSigner
 
-__all__ = ["SYSTEM_SLURM_KEY", "authority_of", "jwt_key_of", "signer_of", "slurm_key_path"]
+__all__ = ["authority_of", "jwt_key_of", "read_keys_again", "signer_of", "slurm_key_path", "system_slurm_key"]
 
 SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
 _UNKNOWN_UID = 0xFFFFFFFE
@@ -47,12 +49,18 @@ def signer_of(config: Config, ids: tuple[int, int] | None = None) -> Signer | To
     match config.auth_type:
         case "slurm":
             path = slurm_key_path(config)
-            _check_is_no_key_set(path, config)
-            key = _key_of(path, "slurm_key", may_create=config.slurm_key is None and path == _own_slurm_key(config))
+            may_create = config.slurm_key is None and path == _own_slurm_key(config)
+            key = KeySet(path) if path.endswith(SUFFIX) else _key_of(path, "slurm_key", may_create=may_create)
             return TokenSigner(key, uid, gid, config.cluster_name, host)
         case "none":
             return NoneSigner(uid, gid, host)
     return Signer(MungeKey(load_or_create_munge_key(config)), uid, gid, config.munge_ttl)
+
+
+def read_keys_again(signer: object) -> None:
+    """Have a signer with a set of keys go by its file as that is now. Raises ConfigError, and then it goes on."""
+    if isinstance(signer, TokenSigner) and isinstance(signer.key, KeySet):
+        signer.key.read_again()
 
 
 def authority_of(
@@ -143,16 +151,18 @@ def slurm_key_path(config: Config) -> str:
         return config.slurm_key
     if not config.slurm_conf:
         return SYSTEM_SLURM_KEY if os.access(SYSTEM_SLURM_KEY, os.R_OK) else _own_slurm_key(config)
-    beside = str(Path(config.slurm_conf).with_name("slurm.key"))  # none lies among the files that a controller has sent
-    return SYSTEM_SLURM_KEY if not os.access(beside, os.F_OK) and os.access(SYSTEM_SLURM_KEY, os.F_OK) else beside
+    beside = _key_or_set(Path(config.slurm_conf).with_name("slurm.key"))  # a controller sends none with its files
+    return next((each for each in (beside, system_slurm_key()) if os.access(each, os.F_OK)), beside)
 
 
-def _check_is_no_key_set(path: str, config: Config) -> None:
-    """Raises ConfigError where a site has its keys in slurm.jwks alone."""
-    key_set = Path(path).with_name("slurm.jwks")
-    if config.slurm_key is None and os.access(key_set, os.F_OK) and not os.access(path, os.F_OK):
-        why = f"FLURM has one key and reads no such set: decode `k` of its default key (base64url) into {path}"
-        raise ConfigError(why, file=config.slurm_conf or "defaults", key="slurm_key", value=str(key_set))
+def system_slurm_key() -> str:
+    """Where Slurm's programs look that know of no other folder."""
+    return _key_or_set(Path(SYSTEM_SLURM_KEY))
+
+
+def _key_or_set(key: Path) -> str:
+    """As with Slurm's programs, a set counts before the key beside it."""
+    return str(key.with_suffix(SUFFIX) if os.access(key.with_suffix(SUFFIX), os.F_OK) else key)
 
 
 def _own_slurm_key(config: Config) -> str:

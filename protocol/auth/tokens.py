@@ -21,7 +21,7 @@ from protocol.auth.munge import (
 if TYPE_CHECKING:
     from jwt import PyJWS
 
-__all__ = ["LEEWAY_S", "MAX_TOKEN", "TokenKey", "open_token", "read_token", "seal_token"]
+__all__ = ["LEEWAY_S", "MAX_TOKEN", "TokenKey", "key_name_in", "open_token", "read_token", "seal_token"]
 
 MAX_TOKEN = 16 << 10
 """Longest token that is looked at, unless the caller expects longer ones."""
@@ -32,14 +32,25 @@ _ALGORITHM = "HS256"
 
 
 class TokenKey:
-    """The secret that a cluster's tokens are signed with, any bytes at all. `repr` shows none of it."""
+    """The secret that a cluster's tokens are signed with, any bytes at all. `repr` shows none of it.
 
-    __slots__ = ("secret",)
+    Its `name`, if it has one, stands in the tokens. What holds several keys says which one is meant, in the methods.
+    """
 
-    def __init__(self, secret: bytes) -> None:
+    __slots__ = ("name", "secret")
+
+    def __init__(self, secret: bytes, name: str | None = None) -> None:
         if not secret:
             raise ValueError("an empty token key")
-        self.secret = secret
+        self.secret, self.name = secret, name
+
+    def signing(self) -> TokenKey:
+        """What new tokens are made with."""
+        return self
+
+    def that_signed(self, token: str, now_s: float) -> TokenKey:
+        """What a token is checked with. Raises CredentialError where that is none."""
+        return self
 
     def __repr__(self) -> str:
         return "TokenKey(...)"
@@ -48,7 +59,8 @@ class TokenKey:
 def seal_token(key: TokenKey, claims: dict[str, Any]) -> str:
     """A token with these claims, in alphabetical order as Slurm writes them."""
     text = json.dumps(dict(sorted(claims.items())), separators=(",", ":"))
-    return _signatures().encode(text.encode(), key.secret, _ALGORITHM)
+    key = key.signing()
+    return _signatures().encode(text.encode(), key.secret, _ALGORITHM, None if key.name is None else {"kid": key.name})
 
 
 def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MAX_TOKEN) -> dict[str, Any]:
@@ -59,6 +71,7 @@ def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MA
         raise MalformedCredential(f"a token of {len(text)} characters, {limit} is the most")
     import jwt
 
+    key = key.that_signed(text, now_s)
     try:
         claims = json.loads(_signatures().decode(text, key.secret, [_ALGORITHM]))
     except jwt.InvalidAlgorithmError as error:
@@ -71,6 +84,17 @@ def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MA
         raise MalformedCredential("a token without claims")
     _check_times(claims, now_s)
     return claims
+
+
+def key_name_in(text: str) -> str | None:
+    """The key that a token says it was signed with, if it does. Raises MalformedCredential."""
+    import jwt
+
+    try:
+        name: str | None = _signatures().get_unverified_header(text).get("kid")
+    except (jwt.PyJWTError, ValueError, RecursionError) as error:
+        raise MalformedCredential(f"not a token: {error}") from error
+    return name
 
 
 def read_token(text: str) -> object:

@@ -37,12 +37,6 @@ def test_without_a_word_munge_is_used_and_no_tokens_are_taken(tmp_path):
     assert authority.jwt_key is None and isinstance(authority.launch_key, MungeKey)
 
 
-def test_a_site_with_a_set_of_keys_is_told_what_to_do(tmp_path, monkeypatch):
-    monkeypatch.setattr("flurm.config.auth.SYSTEM_SLURM_KEY", str(tmp_path / "none"))
-    key_file(tmp_path / "slurm.jwks", b"{}")
-    assert "decode `k` of its default key" in refusal(tmp_path, slurm_conf="AuthType=auth/slurm")
-
-
 def test_auth_slurm_wants_the_key_that_is_named_and_launches_with_tokens(tmp_path):
     ours = config(tmp_path, 'auth_type = "slurm"\nslurm_key = "state/slurm.key"')
     with pytest.raises(ConfigError, match="slurm_key"):

@@ -10,6 +10,7 @@ from pathlib import Path
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
+from flurm.config.key_set import SUFFIX, KeySet
 from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, SYSTEM_SOCKET, is_key_withheld, read_key
 from flurm.tls.files import CertificateError, describe
 
@@ -54,9 +55,12 @@ def _key(place: Place, name: str, path: str, **demands: int) -> Finding:
         return ok(f"the first start makes one: {path}")
     try:
         read_key(path, name, **demands)
+        if name == "slurm_key" and path.endswith(SUFFIX):
+            KeySet(path)
     except ConfigError as error:
         wrong, _, advice = error.expected.partition("; ")
-        return failure(f"{name} {path}: {wrong}", advice or "put a key of random bytes there, the same on all hosts")
+        needed = "a sound set of keys" if path.endswith(SUFFIX) else "a key of random bytes"
+        return failure(f"{name} {path}: {wrong}", advice or f"put {needed} there, the same on all hosts")
     return ok(f"{name} {path}")
 
 

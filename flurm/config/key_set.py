@@ -1,0 +1,94 @@
+"""slurm.jwks: several keys of auth/slurm, so that a site can go from one to the next while its cluster runs.
+
+The file is a JSON Web Key Set (RFC 7517) of HS256 secrets. One of them, the default, signs, and a token names the key
+that it was signed with. A new key is first added everywhere, then made the default, then the old one is taken out; at
+each stage the daemons are reconfigured, and so every token on its way is signed with a key that its reader has.
+"""
+
+from __future__ import annotations
+
+import base64
+from typing import Literal
+
+import msgspec
+
+from flurm.config.errors import ConfigError
+from flurm.config.munge_key import NOT_FOR_OTHERS, read_key
+from protocol.auth.munge import ExpiredCredential, ForgedCredential
+from protocol.auth.tokens import TokenKey, key_name_in
+
+__all__ = ["SUFFIX", "KeySet"]
+
+SUFFIX = ".jwks"
+_LOWEST_BYTES = 16
+
+
+class KeySet(TokenKey):
+    """The keys in a file, as it was when it was last read. Raises ConfigError."""
+
+    __slots__ = ("_keys", "_path")
+
+    def __init__(self, path: str) -> None:
+        self._path = path
+        self.read_again()
+        super().__init__(self.signing().secret)
+
+    def read_again(self) -> None:
+        """Go by the file as it is now. Raises ConfigError, and then nothing has changed."""
+        text = read_key(self._path, "slurm_key", lowest_bytes=0, forbidden=NOT_FOR_OTHERS)
+        try:
+            self._keys = _keys_in(text)
+        except (msgspec.DecodeError, ValueError) as error:
+            raise ConfigError(f"expected a set of keys: {error}", key="slurm_key", value=self._path) from error
+
+    def signing(self) -> TokenKey:
+        """The default."""
+        return self._keys[None][0]
+
+    def that_signed(self, token: str, now_s: float) -> TokenKey:
+        """The one that a token names, or the default. Raises CredentialError."""
+        if (found := self._keys.get(key_name_in(token))) is None:
+            raise ForgedCredential(f"token names a key that is not in {self._path}")
+        key, ends_s = found
+        if ends_s and now_s > ends_s:
+            raise ExpiredCredential(f"token was made with the key {key.name}, which has expired")
+        return key
+
+
+class _Entry(msgspec.Struct):
+    kid: str
+    k: str
+    alg: Literal["HS256"]
+    kty: Literal["oct"]
+    use: str = ""
+    exp: int = 0
+
+
+class _File(msgspec.Struct):
+    keys: list[_Entry]
+
+
+def _keys_in(text: bytes) -> dict[str | None, tuple[TokenKey, int]]:
+    """Name -> the key and when it ends, 0 for never; the default also under None."""
+    entries = msgspec.json.decode(text, type=_File).keys
+    found: dict[str | None, tuple[TokenKey, int]] = {e.kid: (TokenKey(_secret_of(e), e.kid), e.exp) for e in entries}
+    defaults = [each for each in entries if each.use.lower() == "default"]
+    if not entries:
+        raise ValueError("it has none")
+    if len(found) < len(entries):
+        raise ValueError("two have the same `kid`")
+    if len(defaults) > 1:
+        raise ValueError('more than one has `"use": "default"`')
+    return found | {None: found[(defaults or entries)[0].kid]}
+
+
+def _secret_of(entry: _Entry) -> bytes:
+    """Sites write either alphabet of base64, padded or not."""
+    text = entry.k.rstrip("=")
+    try:
+        secret = base64.b64decode(text + "=" * (-len(text) % 4), b"-_", validate=True)
+    except ValueError:
+        raise ValueError(f"`k` of {entry.kid} is not base64") from None
+    if len(secret) < _LOWEST_BYTES:
+        raise ValueError(f"`k` of {entry.kid} has fewer than {_LOWEST_BYTES} bytes")
+    return secret
