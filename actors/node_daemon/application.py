@@ -109,7 +109,7 @@ class NodeDaemon:
         self.lock = SpoolLock(settings.spool_dir)
         self.lock.take(replace=self._replace)
         file_limit.lift()
-        authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache())
+        authority = authority_of(config, user_ids=ids_of, replay_cache=SharedReplayCache(), is_a_node=True)
         try:
             self.listener = Listener(
                 settings.bind, settings.port, max_message=settings.max_message, max_connections=room(CONNECTIONS)

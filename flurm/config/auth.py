@@ -70,22 +70,25 @@ def authority_of(
     replay_cache: ReplayCache | None = None,
     ids: tuple[int, int] | None = None,
     serves_users: bool = False,
+    is_a_node: bool = False,
 ) -> Authority:
     """Who decides for a daemon of this configuration whom a frame is from. Raises ConfigError.
 
     ids: uid and gid that this process will have, where it is about to become somebody else.
     serves_users: users come to it with tokens, as to a controller.
+    is_a_node: it takes no tokens of users, whose key sites keep off their nodes.
     """
     slurm_user_uid = _uid_of(config.slurm_user)
     own_uid = os.getuid() if ids is None else ids[0]
     if config.auth_type == "none" and os.getuid() == 0:
         _check_that_root_may_believe_everybody(config)
     signer = signer_of(config, ids)
+    jwt_key = None if is_a_node else jwt_key_of(config)
     return Authority(
         signer,
         launch_signer=_launch_signer(config, signer),
         reader_uids=() if own_uid == 0 else (own_uid, slurm_user_uid),
-        jwt_key=jwt_key_of(config) or (_derived_jwt_key(config, signer) if serves_users else None),
+        jwt_key=jwt_key or (_derived_jwt_key(config, signer) if serves_users else None),
         user_ids=user_ids,
         privileged_uids=frozenset((0, own_uid, slurm_user_uid)),
         replay_cache=replay_cache,

@@ -9,7 +9,7 @@ import jwt
 import pytest
 
 from tests.slurm import roots
-from tests.slurm.flurm_cluster import start_flurm
+from tests.slurm.flurm_cluster import PROGRAMS, start_flurm
 from tests.slurm.real_slurmd import await_job
 from tests.slurm.sandbox import Sandbox
 from tests.slurm.slurm_conf import slurm_conf
@@ -162,3 +162,15 @@ def test_users_of_22_05_get_tokens_as_the_site_allows(option: str, told: str) ->
 @LIMITS
 def test_users_of_24_11_get_tokens_as_the_site_allows(option: str, told: str) -> None:
     limits_hold("24.11", option, told)
+
+
+def test_a_node_needs_no_key_for_the_tokens_of_users() -> None:
+    if reason := why_not("22.05"):
+        pytest.skip(reason)
+    with Sandbox() as made:
+        made.write("/etc/slurm/jwt.key", PEM, mode=0o600)
+        start_flurm(made, slurm_conf() + JWT, nodes=())
+        assert made.run("until scontrol token; do sleep 0.1; done; rm /etc/slurm/jwt.key").exit == 0
+        node = f"{PROGRAMS}/flurm slurmd -D -N n1"
+        made.spawn(node.split(), "/mnt/cluster/n1.out.log", env={"FLURM_CONF": "/mnt/cluster/flurm.toml"})
+        await_idle(made, "n1", foreign=False)

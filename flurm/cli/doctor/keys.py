@@ -35,10 +35,10 @@ def check(place: Place) -> Iterator[Finding]:
             f"a munged at {SYSTEM_SOCKET} has a key that this user may not read, so FLURM has another",
             "give Slurm's own commands the SLURM_CONF that `flurm start` prints",
         )
-    if config.jwt_key:
-        yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
     if place.is_node_alone:
         return
+    if config.jwt_key:
+        yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
     if len(config.controllers) > 1 and config.own_address is None and not os.access(config.raft_certificate, os.F_OK):
         advice = f"where it is to be one, give it an entry in `controllers` as {config.controller_name}"
         yield note("this host is none of the controllers, and needs no certificate", advice)
