@@ -285,6 +285,14 @@ def test_a_step_that_has_its_jobs_cards_has_the_memory_that_comes_with_them(each
     assert site.step(job, mem_per_tres=f"gres/gpu:{each}").shares[0].held.memory_mib == memory_mib
 
 
+def test_steps_get_what_is_not_consumed_however_large_it_is():
+    site = GpuSite(gres="Gres=scratch:no_consume:24G", found=(Device("scratch", count=24 << 30),))
+    job = site.run(2, tres_per_node="gres/scratch:20G", required_nodes="g1")
+    steps = [site.step(job, whole_nodes=False, tres_per_node="gres/scratch:20G") for _ in range(2)]
+    assert Refusal.INVALID_GRES not in steps
+    assert [[grant.count for grant in step.shares[0].gres] for step in steps] == [[0], [0]]
+
+
 def test_cards_for_a_node_go_before_the_jobs_for_a_task_where_both_cannot_hold():
     site = GpuSite()
     job = site.run(2, tres_per_task="gres/gpu=2", required_nodes="g1")

@@ -28,6 +28,8 @@ from flurm.core.records.steps import Step, StepShare, StepSpec
 
 MOST_TASKS = 1_000_000
 """Slurm's own programs stop far below."""
+_ANY_AMOUNT = (1 << 64) - 1
+"""What steps may ask for of a resource that is not consumed. It may count bytes, for which 32 bits are too few."""
 
 
 class Room(NamedTuple):
@@ -224,7 +226,7 @@ def _rooms(cluster: Cluster, job: Job, running: tuple[Step, ...], spec: StepSpec
         used = 0 if spec.overlap and not spec.memory_per_cpu_mib else memory.get(node.name, 0)
         all_mib, others = held.held.memory_mib, steps.get(node.name, 0)
         threads = min(node.cpus_per_core, spec.threads_per_core or node.cpus_per_core)
-        own = tuple(Device(e.name, e.index, e.type, e.count or UNLIMITED, is_consumed=e.count > 0) for e in held.gres)
+        own = tuple(Device(e.name, e.index, e.type, e.count or _ANY_AMOUNT, is_consumed=e.count > 0) for e in held.gres)
         if (build := (node.cores, node.sockets)) not in sockets:
             sockets[build] = tuple(sockets_of(node))
         gone = held.cores & -1 << build[0]  # the job has started when the node had more
