@@ -13,10 +13,12 @@ from protocol.messages import (
     LicenseInfo,
     LicenseInfoRequest,
     LicenseInfoResponse,
+    TopologyBlock,
     TopologyInfoRequest,
     TopologyInfoResponse,
     TopologySwitch,
 )
+from protocol.versions import Version
 
 __all__ = ["licenses", "topology"]
 
@@ -45,29 +47,46 @@ def _license_lines(each: LicenseInfo) -> Iterator[str]:
 
 
 def topology(which: str | None, controller: Controller) -> int:
-    """Print all switches, the one named, or those that reach the node named; the exit status."""
+    """Print all switches or blocks, the one named, or those that reach the node named; the exit status."""
+    controller.prefer(Version.V24_11)  # 22.05 has no blocks
     try:
         shown = controller.fetch(TopologyInfoResponse, MessageType.REQUEST_TOPO_INFO, TopologyInfoRequest())
     except Refused as error:
         raise CommandError(f"slurm_load_topo error: {error}") from error
-    switches = shown.topo_info.switches
-    if not switches:
+    parts = _parts_of(shown)
+    if not parts:
         print("scontrol: error: No topology information available", file=sys.stderr)
         return 0
-    found = [each for each in switches if which in (None, each.name)]
-    found = found or [each for each in switches if which in _nodes(each)]
+    found = [each for each in parts if which in (None, each.name)]
+    found = found or [each for each in parts if which in _nodes(each)]
     for each in found:
-        print(_switch_line(each))
+        print(_block_line(each) if isinstance(each, TopologyBlock) else _switch_line(each))
     if not found:
         print(f"scontrol: error: Topology information contains no switch or node named {which}", file=sys.stderr)
     return 0
 
 
-def _nodes(switch: TopologySwitch) -> list[str]:
+def _parts_of(shown: TopologyInfoResponse) -> list[TopologySwitch | TopologyBlock]:
+    """From the layout that was sent: until 23.02 it is another."""
+    old = (
+        TopologySwitch(
+            e.topo_array_level, e.topo_array_link_speed, e.topo_array_name, e.topo_array_nodes, e.topo_array_switches
+        )
+        for e in shown.data.switches
+    )
+    return [*old, *shown.topo_info.switches, *shown.topo_info.blocks]
+
+
+def _nodes(part: TopologySwitch | TopologyBlock) -> list[str]:
     try:
-        return expand(switch.nodes or "")
+        return expand(part.nodes or "")
     except HostlistError:
         return []
+
+
+def _block_line(each: TopologyBlock) -> str:
+    line = f"{'AggregatedBlock' if each.aggregated else 'BlockName'}={each.name} BlockIndex={each.block_index}"
+    return line + (f" Nodes={each.nodes}" if each.nodes else "") + (f" BlockSize={each.size}" if each.size else "")
 
 
 def _switch_line(each: TopologySwitch) -> str:
