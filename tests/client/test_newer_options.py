@@ -20,6 +20,7 @@ from flurm.client.scontrol.reservations import change
 from flurm.client.sinfo import command as sinfo
 from flurm.client.squeue import command as squeue
 from flurm.client.srun.launch import launch_request
+from flurm.config.records import Config
 from protocol.constants import (
     NO_VAL,
     NO_VAL16,
@@ -221,7 +222,7 @@ def test_sacct_shows_no_exit_code_of_a_step_whose_end_nobody_has_told():
 
 def sent_by_scontrol(line):
     sent = []
-    controller = SimpleNamespace(ask=lambda msg_type, record: sent.append(record))
+    controller = SimpleNamespace(config=Config(), ask=lambda msg_type, record: sent.append(record))
     assert scontrol.run(line.split(), lambda: controller) == 0
     return sent[0]
 

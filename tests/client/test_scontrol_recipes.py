@@ -32,7 +32,7 @@ def answering(answer):
             raise answer
         return answer
 
-    return lambda: SimpleNamespace(config=SimpleNamespace(cluster_name="c"), ask=lambda *_: None, fetch=fetch)
+    return lambda: SimpleNamespace(config=Config(cluster_name="c"), ask=lambda *_: None, fetch=fetch)
 
 
 LEFT = Allocation(job_id=7, node_list="n[1-2]", node_cnt=2, cpus_per_node=[4], cpu_count_reps=[2])
@@ -141,7 +141,7 @@ def test_a_node_shows_what_it_will_be_after_its_reboot(state, shown):
 def test_an_array_with_a_finished_task_does_not_seem_to_be_refused_as_a_whole(capsys, words):
     tasks = [JobArrayError(error_code=Errno.ESLURM_JOB_FINISHED, job_array_id="7_1")]
     answer = JobArrayErrors(job_array=[*tasks, JobArrayError(error_code=0, job_array_id="7_2-5")])
-    assert run(words.split(), lambda: SimpleNamespace(ask=lambda *_: answer)) == 1
+    assert run(words.split(), lambda: SimpleNamespace(config=Config(), ask=lambda *_: answer)) == 1
     assert capsys.readouterr().err == "7_1: Job has already finished\n7_2-5: No error\n"
 
 

@@ -5,6 +5,9 @@ import os
 import pytest
 
 from flurm.bridge import replies
+from flurm.client.any_release import AnyRelease
+from flurm.client.connection import configured
+from flurm.client.scontrol import command as scontrol
 from flurm.net import rpc
 from protocol.constants import MessageType
 from protocol.errno import Errno
@@ -14,7 +17,10 @@ from tests.application.controllers import running
 
 LUA = """
 function slurm_job_submit() return slurm.SUCCESS end
-function slurm_job_modify() slurm.log_user("mind your quota") return slurm.SUCCESS end
+function slurm_job_modify(change)
+    slurm.log_user("mind your quota")
+    return change.comment == "no" and slurm.ESLURM_ACCESS_DENIED or slurm.SUCCESS
+end
 """
 
 
@@ -34,6 +40,32 @@ def test_what_a_script_says_of_a_change_that_it_lets_pass_is_told(tmp_path, chan
         answer = ask(MessageType.REQUEST_UPDATE_JOB, job_id_str=str(job_id), **change)
     assert answer.return_code == (code and Errno[f"ESLURM_{code}"])
     assert answer.err_msg == "mind your quota" + "\nInvalid partition name specified" * bool(code)
+
+
+@pytest.mark.parametrize(
+    ("line", "refusal"),
+    [
+        ("update job=1 comment=a", ""),
+        ("hold 1", ""),
+        ("update job=2_[1-2] comment=a", ""),
+        ("update job=1 comment=no", "Access/permission denied for job 1\n"),
+        ("update job=1 partition=nope", "Invalid partition name specified for job 1\n"),
+    ],
+)
+def test_our_scontrol_tells_it_too(tmp_path, capsys, line, refusal):
+    (tmp_path / "job_submit.lua").write_text(LUA)
+    (tmp_path / "job_submit.lua").chmod(0o644)
+    with running(tmp_path, job_submit_plugins="lua") as controller:
+        for tasks in (None, "1-3"):
+            record = JobDescription(
+                user_id=os.getuid(), group_id=os.getgid(), script="#!/bin/sh\n", environment=["A=1"], work_dir="/",
+                priority=0, array_inx=tasks,
+            )  # fmt: skip
+            configured(controller.config).ask(MessageType.REQUEST_SUBMIT_BATCH_JOB, record)
+        capsys.readouterr()
+        status = scontrol.run(line.split(), lambda: AnyRelease(configured(controller.config)))
+        told = capsys.readouterr().err
+    assert (status, told) == (bool(refusal), f"scontrol: mind your quota\n{refusal}")
 
 
 def test_it_does_not_stand_in_the_place_of_a_tasks_refusal():

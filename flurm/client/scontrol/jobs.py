@@ -45,11 +45,13 @@ from protocol.messages import (
     JobNotify,
     RequeueJob,
     ReturnCode,
+    ReturnCodeText,
     StepId,
     SuspendJob,
     TopJob,
 )
 from protocol.schema import Record
+from protocol.versions import Version
 
 __all__ = ["JOB_COMMANDS", "change_jobs"]
 
@@ -73,12 +75,19 @@ def change_jobs(change: Change, controller: Controller, as_uid: int | None = Non
         jobs = _listed(record.job_id_str or "")
     if change.by_name and not jobs:
         raise CommandError(f"scontrol: error: No jobs with name '{record.name}'")
+    _listen_for_words(controller)
     for job in jobs:
         one = msgspec.structs.replace(record, job_id_str=job, user_id=_ANYBODY if as_uid is None else as_uid)
         if change.time_shift:
             one.time_limit = _shifted(job, change.time_shift, controller)
         status |= _ask(MessageType.REQUEST_UPDATE_JOB, one, job, controller)
     return status
+
+
+def _listen_for_words(controller: Controller) -> None:
+    """What job submit plugins say of a change is not told in 22.05. Sites without any are spared the ping."""
+    if controller.config.job_submit_plugins:
+        controller.prefer(Version.V23_11)
 
 
 def _shifted(job: str, shift_min: int, controller: Controller) -> int:
@@ -130,19 +139,31 @@ def _try(msg_type: MessageType, record: Record, job: str, controller: Controller
 
 
 def _send(msg_type: MessageType, record: Record, job: str, controller: Controller) -> tuple[int, str]:
+    has_words = msg_type == MessageType.REQUEST_UPDATE_JOB and bool(controller.config.job_submit_plugins)
     try:
         answer = controller.ask(msg_type, record)
     except Refused as error:
         text = error.message or str(error)
-        print(f"{text} for job {job}", file=sys.stderr)
+        if has_words:
+            _say(text.removesuffix(str(error)))
+        print(f"{error if has_words else text} for job {job}", file=sys.stderr)
         return error.number, str(error)
+    if has_words and isinstance(answer, ReturnCodeText):
+        _say(answer.err_msg)
     return _tell_tasks(answer) if isinstance(answer, JobArrayErrors) else 0, ""
+
+
+def _say(words: str | None) -> None:
+    for line in (words or "").splitlines():
+        print(f"scontrol: {line}", file=sys.stderr)
 
 
 def _tell_tasks(answer: JobArrayErrors) -> int:
     """The last error number. Where some tasks are refused the others are named too, or all would seem to be."""
     refused = [each.error_code for each in answer.job_array if each.error_code]
     if not refused:
+        for words in dict.fromkeys(each.err_msg for each in answer.job_array):
+            _say(words)
         return 0
     for each in answer.job_array:
         print(f"{each.job_array_id}: {each.err_msg or errno_text(each.error_code)}", file=sys.stderr)
@@ -192,6 +213,7 @@ def _named(name: str, controller: Controller, user_id: int | None = None) -> lis
 def _held(**fields: int) -> Callable[[list[str], Controller], int]:
     def command(words: list[str], controller: Controller) -> int:
         status = 0
+        _listen_for_words(controller)
         for job in _ids(words, controller):
             record = msgspec.structs.replace(empty_job_change(job), **fields)
             number, text = _try(MessageType.REQUEST_UPDATE_JOB, record, job, controller)
