@@ -31,7 +31,8 @@ def shown_host_of_client(context: Context) -> str | None:
 
 def keep_open_partitions(fields: dict[str, object], context: Context, user_id: int) -> Rejected | None:
     """Of the partitions that are named, or of the usual one, keep those that take jobs of this user, if there are
-    any; names of none are kept, for the core to refuse."""
+    any; names of none are kept, for the core to refuse. Under EnforcePartLimits=ALL he has to be let into each that
+    takes jobs at all."""
     names, known = fields.get("partitions"), context.cluster.partitions
     default = None if names else usual_partition(context.cluster, str(fields.get("reservation") or ""))
     named = names if isinstance(names, tuple) and names else [default.name] if default else []
@@ -40,6 +41,9 @@ def keep_open_partitions(fields: dict[str, object], context: Context, user_id: i
         for name in (open_partition(context.cluster, name) for name in named)
     }
     found = tuple(name for name, refusal in refusals.items() if refusal is None)
+    barred = [each for each in refusals.values() if each is not None and each is not Refusal.PARTITION_NOT_AVAIL]
+    if barred and context.cluster.settings.enforce_part_limits == "ALL":
+        return Rejected(barred[0])
     if refusals and not found:
         return Rejected(next(refusal for refusal in refusals.values() if refusal is not None))
     if names:

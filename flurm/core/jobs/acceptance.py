@@ -200,13 +200,16 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
             found = placement.misfit(cluster, wanted, _partition_for(cluster, spec, name), known_layout(cluster))
         if found is not None and found.reason is Reason.PARTITION_CONFIG and spec.min_cpus_per_node:
             found = _misfit_of_least_cpus(cluster, spec, name) or found
-        if found is not None and enforced == "ALL" and (limit := _limit_of(found)):
-            return Rejected(limit)
+        if enforced != "NO" and (limit := _limit_broken(cluster, wanted, _partition_for(cluster, spec, name), found)):
+            if enforced == "ALL":
+                return Rejected(limit)
+            refusals.append(Rejected(limit))
+            continue
         if found is None and spec.reservation:
             found = _misfit_in_reservations(cluster, spec, _partition_for(cluster, spec, name))
         elif found is not None and found.reason in _OF_AMOUNTS and command.strict and enforced == "NO":
             found = _misfit_without_limits(cluster, spec, name) or found
-        refusals.append(_refusal_of(found, command.strict and not command.waits_for_growth, enforced=enforced != "NO"))
+        refusals.append(_refusal_of(found, command.strict and not command.waits_for_growth))
     if any(each is None or (held and each.code in _MAY_CHANGE) for each in refusals):
         return None
     return refusals[0]
@@ -224,11 +227,22 @@ def check_move(cluster: Cluster, spec: JobSpec) -> Rejected | None:
 
 
 def _limit_in(cluster: Cluster, spec: JobSpec, partition: Partition) -> Refusal | None:
-    """What no node of the partition has is no limit of its own: the job may be changed once more."""
     wanted = placement.wanted_of(spec)
-    found = placement.misfit(cluster, wanted, partition, known_layout(cluster))
-    if found is None or found.refusal is not Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE:
-        return None if found is None else _limit_of(found)
+    return _limit_broken(
+        cluster, wanted, partition, placement.misfit(cluster, wanted, partition, known_layout(cluster))
+    )
+
+
+def _limit_broken(
+    cluster: Cluster, wanted: placement.Wanted, partition: Partition, found: placement.Misfit | None
+) -> Refusal | None:
+    """What EnforcePartLimits refuses. What no node of the partition has is no limit of its own, and a job that names
+    no number of nodes is given MinNodes."""
+    if found is None:
+        is_narrow = wanted.max_nodes is not None and wanted.min_nodes < partition.min_nodes
+        return Refusal.INVALID_NODE_COUNT if is_narrow else None
+    if found.refusal is not Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE:
+        return Refusal.INVALID_NODE_COUNT if found.too_few_nodes else _REFUSED_AS.get(found.reason)
     is_outside = placement.demand_of(cluster, wanted, partition).required & ~partition.node_mask
     return Refusal.REQUESTED_NODES_NOT_IN_PARTITION if is_outside else None
 
@@ -277,16 +291,10 @@ _OF_AMOUNTS = (Reason.PARTITION_TIME_LIMIT, Reason.TOO_MUCH_MEMORY)
 _MAY_CHANGE = (Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE,)
 
 
-def _limit_of(found: placement.Misfit) -> Refusal | None:
-    return Refusal.INVALID_NODE_COUNT if found.too_few_nodes else _REFUSED_AS.get(found.reason)
-
-
-def _refusal_of(found: placement.Misfit | None, strict: bool, *, enforced: bool) -> Rejected | None:
+def _refusal_of(found: placement.Misfit | None, strict: bool) -> Rejected | None:
     if found is None:
         return None
     if found.refusal is not None:
         return Rejected(found.refusal, found.text)
-    if enforced and (limit := _limit_of(found)):
-        return Rejected(limit)
     too_large = found.reason in (Reason.PARTITION_CONFIG, Reason.PARTITION_NODE_LIMIT) and not found.too_few_nodes
     return Rejected(Refusal.REQUESTED_NODE_CONFIG_UNAVAILABLE) if strict and too_large else None

@@ -82,7 +82,8 @@ def admits(cluster: Cluster, reservation: Reservation, spec: JobSpec, partition:
 def refusal(cluster: Cluster, spec: JobSpec) -> Refusal | None:
     """Why a job cannot have the reservations that it names, or cannot do without one."""
     if not spec.reservation:
-        if all(cluster.partitions[name].requires_reservation for name in spec.partitions):
+        demand_one = (cluster.partitions[name].requires_reservation for name in spec.partitions)
+        if (any if cluster.settings.enforce_part_limits == "ALL" else all)(demand_one):
             return Refusal.ACCESS_DENIED
         return Refusal.INVALID_QOS if terms_of(cluster, spec, spec.partitions[0]).qos.flags & REQ_RESV else None
     has_room = False
