@@ -59,9 +59,9 @@ def _on_fewer_nodes(demand: Demand, excess: Excess, count: int) -> Demand:
 
 
 def _with_cpus(cluster: Cluster, demand: Demand, most: int, place: Allocation) -> Demand:
-    """A limit counts whole cores, where tasks may use fewer of their threads."""
+    """A limit counts whole cores, where tasks may use fewer of their threads; under CR_CPU it counts those in use."""
     node = cluster.node_at(max(place.shares, key=lambda share: share.held.cpus).node)
-    if not demand.counts_threads or demand.threads < node.cpus_per_core:
+    if not demand.counts_threads:
         most = cpus_of(demand, node, most // node.cpus_per_core)
     most = min(demand.ceiling, most - most % demand.unit)
     return msgspec.structs.replace(demand, ceiling=most) if most >= demand.floor else demand

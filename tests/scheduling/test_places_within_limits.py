@@ -182,3 +182,15 @@ def test_a_part_that_takes_all_of_a_node_gets_one_that_is_small_enough():
 def test_a_large_node_that_a_job_names_stays_while_it_gets_smaller_ones_beside_it():
     site = with_a_large_node("NodeName=larger CPUs=8 RealMemory=8000 Weight=0", max_tres_pj={CPU: 10})
     assert site.job(site.run(2, exclusive=0, required_nodes="large", **TWO_NODES)).node_names == ("large", "n1")
+
+
+@pytest.mark.parametrize("asked", [{"threads_per_core": 1}, {"ntasks_per_core": 1}])
+def test_under_cr_cpu_threads_that_a_job_leaves_idle_are_not_charged(asked):
+    site = Site(
+        LIMITS,
+        "SelectTypeParameters=CR_CPU_Memory",
+        "NodeName=t[1-2] CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1000",
+    )
+    site.limit("physics", max_tres_pn={CPU: 3})
+    shares = site.job(site.run(6, required_nodes="t[1-2]", **TWO_NODES, **asked)).allocation.shares
+    assert [(each.cores.bit_count(), each.held.cpus, each.held.memory_mib) for each in shares] == [(3, 3, 300)] * 2

@@ -74,7 +74,7 @@ def share(demand: Demand, room: Room, cpus: int, counts: Sequence[int] = ()) -> 
     if picked is None:
         return None
     cores = free if demand.whole_nodes else _cores(demand, node, free, cpus, _near(node, picked) if picked else [])
-    if demand.whole_nodes or not demand.counts_threads or demand.threads < node.cpus_per_core:
+    if demand.whole_nodes or not demand.counts_threads:
         cpus = cores.bit_count() * node.cpus_per_core
     memory = node.job_memory_mib if demand.all_memory else demand.memory_per_node_mib
     if demand.memory_per_cpu_mib:
