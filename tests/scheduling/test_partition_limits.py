@@ -2,12 +2,14 @@
 
 import pytest
 
-from flurm.core.commands import RequeueJob, SubmitJob, UpdateJob
+from flurm.core.commands import RegisterNode, RequeueJob, SubmitJob, UpdateJob
 from flurm.core.jobs.acceptance import check
 from flurm.core.jobs.targets import Target
 from flurm.core.policy.terms import PART_TIME_LIMIT
 from flurm.core.records.enums import Reason, Refusal
+from flurm.core.records.gres import Device
 from flurm.core.records.resources import Resources
+from tests.resources.gpu_site import FACTS, GpuSite
 from tests.scheduling.site import Site, spec_of
 
 SMALL = "NodeName=small CPUs=4 RealMemory=400"
@@ -192,3 +194,54 @@ def test_memory_that_is_not_counted_keeps_a_job_off_nodes_that_are_known_to_be_t
     site = Site("SelectTypeParameters=CR_Core", f"NodeName=big CPUs=2 {memory}")
     jobs = [site.job(site.run(memory_per_node_mib=3000)) for _ in range(2)]
     assert [(*site.cluster.names_by_share(each), each.allocation.held.memory_mib) for each in jobs] == [("big", 0)] * 2
+
+
+@pytest.mark.parametrize(
+    ("asked", "mib", "cpus"),
+    [
+        ({"ntasks_per_node": 2, "cpus_per_task": 2}, 500, 5),
+        ({"cpus_per_task": 3}, 800, 8),
+        ({"cpus_per_task": 3}, 700, 7),
+        ({"ntasks_per_socket": 1}, 500, 5),
+    ],
+)
+def test_cpus_that_pay_for_memory_need_not_come_out_in_whole_tasks(asked, mib, cpus):
+    site = GpuSite("MaxMemPerCPU=100")
+    job = site.job(site.run(2, memory_per_node_mib=mib, **asked))
+    assert job.allocation.held == Resources(cpus, mib)
+
+
+@pytest.mark.parametrize(
+    ("tasks", "asked", "cards"),
+    [
+        (1, {}, [1]),
+        (1, {"cpus_per_task": 2}, [1]),
+        (2, {"cpus_per_task": 2}, [2]),
+        (4, {"min_nodes": 2, "ntasks_per_node": 2}, [2, 2]),
+        (5, {}, [3, 2]),
+    ],
+)
+@pytest.mark.parametrize("more", [{"memory_per_node_mib": 700}, {"min_cpus_per_node": 7}])
+def test_cpus_beyond_those_of_the_tasks_bring_no_cards(tasks, asked, cards, more):
+    site = GpuSite("MaxMemPerCPU=100")
+    job = site.job(site.run(tasks, tres_per_task="gres/gpu:1", **asked, **more))
+    assert [(len(each.gres), each.held.cpus) for each in job.allocation.shares] == [(count, 7) for count in cards]
+
+
+@pytest.mark.parametrize(
+    ("tasks", "asked", "mib", "cpus"),
+    [(2, {}, 400, 4), (2, {}, 1200, 12), (8, {}, 1600, 16), (2, {"cpus_per_task": 3}, 1600, 16)],
+)
+def test_with_one_task_a_core_all_threads_pay_for_memory(tasks, asked, mib, cpus):
+    node = "NodeName=t Sockets=2 CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1600"
+    site = Site("SelectTypeParameters=CR_Core_Memory,CR_ONE_TASK_PER_CORE", "MaxMemPerCPU=100", node)
+    job = site.job(site.run(tasks, required_nodes="t", memory_per_node_mib=mib, **asked))
+    assert job.allocation.held == Resources(cpus, mib)
+
+
+def test_with_one_task_a_core_each_cpu_of_a_card_is_a_core():
+    node = "NodeName=t Sockets=2 CoresPerSocket=4 ThreadsPerCore=2 RealMemory=1600 Gres=gpu:2"
+    site = GpuSite("SelectTypeParameters=CR_Core_Memory,CR_ONE_TASK_PER_CORE", "DefCpuPerGPU=4", node)
+    facts = FACTS.with_(cpus=16, real_memory_mib=1600)
+    site.do(RegisterNode("t", facts, (), found=(Device("gpu", 0), Device("gpu", 1)), now_s=site.now_s))
+    assert site.job(site.gres("gpu:1", on="t")).allocation.held.cpus == 8

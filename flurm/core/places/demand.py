@@ -41,6 +41,8 @@ class Demand(msgspec.Struct, frozen=True):
     """CPUs in all, as tasks count them."""
     floor: int = 1
     """CPUs that every node of the allocation must give at least."""
+    padded: int = 0
+    """CPUs that every node gives though its tasks have fewer. Those beyond count as no tasks, and bring no cards."""
     own_floors: tuple[tuple[int, int], ...] = ()
     """Required nodes that must give more than that, by index, with their CPUs."""
     unit: int = 1
@@ -52,7 +54,7 @@ class Demand(msgspec.Struct, frozen=True):
     target_nodes: int = 1
     """Nodes to take where there are so many."""
     is_even: bool = False
-    """They give equally many CPUs, as far as they have them (--spread-job)."""
+    """They give equally many CPUs, as far as they have them (--spread-job, or where they are `padded`)."""
     node_counts: tuple[int, ...] = ()
     """Rising: the only numbers of nodes that will do; none: any."""
     memory_per_cpu_mib: int = 0
@@ -113,6 +115,7 @@ class Demand(msgspec.Struct, frozen=True):
             or self.all_memory
             or self.whole_sockets
             or self.tasks_per_socket
+            or self.padded
             or self.required
             or self.contiguous
             or self.least_loaded
@@ -142,7 +145,7 @@ def demand_of(cluster: Cluster, wanted: Wanted, partition: Partition) -> Demand:
     spared = _spared_cores(cluster, wanted)
     is_by_cards = any(ask.memory_each_mib for ask in asks)
     memory = Memory() if is_by_cards else memory_of(cluster, wanted, partition)
-    demand = _of_tasks(cluster, wanted if spared is None else wanted._replace(exclusive=0), partition, memory)
+    demand = _of_tasks(cluster, wanted if spared is None else wanted._replace(exclusive=0), partition, memory, asks)
     fills = _fills_sockets(words, wanted)
     likes_near = bool(asks) and not wanted.bit_flags & DISABLE_BINDING
     is_bound = likes_near and bool(wanted.bit_flags & ENFORCE_BINDING or "enforce_binding_gres" in words)
@@ -198,10 +201,11 @@ def _fills_sockets(words: tuple[str, ...], wanted: Wanted) -> bool:
     return asked == IN_BLOCKS if asked else "cr_core_default_dist_block" in words
 
 
-def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Memory) -> Demand:
+def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Memory, asks: tuple[Ask, ...]) -> Demand:
     unit = max(1, wanted.cpus_per_task or 1) * memory.cpus_for_one
     tasks = None if wanted.overcommit else wanted.num_tasks
-    floor = max(1, wanted.min_cpus_per_node or 1, unit, memory.least_cpus)
+    least = max(1, wanted.min_cpus_per_node or 1, unit, memory.least_cpus)
+    floor = max(1, _as_tasks(wanted, asks, least) // unit) * unit
     ceiling = UNLIMITED
     if wanted.ntasks_per_node and not wanted.overcommit:
         ceiling = max(floor, wanted.ntasks_per_node * unit)
@@ -220,18 +224,19 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
     most_on_a_core = oversubscription.most_on_a_core(wanted, partition) if cluster.machine_version >= 2 else 1
     whole_nodes = takes_whole_nodes(wanted, partition)
     cpus = max(wanted.min_cpus, (tasks or 1) * unit, min_nodes * floor, 1)
-    too_large, too_much_memory = _beyond_limit(cluster, wanted, partition, memory, floor, cpus)
+    too_large, too_much_memory = _beyond_limit(cluster, wanted, partition, memory, max(floor, least), cpus)
     held = memory if cluster.settings.memory_is_consumed else Memory()
     return Demand(
         cpus=cpus,
         floor=floor,
+        padded=least if least > floor else 0,
         own_floors=_own_floors(cluster, wanted, unit, floor) if required else (),
         unit=unit,
         ceiling=min(ceiling, partition.max_cpus_per_node),
         min_nodes=min_nodes,
         max_nodes=max_nodes,
         target_nodes=target,
-        is_even=bool(wanted.spreads),
+        is_even=bool(wanted.spreads) or least > floor,
         node_counts=wanted.node_counts,
         memory_per_cpu_mib=held.per_cpu_mib,
         memory_per_node_mib=held.per_node_mib,
@@ -254,6 +259,15 @@ def _of_tasks(cluster: Cluster, wanted: Wanted, partition: Partition, memory: Me
         least_loaded=partition.least_loaded or cluster.settings.least_loaded,
         too_much_memory=too_much_memory or bool(required & too_large),
     )
+
+
+def _as_tasks(wanted: Wanted, asks: tuple[Ask, ...], least: int) -> int:
+    """How many of a node's least CPUs may be taken for those of tasks. Where each further task would want a card, a
+    core or a socket, only those that come with its cards."""
+    is_sparse = wanted.ntasks_per_socket or 0 < (wanted.ntasks_per_core or 0) < 0xFFFF
+    if wanted.overcommit or not (is_sparse or any(ask.per_task for ask in asks)):
+        return least
+    return max((ask.on_a_node(1, wanted.sockets_per_node or 1) * ask.cpus_each for ask in asks), default=0)
 
 
 def _own_floors(cluster: Cluster, wanted: Wanted, unit: int, floor: int) -> tuple[tuple[int, int], ...]:

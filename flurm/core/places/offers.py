@@ -56,6 +56,8 @@ def capacity(demand: Demand, room: Room) -> int:
         if paid < count and demand.whole_nodes:
             return 0
         count = min(count, paid - paid % node.cores_per_socket if demand.whole_sockets else paid)
+    if demand.padded and count < _padded_cores(demand, node):
+        return 0
     cpus = min(most, cpus_of(demand, node, count))
     cpus -= cpus % demand.unit
     return cpus if cpus >= demand.floor else 0
@@ -74,6 +76,7 @@ def share(demand: Demand, room: Room, cpus: int, counts: Sequence[int] = ()) -> 
     if picked is None:
         return None
     cores = free if demand.whole_nodes else _cores(demand, node, free, cpus, _near(node, picked) if picked else [])
+    cpus = max(cpus, demand.padded)
     if demand.whole_nodes or not demand.counts_threads:
         cpus = cores.bit_count() * node.cpus_per_core
     memory = node.job_memory_mib if demand.all_memory else demand.memory_per_node_mib
@@ -113,7 +116,7 @@ def _open_cores(demand: Demand, room: Room) -> int:
     if demand.whole_sockets:
         cores &= sum(each for each in sockets_of(node) if not each & node.job_cores & ~room.cores)
     elif demand.tasks_per_socket and not demand.whole_nodes:
-        most = _cores_for(demand, node, demand.tasks_per_socket)
+        most = max(_cores_for(demand, node, demand.tasks_per_socket), -(-_padded_cores(demand, node) // node.sockets))
         cores = sum(lowest(cores & each, most) for each in sockets_of(node))
     return cores
 
@@ -123,9 +126,14 @@ def _cores_for(demand: Demand, node: Node, cpus: int) -> int:
     return -(-cpus // demand.unit) * -(-demand.unit // threads) if demand.tasks_apart else -(-cpus // threads)
 
 
+def _padded_cores(demand: Demand, node: Node) -> int:
+    """A limit on the tasks of a core keeps none of its threads from counting here."""
+    return -(-demand.padded // min(demand.threads_per_core or node.cpus_per_core, node.cpus_per_core))
+
+
 def _cores(demand: Demand, node: Node, free: int, cpus: int, near: list[int]) -> int:
     """The cores for so many CPUs; none where they would have to be near cards, and are not."""
-    count = _cores_for(demand, node, cpus)
+    count = max(_cores_for(demand, node, cpus), _padded_cores(demand, node))
     if near and demand.stays_near:
         if (free & sum(near)).bit_count() < count:
             return 0
@@ -166,7 +174,8 @@ def _picked(demand: Demand, room: Room, cpus: int, counts: Sequence[int]) -> Dev
     sockets = sorted(sockets_of(node), key=lambda each: -(each & room.cores).bit_count())
     if demand.is_bound:
         stock = tuple(each for each in stock if not each.cores or sum(_near(node, (each,))) & room.cores)
-    apart = demand.is_bound and _cores_for(demand, node, cpus) > (sockets[0] & room.cores).bit_count()
+    needed = max(_cores_for(demand, node, cpus), _padded_cores(demand, node))
+    apart = demand.is_bound and needed > (sockets[0] & room.cores).bit_count()
     for ask, count in zip_longest(demand.gres, counts):
         wanted = count or ask.on_a_node(cpus // demand.unit, demand.sockets)
         found.append(devices.pick(stock, ask, wanted, sockets, apart=apart))

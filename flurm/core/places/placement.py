@@ -132,7 +132,7 @@ def _what_no_node_has(demand: Demand, nodes: list[Node]) -> str | None:
             for node in nodes
         ):
             return "Socket, core and/or thread specification can not be satisfied"
-    if demand.floor > max((node.cpus for node in nodes), default=0):
+    if max(demand.floor, demand.padded) > max((node.cpus for node in nodes), default=0):
         return TOO_FEW_CPUS
     if max(demand.memory_per_node_mib, demand.memory_per_cpu_mib, demand.node_memory_mib) > most_memory:
         return "Memory specification can not be satisfied"
