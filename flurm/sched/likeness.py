@@ -45,7 +45,7 @@ class Likenesses(dict[JobSpec, Likeness]):
             request = self._requests[fields] = asking, marshal.dumps(fields, _BY_VALUE) if is_plain else NO_LINE
         if (payer := self._payers.get(fields := _PAYER(spec))) is None:
             payer = self._payers[fields] = marshal.dumps(fields, _BY_VALUE)
-        shrinks = spec.deadline_s and spec.time_limit_min is None  # its time is what is left until then
+        shrinks = spec.deadline_s and spec.has_open_time  # its time is what is left until then
         found = self[spec] = Likeness(request[0], NO_LINE if shrinks else request[1], payer)
         return found
 

@@ -116,7 +116,7 @@ def unavailable(shape: Shape, idle: Free, now_s: int) -> Verdict | None:
 def until_its_deadline(cluster: Cluster, job: Job, partition: Partition, now_s: int) -> JobSpec:
     """A job without a time limit, with the one that its deadline would give it if it started now."""
     spec = job.spec
-    if not spec.deadline_s or spec.time_limit_min is not None or cluster.machine_version < 2:
+    if not spec.deadline_s or not spec.has_open_time or cluster.machine_version < 2:
         return spec
     minutes = time_limit_at(job, partition, now_s)
     return spec.with_(time_limit_min=minutes) if minutes < time_limit_of(job, partition) else spec

@@ -52,3 +52,19 @@ def test_it_gets_the_nodes_that_it_prefers():
     site = before_maintenance("NodeName=n3 CPUs=2 RealMemory=1000 Features=big")
     job = site.run(minutes=None, prefer="big", deadline_s=site.now_s + HOUR_S)
     assert site.job(job).node_names == ("n3",)
+
+
+@pytest.mark.parametrize(("most", "left", "minutes"), [(600, 60, 60), (20, 60, 20), (20, 10, 10)])
+def test_the_longest_time_of_its_account_is_not_taken_for_what_it_needs(most, left, minutes):
+    site = before_maintenance("AccountingStorageEnforce=limits")
+    site.limit("physics", max_wall_pj=most)
+    job = site.run(minutes=None, deadline_s=site.now_s + 60 * left)
+    assert (site.states(job), site.job(job).time_limit_min) == ("RUNNING", minutes)
+
+
+def test_under_such_a_limit_it_is_not_held_back_by_its_like():
+    site = before_maintenance("AccountingStorageEnforce=limits")
+    site.limit("physics", max_wall_pj=600)
+    ids = [site.submit(minutes=None, deadline_s=each and site.now_s + each) for each in (0, 3 * HOUR_S, HOUR_S, 0)]
+    site.wait()
+    assert site.states(*ids) == "PENDING PENDING RUNNING PENDING"

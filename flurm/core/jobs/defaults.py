@@ -132,7 +132,7 @@ def unwidened(spec: JobSpec, kept: Collection[str] = ()) -> JobSpec:
 def time_limit_at(job: Job, partition: Partition, now_s: int) -> int:
     """Minutes the job may run if it starts now: no longer than to its deadline, where it takes less."""
     limit, room = time_limit_of(job, partition), (job.spec.deadline_s - now_s) // 60
-    takes_less = job.spec.time_limit_min in (None, UNLIMITED) or job.spec.time_min_min is not None
+    takes_less = job.spec.has_open_time or job.spec.time_limit_min == UNLIMITED or job.spec.time_min_min is not None
     return max(1, room) if job.spec.deadline_s and takes_less and room < limit else limit
 
 
@@ -143,6 +143,8 @@ def misses_its_deadline(cluster: Cluster, spec: JobSpec, now_s: int) -> bool:
 
 def _least_minutes(cluster: Cluster, spec: JobSpec) -> int:
     """What the job is worth starting for."""
+    if spec.takes_max_time:
+        return spec.time_min_min or 1
     if (known := spec.time_min_min or spec.time_limit_min) is not None:
         return 1 if known == UNLIMITED else known
     partition = cluster.partitions.get(next(iter(partition_names(cluster, spec)), ""))

@@ -198,6 +198,11 @@ class JobSpec(Record, frozen=True, cache_hash=True):
     """What an update starts from; None: no limit has changed the request."""
 
     @property
+    def has_open_time(self) -> bool:
+        """Whether nobody has said how long it needs: it may run for as long as its partition and its limits allow."""
+        return self.time_limit_min is None or self.takes_max_time
+
+    @property
     def cpus(self) -> int:
         """How many it asks for."""
         return max(self.min_cpus, (self.num_tasks or 1) * (self.cpus_per_task or 1), self.min_nodes, 1)
