@@ -20,7 +20,7 @@ __all__ = [
 
 
 def refuses_what_never_fits(version: int) -> bool:
-    """Whether a submission is refused that is larger than its partitions, or depends on a job that never was.
+    """Whether a submission is refused that is larger than its partitions, or waits for the outcome of an unknown job.
 
     22.05 takes both: the first waits (PartitionConfig, PartitionNodeLimit), the second has nothing to wait for.
     """

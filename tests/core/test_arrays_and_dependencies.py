@@ -179,6 +179,13 @@ def test_newer_clients_cannot_ask_how_a_job_has_ended_that_nobody_knows():
     assert world.job(world.submit(dependency=f"afterany:{failed}", strict=True)).dependencies == ()
 
 
+@pytest.mark.parametrize("kind", ["after", "afterany", "aftercorr"])
+def test_nothing_else_is_refused_for_an_id_that_is_yet_to_come(kind):
+    """Once ids have begun again, that is the id of every forgotten job."""
+    world = World()
+    assert world.job(world.submit(dependency=f"{kind}:5000", strict=True)).dependencies == ()
+
+
 def test_a_job_cannot_wait_for_one_that_waits_for_it():
     world = World()
     first = world.submit(hold=True)
