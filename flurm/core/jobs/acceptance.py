@@ -196,7 +196,7 @@ def _check_can_run(cluster: Cluster, command: SubmitJob) -> Rejected | None:
     held = command.hold or spec.requested_priority == 0
     wanted = placement.wanted_of(spec)
     enforced = cluster.settings.enforce_part_limits
-    refusals = []
+    refusals: list[Rejected | None] = []
     for name in spec.partitions:
         found = known_misfit(cluster, wanted, name)
         if found is not None and terms_of(cluster, spec, name).qos.flags:
