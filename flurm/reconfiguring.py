@@ -104,7 +104,7 @@ class Reconfiguring:
 
     def _read(self) -> Reading:
         users.forget()
-        read_keys_again(self._system.env.authority.signer)
+        read_keys_again(self._system.env.authority)
         config = self._load()
         self._check(config)
         reading, before = configure.read_from(config), self._system.env.reading

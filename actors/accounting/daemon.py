@@ -25,7 +25,6 @@ from flurm.accounting.importing.source import NOT_IMPORTED, is_waiting_for_impor
 from flurm.accounting.keeper import Keeper
 from flurm.accounting.reports import Report
 from flurm.config import Config, ConfigError
-from flurm.config.auth import read_keys_again
 from flurm.config.reconfigure import in_force
 from flurm.core.records.registry import FIRST, Registry, Row, Site, with_site
 from flurm.net import rpc
@@ -187,7 +186,6 @@ class Daemon(Keeper):
 
     def reconfigure(self) -> None:
         try:
-            read_keys_again(self._signer)
             read = self._read_config()
         except ConfigError as error:
             log.error("the configuration stays as it was", reason=str(error))

@@ -185,7 +185,7 @@ class NodeDaemon:
         if self.at_reconfigure is not None:
             self.at_reconfigure()
         try:
-            read_keys_again(self.system.env.authority.signer)
+            read_keys_again(self.system.env.authority)
             if sent is not None and self._take_files is not None:
                 self._take_files(sent)
             config = self._read_config()

@@ -19,7 +19,7 @@ from pathlib import Path
 
 from flurm.config.addresses import is_loopback
 from flurm.config.errors import ConfigError
-from flurm.config.key_set import SUFFIX, KeySet
+from flurm.config.key_set import SUFFIX, KeySet, ProviderFile
 from flurm.config.munge_key import (
     ANYBODYS,
     NOT_FOR_OTHERS,
@@ -34,7 +34,15 @@ from protocol.auth import Authority, MungeKey, NoneSigner, ReplayCache, Signer, 
 from protocol.auth.authority import UserIds
 from protocol.credential import LaunchSigner
 
-__all__ = ["authority_of", "jwt_key_of", "read_keys_again", "signer_of", "slurm_key_path", "system_slurm_key"]
+__all__ = [
+    "authority_of",
+    "jwt_key_of",
+    "provider_of",
+    "read_keys_again",
+    "signer_of",
+    "slurm_key_path",
+    "system_slurm_key",
+]
 
 SYSTEM_SLURM_KEY = "/etc/slurm/slurm.key"
 _UNKNOWN_UID = 0xFFFFFFFE
@@ -57,10 +65,12 @@ def signer_of(config: Config, ids: tuple[int, int] | None = None) -> Signer | To
     return Signer(MungeKey(load_or_create_munge_key(config)), uid, gid, config.munge_ttl)
 
 
-def read_keys_again(signer: object) -> None:
-    """Have a signer with a set of keys go by its file as that is now. Raises ConfigError, and then it goes on."""
-    if isinstance(signer, TokenSigner) and isinstance(signer.key, KeySet):
-        signer.key.read_again()
+def read_keys_again(authority: Authority) -> None:
+    """Have it go by its sets of keys as their files are now. Raises ConfigError, and then it keeps what it had."""
+    if isinstance(authority.signer, TokenSigner) and isinstance(authority.signer.key, KeySet):
+        authority.signer.key.read_again()
+    if isinstance(authority.provider, ProviderFile):
+        authority.provider.read_again()
 
 
 def authority_of(
@@ -83,12 +93,14 @@ def authority_of(
     if config.auth_type == "none" and os.getuid() == 0:
         _check_that_root_may_believe_everybody(config)
     signer = signer_of(config, ids)
-    jwt_key = None if is_a_node else jwt_key_of(config)
+    jwt_key, provider = (None, None) if is_a_node else (jwt_key_of(config), provider_of(config))
     return Authority(
         signer,
         launch_signer=_launch_signer(config, signer),
         reader_uids=() if own_uid == 0 else (own_uid, slurm_user_uid),
         jwt_key=jwt_key or (_derived_jwt_key(config, signer) if serves_users else None),
+        provider=provider,
+        user_claim=config.jwt_user_claim,
         user_ids=user_ids,
         privileged_uids=frozenset((0, own_uid, slurm_user_uid)),
         replay_cache=replay_cache,
@@ -123,11 +135,16 @@ def _launch_signer(config: Config, signer: Signer | TokenSigner | NoneSigner) ->
 
 
 def jwt_key_of(config: Config) -> TokenKey | None:
-    """The key of users' tokens; None where they are not taken. Raises ConfigError."""
-    if "jwt" not in config.auth_alt_types:
+    """The key of users' tokens; None where they are not taken, or only a provider's. Raises ConfigError."""
+    if "jwt" not in config.auth_alt_types or (config.jwks and not config.jwt_key):
         return None
     path = config.jwt_key or _usual_jwt_key(config)
     return _key_of(path, "jwt_key", may_create=config.jwt_key is None)
+
+
+def provider_of(config: Config) -> ProviderFile | None:
+    """The keys of who signs users' tokens elsewhere, if anybody does. Raises ConfigError."""
+    return ProviderFile(config.jwks) if config.jwks and "jwt" in config.auth_alt_types else None
 
 
 def _derived_jwt_key(config: Config, signer: Signer | TokenSigner | NoneSigner) -> TokenKey | None:

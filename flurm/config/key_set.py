@@ -1,13 +1,18 @@
-"""slurm.jwks: several keys of auth/slurm, so that a site can go from one to the next while its cluster runs.
+"""Files with sets of keys, which daemons read again when they are reconfigured.
 
-The file is a JSON Web Key Set (RFC 7517) of HS256 secrets. One of them, the default, signs, and a token names the key
-that it was signed with. A new key is first added everywhere, then made the default, then the old one is taken out; at
-each stage the daemons are reconfigured, and so every token on its way is signed with a key that its reader has.
+slurm.jwks (RFC 7517) has secrets of auth/slurm, so that a site can go from one to the next while its cluster runs. One
+of them, the default, signs, and a token names the key that it was signed with. A new key is first added everywhere,
+then made the default, then the old one is taken out: so every token is signed with a key that its reader has.
+
+The file that `jwks` names has the public keys of who signs tokens of users (`protocol.auth.provider`).
 """
 
 from __future__ import annotations
 
 import base64
+import os
+import stat
+from pathlib import Path
 from typing import Literal
 
 import msgspec
@@ -15,9 +20,10 @@ import msgspec
 from flurm.config.errors import ConfigError
 from flurm.config.munge_key import NOT_FOR_OTHERS, read_key
 from protocol.auth.munge import ExpiredCredential, ForgedCredential
-from protocol.auth.tokens import TokenKey, key_name_in
+from protocol.auth.provider import ProviderKeys
+from protocol.auth.tokens import TokenKey, header_of
 
-__all__ = ["SUFFIX", "KeySet"]
+__all__ = ["SUFFIX", "KeySet", "ProviderFile"]
 
 SUFFIX = ".jwks"
 _LOWEST_BYTES = 16
@@ -47,12 +53,32 @@ class KeySet(TokenKey):
 
     def that_signed(self, token: str, now_s: float) -> TokenKey:
         """The one that a token names, or the default. Raises CredentialError."""
-        if (found := self._keys.get(key_name_in(token))) is None:
+        if (found := self._keys.get(header_of(token, len(token)).get("kid"))) is None:
             raise ForgedCredential(f"token names a key that is not in {self._path}")
         key, ends_s = found
         if ends_s and now_s > ends_s:
             raise ExpiredCredential(f"token was made with the key {key.name}, which has expired")
         return key
+
+
+class ProviderFile(ProviderKeys):
+    """The public keys in a file, as it was when it was last read. Raises ConfigError."""
+
+    def __init__(self, path: str) -> None:
+        super().__init__()
+        self._path = path
+        self.read_again()
+
+    def read_again(self) -> None:
+        """Go by the file as it is now. Raises ConfigError, and then nothing has changed."""
+        try:
+            with Path(self._path).open("rb") as file:
+                if os.fstat(file.fileno()).st_mode & stat.S_IWOTH:
+                    raise ValueError(f"anybody may write it, and so be any user; run `chmod o-w {self._path}`")
+                self.take(file.read())
+        except (OSError, ValueError) as error:
+            why = f"expected a provider's set of keys: {getattr(error, 'strerror', error)}"
+            raise ConfigError(why, key="jwks", value=self._path) from error
 
 
 class _Entry(msgspec.Struct):

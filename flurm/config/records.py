@@ -204,6 +204,8 @@ class Config(SiteSettings, frozen=True, kw_only=True):
     cred_type: str | None = None
     auth_alt_types: tuple[str, ...] = ()
     jwt_key: str | None = None
+    jwks: str | None = None
+    jwt_user_claim: str | None = None
     disable_token_creation: bool = False
     max_token_lifespan: int = 0
     """Seconds that a token which users ask for may hold; 0: any."""

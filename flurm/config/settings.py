@@ -70,6 +70,8 @@ CLUSTER = (
     Key("cred_type", v.one_of("munge", "none", "slurm"), restart=True),
     Key("auth_alt_types", v.auth_alt_types, restart=True),
     Key("jwt_key", v.text, restart=True),
+    Key("jwks", v.text, restart=True),
+    Key("jwt_user_claim", v.text, restart=True),
     Key("disable_token_creation", v.flag),
     Key("max_token_lifespan", v.integer()),
     Key("slurm_key", v.text, restart=True),

@@ -35,7 +35,6 @@ from flurm.core.logins import has_ended
 from flurm.net.persistent import TurnedDown
 from flurm.rest import NAME_HEADER, TOKEN_HEADER
 from protocol.auth import CredentialError, ExpiredCredential, FrameSigner, Identity, NoCredential
-from protocol.auth.tokens import open_token
 from protocol.codec import decode_body, decode_body_at, encode_body, unpack_at
 from protocol.constants import HeaderFlag, MessageType
 from protocol.errno import Errno
@@ -182,9 +181,7 @@ class Asker:
 
 
 def _times(system: ControllerSystem, token: str) -> Logout:
-    key = system.env.authority.jwt_key
-    assert key is not None
-    return Logout.of(open_token(key, token, system.env.clock.time()))
+    return Logout.of(system.env.authority.claims_of(token, system.env.clock.time()))
 
 
 def _job_by_job(data: bytes, version: int) -> Record:

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection
 from ipaddress import ip_address
+from typing import Any
 
 import msgspec
 
@@ -23,11 +24,12 @@ from protocol.auth.identity import (
     authenticate,
     check_body,
 )
-from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, claimed_user, token_user
+from protocol.auth.jwt import MAX_USER_NAME, JwtSigner, claimed_user, user_in
 from protocol.auth.munge import ANY, CredentialError, MungeKey, RestrictedCredential
+from protocol.auth.provider import ALGORITHM, ProviderKeys
 from protocol.auth.replays import ReplayCache
 from protocol.auth.slurm_token import AUTH_CONTEXTS, TokenSigner, check_token, claims_in
-from protocol.auth.tokens import TokenKey
+from protocol.auth.tokens import TokenKey, header_of, open_token
 from protocol.constants import AUTH_PLUGIN_JWT, AUTH_PLUGIN_MUNGE, AUTH_PLUGIN_NONE, AUTH_PLUGIN_SLURM
 from protocol.frame import AuthSection, Frame
 
@@ -63,9 +65,10 @@ class Authority:
     """Decides who sent a frame. `signer` makes this daemon's own credentials and thereby names the main plugin.
 
     `launch_signer` makes launch credentials; a cluster with auth/slurm may have them as tokens or signed by MUNGE.
-    `jwt_key` is there where tokens of users are taken too; `user_ids` looks their names up, and holders whose uid is
-    in `privileged_uids` may speak for others. A credential that is restricted to a reader must be for one of
-    `reader_uids`: the uid that this daemon runs as, and SlurmUser's (empty: any, as root reads everything).
+    `jwt_key` or a `provider` is there where tokens of users are taken too, which may name them in `user_claim`;
+    `user_ids` looks the names up, and holders whose uid is in `privileged_uids` may speak for others. A credential
+    that is restricted to a reader must be for one of `reader_uids`: the uid that this daemon runs as, and SlurmUser's
+    (empty: any, as root reads everything).
     """
 
     def __init__(
@@ -75,6 +78,8 @@ class Authority:
         launch_signer: Signer | TokenSigner | NoneSigner | None = None,
         reader_uids: Collection[int] = (),
         jwt_key: TokenKey | None = None,
+        provider: ProviderKeys | None = None,
+        user_claim: str | None = None,
         user_ids: UserIds = lambda name: None,
         privileged_uids: frozenset[int] = frozenset((0,)),
         replay_cache: ReplayCache | None = None,
@@ -82,6 +87,8 @@ class Authority:
         self.signer = signer
         self.launch_signer = launch_signer
         self.jwt_key = jwt_key
+        self.provider = provider
+        self._user_claim = user_claim
         self._reader_uids = reader_uids
         self._user_ids = user_ids
         self._privileged_uids = privileged_uids
@@ -108,8 +115,8 @@ class Authority:
         if auth is None:
             raise NoCredential("frame without a credential")
         plugin = auth.plugin_id
-        if plugin == AUTH_PLUGIN_JWT and self.jwt_key is not None:
-            return self._holder(auth, self.jwt_key, now_s)
+        if plugin == AUTH_PLUGIN_JWT and (self.jwt_key or self.provider):
+            return self._holder(auth, now_s)
         signer = self.signer
         if plugin == AUTH_PLUGIN_MUNGE and isinstance(signer, Signer):
             return authenticate(frame, signer.key, now_s, self._replays, reader_uids=self._reader_uids)
@@ -127,9 +134,17 @@ class Authority:
 
     def holder_of(self, token: str, now_s: float) -> Identity:
         """Whom a user's token was made for. Raises the subclass of CredentialError that says what is wrong."""
-        if self.jwt_key is None:
-            raise UnsupportedPlugin("this cluster takes no tokens: its slurm.conf needs AuthAltTypes=auth/jwt")
-        return self._known(token_user(self.jwt_key, token, now_s))
+        return self._known(user_in(self.claims_of(token, now_s), self._user_claim))
+
+    def claims_of(self, token: str, now_s: float) -> dict[str, Any]:
+        """What a user's token says, if it is genuine and valid now. Raises CredentialError."""
+        if self.provider is not None and header_of(token).get("alg") == ALGORITHM:
+            return self.provider.open(token, now_s)
+        if self.jwt_key is not None:
+            return open_token(self.jwt_key, token, now_s)
+        if self.provider is not None:
+            raise UnsupportedPlugin(f"this cluster takes only its provider's tokens ({ALGORITHM}): it names no jwt_key")
+        raise UnsupportedPlugin("this cluster takes no tokens: its slurm.conf needs AuthAltTypes=auth/jwt")
 
     def speaker(self, holder: Identity, named: str | None) -> Identity:
         """Whom somebody speaks for who names a user: himself, or anybody if he is privileged. Raises
@@ -147,8 +162,8 @@ class Authority:
         check_body(frame, claims.data)
         return Identity(claims.uid, claims.gid, claims.id)
 
-    def _holder(self, auth: AuthSection, key: TokenKey, now_s: float) -> Identity:
-        holder = token_user(key, auth.token, now_s)
+    def _holder(self, auth: AuthSection, now_s: float) -> Identity:
+        holder = user_in(self.claims_of(auth.token or "", now_s), self._user_claim)
         ids = self._known(holder)
         user = claimed_user(auth, holder, privileged=self.is_privileged(ids.uid))
         return ids if user == holder else self._known(user)

@@ -1,4 +1,4 @@
-"""auth/jwt: users who hold a token made by the controller (`scontrol token`), instead of a credential of their host.
+"""auth/jwt: users who hold a token of the controller's (`scontrol token`) or of a provider's, and no host's credential.
 
 A token says in `sun`, or in `username` where it has no `sun`, who its holder is, and ends at `exp`. The frame may name
 another user beside it: SlurmUser and root may speak for anyone, everybody else only for himself. The token does not
@@ -8,6 +8,8 @@ Slurm's daemons do.
 
 from __future__ import annotations
 
+from typing import Any
+
 import msgspec
 
 from protocol.auth.munge import ANY, MalformedCredential, RestrictedCredential
@@ -15,7 +17,15 @@ from protocol.auth.tokens import TokenKey, open_token, seal_token
 from protocol.constants import AUTH_PLUGIN_JWT
 from protocol.frame import AuthSection
 
-__all__ = ["DEFAULT_LIFESPAN_S", "MAX_USER_NAME", "JwtSigner", "claimed_user", "make_user_token", "token_user"]
+__all__ = [
+    "DEFAULT_LIFESPAN_S",
+    "MAX_USER_NAME",
+    "JwtSigner",
+    "claimed_user",
+    "make_user_token",
+    "token_user",
+    "user_in",
+]
 
 DEFAULT_LIFESPAN_S = 1800
 MAX_USER_NAME = 256
@@ -41,10 +51,15 @@ def make_user_token(key: TokenKey, user_name: str, now_s: float, lifespan_s: int
 
 def token_user(key: TokenKey, text: str | None, now_s: float) -> str:
     """Whom a token was made for. Raises the subclass of CredentialError that says what is wrong."""
-    claims = open_token(key, text, now_s)
-    user_name = claims.get("sun", claims.get("username"))
+    return user_in(open_token(key, text, now_s))
+
+
+def user_in(claims: dict[str, Any], user_claim: str | None = None) -> str:
+    """Whom the claims of a token name, with the site's own claim as the last resort. Raises MalformedCredential."""
+    names = ["sun", "username", *filter(None, [user_claim])]
+    user_name = next((claims[each] for each in names if each in claims), None)
     if not isinstance(user_name, str) or not 0 < len(user_name) <= MAX_USER_NAME:
-        raise MalformedCredential("a token that names no user (sun, username)")
+        raise MalformedCredential(f"a token that names no user ({', '.join(names)})")
     return user_name
 
 

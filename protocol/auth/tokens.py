@@ -1,6 +1,6 @@
 """Signed tokens (JWT, HS256) as both token plugins use them: making one, and taking one apart once it is genuine.
 
-Only HS256 is ever accepted, whatever a token's own header asks for, so that neither "none" nor a public key used as a
+A secret checks only HS256, whatever a token's own header asks for, so that neither "none" nor a public key used as a
 secret gets anywhere. Time is told by the caller: a token must say when it ends, and may not come from the future.
 """
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import functools
 import json
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Any
 
 from protocol.auth.munge import (
@@ -21,7 +22,17 @@ from protocol.auth.munge import (
 if TYPE_CHECKING:
     from jwt import PyJWS
 
-__all__ = ["LEEWAY_S", "MAX_TOKEN", "TokenKey", "key_name_in", "open_token", "read_token", "seal_token"]
+__all__ = [
+    "LEEWAY_S",
+    "MAX_TOKEN",
+    "TokenKey",
+    "check_begun",
+    "header_of",
+    "open_token",
+    "read_token",
+    "seal_token",
+    "verified",
+]
 
 MAX_TOKEN = 16 << 10
 """Longest token that is looked at, unless the caller expects longer ones."""
@@ -65,15 +76,17 @@ def seal_token(key: TokenKey, claims: dict[str, Any]) -> str:
 
 def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MAX_TOKEN) -> dict[str, Any]:
     """The claims of a genuine token that is valid now; the subclass of CredentialError says what is wrong."""
-    if not text:
-        raise MalformedCredential("no token")
-    if len(text) > limit:
-        raise MalformedCredential(f"a token of {len(text)} characters, {limit} is the most")
+    token = _within(text, limit)
+    secret = key.that_signed(token, now_s).secret
+    return verified(lambda: _signatures().decode(token, secret, [_ALGORITHM]), now_s)
+
+
+def verified(payload: Callable[[], bytes], now_s: float) -> dict[str, Any]:
+    """The same, where `payload` has PyJWT check the signature."""
     import jwt
 
-    key = key.that_signed(text, now_s)
     try:
-        claims = json.loads(_signatures().decode(text, key.secret, [_ALGORITHM]))
+        claims = json.loads(payload())
     except jwt.InvalidAlgorithmError as error:
         raise MalformedCredential(f"a token with another algorithm than {_ALGORITHM}") from error
     except jwt.InvalidSignatureError as error:
@@ -86,15 +99,20 @@ def open_token(key: TokenKey, text: str | None, now_s: float, *, limit: int = MA
     return claims
 
 
-def key_name_in(text: str) -> str | None:
-    """The key that a token says it was signed with, if it does. Raises MalformedCredential."""
+def header_of(text: str | None, limit: int = MAX_TOKEN) -> dict[str, Any]:
+    """What a token says of how it was signed, unchecked; `kid`, if there, is a text. Raises MalformedCredential."""
     import jwt
 
     try:
-        name: str | None = _signatures().get_unverified_header(text).get("kid")
+        return _signatures().get_unverified_header(_within(text, limit))
     except (jwt.PyJWTError, ValueError, RecursionError) as error:
         raise MalformedCredential(f"not a token: {error}") from error
-    return name
+
+
+def check_begun(claims: dict[str, Any], name: str, now_s: float) -> None:
+    """Raises CredentialError where the time of this claim is yet to come."""
+    if (_time(claims, name) or 0) > now_s + LEEWAY_S:
+        raise RewoundCredential("token is from the future")
 
 
 def read_token(text: str) -> object:
@@ -122,14 +140,20 @@ def _signatures() -> PyJWS:
     return made
 
 
+def _within(text: str | None, limit: int) -> str:
+    if not text:
+        raise MalformedCredential("no token")
+    if len(text) > limit:
+        raise MalformedCredential(f"a token of {len(text)} characters, {limit} is the most")
+    return text
+
+
 def _check_times(claims: dict[str, Any], now_s: float) -> None:
-    ends_s, made_s = _time(claims, "exp"), _time(claims, "iat")
-    if ends_s is None:
+    if (ends_s := _time(claims, "exp")) is None:
         raise MalformedCredential("a token that never expires")
     if now_s >= ends_s:
         raise ExpiredCredential(f"token expired {int(now_s - ends_s)} s ago")
-    if made_s is not None and made_s > now_s + LEEWAY_S:
-        raise RewoundCredential("token is from the future")
+    check_begun(claims, "iat", now_s)
 
 
 def _time(claims: dict[str, Any], name: str) -> float | None:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from flurm.config.slurmconf import SLURM_CONF, parse_slurm_conf
 from flurm.config.slurmconf.keys import State
-from flurm.config.slurmconf.parameters import PARAMETERS, REFUSED
+from flurm.config.slurmconf.parameters import PARAMETERS
 from tests.slurm.story import stories
 
 TESTS = Path(__file__).parents[1]
@@ -27,7 +27,7 @@ def acting() -> set[str]:
         for key in record.keys
         if key.state is State.ACTS
     }
-    words = {f"{each.key}.{each.name}" for each in PARAMETERS if each.state is State.ACTS and each.kind is not REFUSED}
+    words = {f"{each.key}.{each.name}" for each in PARAMETERS if each.state is State.ACTS}
     return {key.name for key in SLURM_CONF.keys if key.state is State.ACTS} | records | words
 
 

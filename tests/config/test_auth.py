@@ -153,4 +153,3 @@ def test_bad_settings_are_refused_with_what_is_right(tmp_path):
     assert "cannot read the key" in refusal(tmp_path, 'auth_alt_types = ["jwt"]\njwt_key = "nowhere.key"')
     assert "copy it from another host" in refusal(tmp_path, 'auth_type = "slurm"\nslurm_key = "nowhere.key"')
     assert "auth_type = slurm" in refusal(tmp_path, 'auth_type = "none"\ncred_type = "slurm"')
-    assert "jwks" in refusal(tmp_path, slurm_conf="AuthAltTypes=auth/jwt\nAuthAltParameters=jwks=/etc/jwks.json\n")

@@ -7,9 +7,9 @@ import pytest
 
 from flurm.config import ConfigError, signer_of
 from flurm.config.auth import read_keys_again
-from protocol.auth import TokenKey
+from protocol.auth import Authority, TokenKey
 from protocol.auth.munge import ExpiredCredential, ForgedCredential, MalformedCredential
-from protocol.auth.tokens import key_name_in, open_token, seal_token
+from protocol.auth.tokens import header_of, open_token, seal_token
 from tests.config.test_auth import config, key_file
 
 CLAIMS = {"exp": 2000}
@@ -67,11 +67,11 @@ def test_a_key_may_be_written_in_either_alphabet(tmp_path, written):
 def test_a_set_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
     signer = signer_with(tmp_path, entry("a"))
     key_file(tmp_path / "slurm.jwks", key_set(entry("b")).encode())
-    read_keys_again(signer)
+    read_keys_again(Authority(signer))
     key_file(tmp_path / "slurm.jwks", b"")
     with pytest.raises(ConfigError, match="set of keys"):
-        read_keys_again(signer)
-    assert key_name_in(seal_token(signer.key, CLAIMS)) == "b"
+        read_keys_again(Authority(signer))
+    assert header_of(seal_token(signer.key, CLAIMS))["kid"] == "b"
     with pytest.raises(ForgedCredential):
         open_token(signer.key, signed("a", "a"), 1000)
 

@@ -119,6 +119,20 @@ def test_a_key_that_others_read(doctor):
     assert "chmod 0600" in doctor("keys", "failure")
 
 
+@pytest.mark.parametrize(
+    ("lines", "said"),
+    [
+        ('auth_type = "slurm"\nslurm_key = "set.jwks"', "it has none"),
+        ('auth_alt_types = ["jwt"]\njwks = "set.jwks"', "it has no key for RS256"),
+    ],
+)
+def test_a_set_of_keys_that_is_empty(doctor, lines, said):
+    key_at("set.jwks")
+    Path("set.jwks").write_text('{"keys": []}')
+    add(lines)
+    assert said in doctor("keys", "failure")
+
+
 def test_a_controller_with_another_key(doctor, served):
     key_at("key")
     port = load(served).slurmctld_port

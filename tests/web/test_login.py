@@ -26,9 +26,11 @@ from flurm.web import asking
 from flurm.web.page import FORMS
 from flurm.web.pages import sessions
 from protocol.auth import TokenKey, make_user_token
+from protocol.auth.provider import ProviderKeys
 from protocol.errno import Errno
 from tests.application.controllers import until
 from tests.application.three import Three
+from tests.config import test_provider
 from tests.thorough import thorough_only
 from tests.web.stage import Visitor, site_of, token_of
 
@@ -120,6 +122,18 @@ def test_a_cluster_without_tokens_says_what_it_lacks(controller, visitor, login,
     status, _, said = login()
     assert status == 1 and "AuthAltTypes=auth/jwt" in said
     assert "AuthAltTypes=auth/jwt" in visitor.get("/login").text
+
+
+def test_a_providers_token_lets_in_where_there_is_a_key_for_the_cookie(controller, visitor, monkeypatch):
+    authority, keys = controller.system.env.authority, ProviderKeys()
+    keys.take(test_provider.published("a").encode())
+    monkeypatch.setattr(authority, "provider", keys)
+    token = test_provider.token(now_s=int(time.time()), sun="nobody")
+    assert user_of(Visitor(visitor.port, token)) == "nobody"
+    monkeypatch.setattr(authority, "jwt_key", None)
+    answer = visitor.post("/login", {"token": token})
+    assert (answer.status, "jwt_key" in answer.text, visitor.cookie) == (403, True, "")
+    assert visitor.get("/slurm/v0.0.41/ping", Authorization=f"Bearer {token}").status == 200
 
 
 def test_no_token_that_is_old_forged_or_nobodys_lets_in(controller, visitor):

@@ -25,7 +25,9 @@ from flurm.cli.daemons.controller import CODE, check_key
 from flurm.cli.daemons.daemon import DaemonError, PidFile, User
 from flurm.cli.daemons.options import SLURMDBD, SlurmdbdOptions, fatal
 from flurm.config import ConfigError, authority_of
+from flurm.config.auth import read_keys_again
 from flurm.config.debug_levels import nearest_level
+from flurm.config.records import Config
 from flurm.config.slurmdbd import DaemonConfig, load_slurmdbd_conf
 from flurm.leaving import ANSWERS_S
 from flurm.net.persistent import TurnedDown
@@ -93,8 +95,13 @@ def _serve(read: DaemonConfig, user: User, log_file: logs.LogFile | None, served
         config.slurmctld_host, config.slurmctld_port, max_message=INIT_LIMIT, max_connections=256, waits=is_alone
     )
     user.become()
+
+    def read_again() -> Config:
+        read_keys_again(authority)
+        return load_slurmdbd_conf(config.slurm_conf).config
+
     with StateDirLock(Path(config.state_dir)), contextlib.closing(listener):
-        keeper = Daemon(config, lambda: load_slurmdbd_conf(config.slurm_conf).config, authority.signer)
+        keeper = Daemon(config, read_again, authority.signer)
         _check_database(keeper)
         system: System[DaemonEnvironment] = System()
         failures = Failures(time.monotonic)

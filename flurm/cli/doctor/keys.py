@@ -10,6 +10,7 @@ from pathlib import Path
 from flurm.cli.doctor.findings import Finding, failure, note, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.config import Config, ConfigError, munge_key_path, slurm_key_path, tls_files
+from flurm.config.auth import provider_of
 from flurm.config.key_set import SUFFIX, KeySet
 from flurm.config.munge_key import ANYBODYS, NOT_FOR_OTHERS, SYSTEM_SOCKET, is_key_withheld, read_key
 from flurm.tls.files import CertificateError, describe
@@ -39,6 +40,7 @@ def check(place: Place) -> Iterator[Finding]:
         return
     if config.jwt_key:
         yield _key(place, "jwt_key", config.jwt_key, lowest_bytes=1, forbidden=ANYBODYS)
+    yield from _provider(config)
     if len(config.controllers) > 1 and config.own_address is None and not os.access(config.raft_certificate, os.F_OK):
         advice = f"where it is to be one, give it an entry in `controllers` as {config.controller_name}"
         yield note("this host is none of the controllers, and needs no certificate", advice)
@@ -62,6 +64,15 @@ def _key(place: Place, name: str, path: str, **demands: int) -> Finding:
         needed = "a sound set of keys" if path.endswith(SUFFIX) else "a key of random bytes"
         return failure(f"{name} {path}: {wrong}", advice or f"put {needed} there, the same on all hosts")
     return ok(f"{name} {path}")
+
+
+def _provider(config: Config) -> Iterator[Finding]:
+    try:
+        if provider_of(config) is not None:
+            yield ok(f"jwks {config.jwks}")
+    except ConfigError as error:
+        wrong, _, advice = error.expected.partition("; ")
+        yield failure(f"jwks {config.jwks}: {wrong}", advice or "fetch the provider's public keys again")
 
 
 def _certificates(config: Config) -> Iterator[Finding]:

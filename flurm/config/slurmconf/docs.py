@@ -11,7 +11,7 @@ from flurm.config.slurmconf import SLURM_CONF
 from flurm.config.slurmconf.companions import COMPANIONS
 from flurm.config.slurmconf.keys import Key, Since, State
 from flurm.config.slurmconf.kinds import POWER_ACTION
-from flurm.config.slurmconf.parameters import PARAMETERS, REFUSED
+from flurm.config.slurmconf.parameters import PARAMETERS
 
 BEGIN, END = "<!-- made by flurm.config.slurmconf.docs: begin -->", "<!-- end -->"
 
@@ -57,9 +57,9 @@ def _table(keys: Iterable[Key]) -> list[str]:
 def _words() -> list[str]:
     rows = ["Any other word is taken, and not acted on.\n", "| key | word | value | FLURM |", "|---|---|---|---|"]
     for each in PARAMETERS:
-        what = "refuses it" if each.kind is REFUSED else _TITLES[each.state] + (f": {each.note}" if each.note else "")
+        what = _TITLES[each.state] + (f": {each.note}" if each.note else "")
         what += _restart(each.sets)
-        rows.append(f"| {each.key} | {each.name} | {'' if each.kind is REFUSED else each.kind.name} | {what} |")
+        rows.append(f"| {each.key} | {each.name} | {each.kind.name} | {what} |")
     return [*rows, ""]
 
 

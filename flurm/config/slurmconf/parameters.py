@@ -34,10 +34,6 @@ class Parameter(msgspec.Struct, frozen=True):
     note: str = ""
 
 
-def _refused(_: str) -> object:
-    raise ValueError("expected jwt_key=FILE instead: tokens signed with a public key are not taken here")
-
-
 def _lifespan(text: str) -> object:
     if text.isdecimal() and int(text) > 0:
         return int(text)
@@ -51,7 +47,6 @@ LIFESPAN = Kind("seconds", _lifespan)
 TTL = Kind("seconds", v.integer(1, 86400))
 _SCRIPT_SIZE = Kind("bytes, up to 4 MiB", v.integer(1, MAX_SCRIPT_BYTES))
 _LINE_SIZE = Kind("bytes, up to 1 MiB", v.integer(1, 1 << 20))
-REFUSED = Kind("refused", _refused)
 
 _NETWORK = "FLURM listens and connects in its own way"
 _BINDS = "where a daemon listens is settled at its start"
@@ -74,10 +69,10 @@ PARAMETERS = (
     *_all("AccountingStorageEnforce", "none", State.ACCEPTED, "the default"),
     *_all("AccountingStoreFlags", "job_comment job_env job_extra job_script"),
     Parameter("AuthAltParameters", "disable_token_creation", FLAG, "disable_token_creation"),
-    Parameter("AuthAltParameters", "jwks", REFUSED),
+    Parameter("AuthAltParameters", "jwks", TEXT, "jwks"),
     Parameter("AuthAltParameters", "jwt_key", TEXT, "jwt_key"),
     Parameter("AuthAltParameters", "max_token_lifespan", LIFESPAN, "max_token_lifespan", "no limit holds"),
-    Parameter("AuthAltParameters", "userclaimfield", REFUSED),
+    Parameter("AuthAltParameters", "userclaimfield", TEXT, "jwt_user_claim"),
     Parameter("AuthInfo", "cred_expire", SECONDS, "cred_expire", "120 hold", State.DIFFERS,
               "it is the wait after a requeue alone; a step's credential lasts five minutes"),
     Parameter("AuthInfo", "socket", TEXT, "munge_socket"),
@@ -176,7 +171,7 @@ def settings_in(key: str, text: str, odd: list[str]) -> dict[str, object]:
     """
     found: dict[str, object] = {}
     for word, row, value in words_of(key, text):
-        if row is None or not (row.sets or row.kind is REFUSED):
+        if row is None or not row.sets:
             continue
         try:
             found[row.sets] = row.kind.parse(value)

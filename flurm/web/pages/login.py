@@ -75,6 +75,8 @@ def _logged_in(visit: Visit, form: Form, back: str) -> Response:
     if not token:
         raise NoToken("no token was given")
     Asker.of(system, visit.request, token)
+    if system.env.authority.jwt_key is None:  # it seals the cookie
+        raise NoToken("logins need AuthAltParameters=jwt_key beside jwks")
     response = RedirectResponse(back, 303)
     sessions.begin(system, visit.request, response, token)
     return response

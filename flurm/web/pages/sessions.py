@@ -24,7 +24,6 @@ from flurm.config.addresses import is_loopback
 from flurm.net.ports import local_user_between
 from flurm.web.asking import Asker
 from protocol.auth import Identity
-from protocol.auth.tokens import open_token
 
 __all__ = ["begin", "comes_from_a_page", "end", "local_user", "token_of"]
 
@@ -49,9 +48,8 @@ def token_of(system: ControllerSystem, request: Request) -> str | None:
 
 def begin(system: ControllerSystem, request: Request, response: Response, token: str) -> None:
     """Have the browser keep a token that was checked, for as long as it holds. Raises CredentialError."""
-    key, now_s, nonce = system.env.authority.jwt_key, system.env.clock.time(), os.urandom(_NONCE)
-    assert key is not None
-    left_s = int(open_token(key, token, now_s)["exp"] - now_s) + 1
+    now_s, nonce = system.env.clock.time(), os.urandom(_NONCE)
+    left_s = int(system.env.authority.claims_of(token, now_s)["exp"] - now_s) + 1
     sealed = nonce + _cipher(system).encrypt(nonce, token.encode(), _sender(request))
     response.set_cookie(
         _name(request), base64.urlsafe_b64encode(sealed).decode().rstrip("="), left_s, httponly=True, samesite="lax",
