@@ -61,6 +61,8 @@ VERSIONS: dict[int, Version] = {1: Version(), 2: Version()}
 - a job for which a partition has CPUs only with those kept for the system is refused (`flurm.core.places.placement`);
 - a job may be requeued while it is COMPLETING, also by its exit code once its time is up (`flurm.core.jobs.lifecycle`);
 - a job that cannot end by its deadline does not start; it has an exit status, as has one whose node fails (the same);
+- a deadline shortens the time that limits give (`flurm.core.jobs.defaults`);
+- outside a federation an id that is yet to come counts as forgotten (`flurm.core.jobs.acceptance`);
 - `scontrol requeuehold state=SpecialExit` is shown so, until the job is released or ends (`flurm.core.jobs.requeues`);
 - such a special exit of a job or a task fulfils `afternotok` (`flurm.core.jobs.dependencies`);
 - jobs may go to a partition's alternate, and get more CPUs for their memory and the partition's least nodes
