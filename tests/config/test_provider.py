@@ -1,6 +1,7 @@
 """Tokens of an identity provider (AuthAltParameters=jwks): which count, for whom, and what is said of a faulty file."""
 
 import base64
+import contextlib
 import functools
 import hmac
 import json
@@ -12,7 +13,10 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 
 from flurm.config import ConfigError, authority_of
 from flurm.config.auth import read_keys_again
+from flurm.core.effects import Done
 from protocol.auth import CredentialError, TokenKey, make_user_token
+from tests.application.controllers import until
+from tests.application.three import Three
 from tests.config.test_auth import config, key_file
 
 NOW_S = 10_000
@@ -129,3 +133,18 @@ def test_the_file_is_read_again_and_a_faulty_one_changes_nothing(tmp_path):
 def test_a_faulty_file_is_refused_with_what_is_wrong(tmp_path, text, mode, said):
     with pytest.raises(ConfigError, match=f"jwks.*{said}"):
         authority(tmp_path, text=text, mode=mode)
+
+
+def test_every_controller_has_the_new_keys_after_a_reconfiguration(tmp_path):
+    key_file(tmp_path / "provider.json", published("a").encode())
+
+    def believes(controller):
+        with contextlib.suppress(CredentialError):
+            return controller.system.env.authority.holder_of(token("b", sun="root"), NOW_S).uid == 0
+        return False
+
+    with Three(tmp_path, auth_alt_types=["jwt"], jwks=str(tmp_path / "provider.json")) as three:
+        key_file(tmp_path / "provider.json", published("b").encode())
+        assert not any(map(believes, three.controllers.values()))
+        assert three.controllers["c2"].reconfigure() == Done()
+        until(lambda: all(map(believes, three.controllers.values())))
