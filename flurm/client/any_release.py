@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+import os
 import re
 import time
 from collections.abc import Sequence
@@ -20,6 +21,7 @@ from flurm.client import clusters
 from flurm.client.connection import VERSION, Controller
 from flurm.client.errors import Refused
 from flurm.net import rpc
+from protocol.auth import JwtSigner
 from protocol.constants import NO_VAL, NO_VAL16, NOBODY, JobShared, MessageType, PartitionFlag
 from protocol.errno import Errno
 from protocol.errors import ProtocolError
@@ -50,6 +52,7 @@ _NOT_UNDERSTOOD = (
     Errno.SLURM_PROTOCOL_AUTHENTICATION_ERROR,
     Errno.SLURM_PROTOCOL_VERSION_ERROR,
 )
+_OF_ANOTHER = (Errno.ESLURM_USER_ID_MISSING, Errno.ESLURM_GROUP_ID_MISSING)
 _MOST_DETOURS = 4
 _UNSAID = NO_VAL, None, None
 _POWER_DOWN_ON_IDLE = PartitionFlag.PDOI | PartitionFlag.PDOI_CLR
@@ -138,6 +141,8 @@ class AnyRelease(Controller):
             may_be_repeated = not isinstance(record, JobDescription | JobDescriptionList)
             if error.unreachable and address is None and self._has_moved() and may_be_repeated:
                 return self._ask(msg_type, record, address, version)
+            if error.number in _OF_ANOTHER and isinstance(self.signer, JwtSigner) and (left := _for_anybody(record)):
+                return self._ask(msg_type, left, address, version)
             if error.number in _NOT_UNDERSTOOD and self.version is None:
                 self.version = self._understood()
             if error.number in _NOT_UNDERSTOOD and (self.version or VERSION) > spoken:
@@ -190,6 +195,20 @@ def _has_hung_up(error: Exception) -> bool:
     """Or said something else than a frame: what a controller does with a version that it does not know."""
     has_not_read = isinstance(error.__cause__, ConnectionResetError | BrokenPipeError)
     return has_not_read or isinstance(error, rpc.NoAnswer | ProtocolError)
+
+
+def _for_anybody(record: Record | None) -> Record | None:
+    """A submission in the name of who runs this, with the owner left to the credential; None for anything else.
+
+    The user of a token need not be this process's, as in a container. slurmctld 22.05 wants to be told him.
+    """
+    if isinstance(record, JobDescriptionList):
+        parts = [cast(JobDescription, part) for each in record.job_req_list if (part := _for_anybody(each))]
+        return JobDescriptionList(parts) if parts and len(parts) == len(record.job_req_list) else None
+    if not isinstance(record, JobDescription) or record.job_id_str:
+        return None
+    is_own = (record.user_id, record.group_id) == (os.getuid(), os.getgid())
+    return msgspec.structs.replace(record, user_id=NO_VAL, group_id=NO_VAL) if is_own else None
 
 
 def _first_for(record: Record | None) -> int:
