@@ -7,9 +7,10 @@ from collections.abc import Callable
 from flurm.config import Config
 from protocol.messages import TokenRequest, TokenResponse
 
-__all__ = ["NoToken", "lifespan_s", "login_token"]
+__all__ = ["NEEDED", "NoToken", "lifespan_s", "login_token"]
 
 USUAL_S = 12 * 3600
+NEEDED = "this cluster's slurm.conf needs AuthAltTypes=auth/jwt, and jwt_key where it has jwks"
 
 
 class NoToken(Exception):
@@ -24,5 +25,5 @@ def lifespan_s(config: Config) -> int:
 def login_token(ask: Callable[[TokenRequest], TokenResponse], config: Config, seconds: int = 0) -> str:
     """One for who asks. Raises NoToken, and what `ask` raises."""
     if not (token := ask(TokenRequest(lifespan=seconds or lifespan_s(config))).token):
-        raise NoToken("this cluster gives no tokens: its slurm.conf needs AuthAltTypes=auth/jwt")
+        raise NoToken(f"no token: {NEEDED}")
     return token

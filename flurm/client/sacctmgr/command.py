@@ -35,7 +35,7 @@ _IN_DOCUMENTS = ("account", "association", "cluster", "qos", "tres", "user", "wc
 _VERBS = {
     "list": "list", "show": "list", "add": "add", "create": "add", "modify": "modify", "update": "modify",
     "delete": "delete", "remove": "delete", "ping": "ping", "dump": "dump", "load": "load", "rollup": "rollup",
-    "archive": "archive",
+    "archive": "archive", "reconfigure": "reconfigure",
 }  # fmt: skip
 VOCABULARY = {"Commands": _VERBS, "Entities": sorted(_KINDS)}
 
@@ -70,6 +70,8 @@ def run(argv: list[str], controller: Callable[[], Controller]) -> int:
                 return _list(kind, words[2:], options, asked, controller())
             case "dump":
                 dump(words[1:], asked, controller().config.slurm_user)
+            case "reconfigure":
+                asked.ask(Dbd.DBD_RECONFIG, None)
             case "rollup":
                 _roll_up(words[1:], options, asked)
             case "archive":

@@ -12,6 +12,7 @@ from flurm.client import clusters, prompt
 from flurm.client.connection import Controller
 from flurm.client.errors import CommandError, Refused
 from flurm.client.hints import meant
+from flurm.client.login import NEEDED
 from flurm.client.options import flag, maybe, parse, takes
 from flurm.client.scontrol import completing, entities, logs, power, reboot
 from flurm.client.scontrol.entities import asked, simple
@@ -168,7 +169,7 @@ def _token(words: list[str], controller: Callable[[], Controller]) -> int:
     except Refused as error:
         raise CommandError(f"scontrol: error: no token: {error}") from error
     if not token:
-        raise CommandError("scontrol: error: no token: this cluster's slurm.conf needs AuthAltTypes=auth/jwt")
+        raise CommandError(f"scontrol: error: no token: {NEEDED}")
     print(f"SLURM_JWT={token}")
     return 0
 
