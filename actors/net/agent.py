@@ -97,8 +97,11 @@ class Course:
         except StopIteration as end:
             sent: Sent = end.value
         except rpc.Unreachable as error:
-            is_too_large = isinstance(error, rpc.TooLarge)
-            sent = Sent(task, self._attempt, reached=False, done=False, error=str(error), is_too_large=is_too_large)
+            sent = Sent(
+                task, self._attempt, reached=False, done=False, error=str(error),
+                is_too_large=isinstance(error, rpc.TooLarge),
+                has_machine=isinstance(error, rpc.NobodyListens) or not isinstance(error, rpc.NotConnected),
+            )  # fmt: skip
         except (ProtocolError, StorageError) as error:
             log.error("node task failed", task=task.kind.value, node=task.node, job=task.job_id, reason=str(error))
             lacks_blobs = isinstance(error, BlobMissing | CorruptBlob)

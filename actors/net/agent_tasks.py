@@ -95,6 +95,8 @@ class Sent(msgspec.Struct, frozen=True):
     """Whether the node's daemon answers, and does not come to the task."""
     is_too_large: bool = False
     """Whether it was on its way, and the daemon would not wait for all of it."""
+    has_machine: bool = False
+    """Of a heartbeat without an answer: whether a machine has taken its connection, or refused it."""
 
 
 def tasks_of(effect: Effect, cluster: Cluster, *, prologs: bool = False) -> list[Task]:

@@ -7,7 +7,8 @@ has, and after a few of them gets no further job. It is not set down: its jobs m
 A registration shows only that some daemon has the name. One that comes because its daemon hears of no controller is
 hearsay: it must neither keep a node up that cannot be reached, nor take the jobs of a namesake. The node is asked at
 its address instead. So it is where a new daemon says unasked that it lacks jobs of the node.
-A cloud instance that begins elsewhere and lacks them has the node if that question gets no answer.
+A cloud instance that begins elsewhere and lacks them has the node if that question finds no machine: jobs outlive a
+daemon that is stopped or hangs.
 Where the node's own daemon answers, jobs that the other has are of a machine that was the node before. They have been
 taken for lost, and no order reaches them: so the answer to that daemon waits for the check, and tells it to end them.
 Not so a step that the cluster counts on and the node's own daemon lacks: srun may have begun it at the old address.
@@ -99,9 +100,9 @@ class Doubts(msgspec.Struct):
     def successor(self, sent: Sent, node: Node) -> RegisterNode | None:
         """The word of a cloud instance that has begun elsewhere, where this shows that the one before it is gone."""
         other = self.hearsay.get(node.name)
-        if other is None or sent.reached or sent.task.kind not in (Kind.PING, Kind.REGISTER):
+        if other is None or sent.reached or sent.has_machine or sent.task.kind not in (Kind.PING, Kind.REGISTER):
             return None
-        return other if other.startup and _is_elsewhere(other, node) else None
+        return other if (other.startup or node.flags & NodeFlag.NO_RESPOND) and _is_elsewhere(other, node) else None
 
     def registered(self, command: RegisterNode, node: Node) -> str | None:
         """A registration is taken."""
@@ -232,10 +233,10 @@ def _is_elsewhere(command: RegisterNode, node: Node) -> bool:
 
 
 def _may_be_former_instance(command: RegisterNode, node: Node) -> bool:
-    """A cloud node follows its own daemon to another address, and one that begins where that costs no job; any other
-    only where it is silent."""
-    is_harmless = command.startup and set(node.jobs) <= set(command.jobs)
-    return _is_new(command, node) and not is_harmless and not node.flags & NodeFlag.NO_RESPOND
+    """A cloud node follows its own daemon to another address. Another one it follows at once only where that costs no
+    job, and the daemon begins or the node is silent."""
+    is_expected = command.startup or node.flags & NodeFlag.NO_RESPOND
+    return _is_new(command, node) and not (is_expected and set(node.jobs) <= set(command.jobs))
 
 
 def _is_new_and_lacks_jobs(command: RegisterNode, node: Node) -> bool:

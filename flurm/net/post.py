@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import Literal, NamedTuple
 
 from flurm.net.hosts import addresses_of, connected, is_address
-from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, TooLarge, Unreachable
+from flurm.net.rpc import DEFAULT_TIMEOUT_S, NobodyListens, NotConnected, TooLarge, Unreachable
 from flurm.portable.sockets import unacknowledged
 from flurm.threads import helper, pool
 from protocol.errors import ProtocolError
@@ -153,12 +153,14 @@ class Post:
         self, address: tuple[str, int], request: bytes, timeout_s: float, connect_s: float, begun: Begun | None
     ) -> Came:
         host, port = address
+        failure = NotConnected if begun is None else Unreachable
         try:
             async with asyncio.timeout(timeout_s) as limit:
                 if begun is not None:
                     reader, writer = await asyncio.open_connection(sock=begun.connection)
                 else:
                     reader, writer = await self._connect(host, port, connect_s, timeout_s)
+                    failure = Unreachable
                     writer.write(request)
                 try:
                     if len(request) > SHORT:
@@ -170,10 +172,10 @@ class Post:
         except ProtocolError as error:
             return error
         except TimeoutError:
-            return Unreachable(f"{host}:{port}: timed out")
+            return failure(f"{host}:{port}: timed out")
         except OSError as error:
             why = os.strerror(error.errno) if error.errno and error.errno > 0 else str(error)
-            kind = NobodyListens if isinstance(error, ConnectionRefusedError) else Unreachable
+            kind = NobodyListens if isinstance(error, ConnectionRefusedError) else failure
             return kind(f"{host}:{port}: {why}")
 
     async def _connect(

@@ -106,6 +106,17 @@ def test_nodes_that_take_no_connection_or_give_no_answer_keep_no_other_waiting(a
     assert (sent.task.node, "refused" in sent.error) == ("n100", True)
 
 
+@pytest.mark.parametrize("kind", [agent.Kind.PING, agent.Kind.REGISTER])
+def test_a_machine_whose_daemon_is_stopped_or_hangs_is_told_from_none(agents, kind):
+    told: queue.SimpleQueue[agent.Sent] = queue.SimpleQueue()
+    with full_port() as full, socket.create_server(("127.0.0.1", 0)) as mute:
+        cluster, made = nodes(free_ports(1)[0], mute.getsockname()[1], full), agents(message_timeout=1)
+        for name in cluster.nodes:
+            made.start(agent.Task(kind, name), 1, cluster, told.put)
+        found = {sent.task.node: sent.has_machine for sent in (told.get(timeout=30) for _ in range(3))}
+    assert found == {"n0": True, "n1": True, "n2": False}
+
+
 @pytest.mark.parametrize("times", [{"connect_s": 0.1}, {"timeout_s": 1.0}])
 def test_a_node_whose_first_address_is_silent_is_reached_at_its_second(monkeypatch, times):
     monkeypatch.setattr(post, "addresses_of", lambda host: ["127.0.0.1", "::1"])

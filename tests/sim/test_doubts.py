@@ -37,7 +37,7 @@ class Site(Answering):
     def __init__(self, *, is_flurm=True):
         self.core, self.is_flurm = World(nodes=1), is_flurm
         self.answers = self.registers = self.takes_launches = True
-        self.own_word, self.is_too_large = {}, False
+        self.own_word, self.is_too_large, self.more = {}, False, {}
         self.core.do(self.registration())
         self.job_id = self.core.start()
         self.system, self.committed = watching(self.core.cluster, self, heartbeat_timeout=21_000), 0
@@ -55,7 +55,11 @@ class Site(Answering):
         if reached and asks and self.registers:
             self.says(**{"startup": not self.is_flurm} | self.own_word)
         error, is_too_large = "" if reached else "timed out", self.is_too_large and not reached
-        tell(agent.Sent(task, attempt, reached=reached, done=reached, error=error, is_too_large=is_too_large))
+        tell(
+            agent.Sent(
+                task, attempt, reached=reached, done=reached, error=error, is_too_large=is_too_large, **self.more
+            )
+        )
 
     @property
     def node(self):

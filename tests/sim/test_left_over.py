@@ -54,6 +54,26 @@ def test_but_has_the_node_as_soon_as_nobody_answers_at_its_address():
     assert (site.node.address, site.failing) == (ELSEWHERE[0], "")
 
 
+def test_a_machine_whose_daemon_is_stopped_keeps_the_node_and_its_jobs():
+    site = Site()
+    address, late = site.node.address, {"start_s": 2, "jobs": (), "reached_at": ELSEWHERE}
+    site.answers, site.more = False, {"has_machine": True}
+    site.beats(1, startup=True, **late)
+    site.beats(1, unheard=True, **late)
+    site.answers = True
+    assert site.beats(2, unheard=True, **late)[-1]
+    job = site.core.cluster.jobs[site.job_id]
+    assert (site.node.address, job.state, job.restarts) == (address, JobState.RUNNING, 0)
+
+
+@pytest.mark.parametrize(("has_machine", "beats"), [(False, 2), (True, 6)])
+def test_but_not_when_it_is_gone_or_the_node_down(has_machine, beats):
+    site = Site()
+    site.answers, site.more = False, {"has_machine": has_machine}
+    site.beats(beats, unheard=True, start_s=2, jobs=(), reached_at=ELSEWHERE)
+    assert site.node.address == ELSEWHERE[0]
+
+
 @pytest.mark.parametrize("own_has_it", [False, True])
 def test_a_step_that_is_counted_on_is_spared_where_the_nodes_own_daemon_lacks_it(own_has_it):
     job, doubts = Job(), Doubts()
