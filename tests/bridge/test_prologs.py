@@ -1,5 +1,6 @@
 """With PrologFlags a job is ready when each of its nodes has said that its Prolog is over."""
 
+import dataclasses
 import time
 from types import SimpleNamespace
 
@@ -16,7 +17,9 @@ from flurm.config import Config
 from flurm.core import commands as c
 from flurm.core.jobs.targets import Target
 from flurm.core.records.cluster import Settings
+from flurm.core.records.enums import NodeState
 from flurm.core.records.nodes import NodeFacts
+from flurm.core.records.tables import put_node
 from flurm.core.recovery import outstanding
 from protocol import messages as wire
 from protocol.constants import MessageType, ReadyBit
@@ -159,3 +162,23 @@ def test_with_deferbatch_the_script_waits_for_the_prologs_of_all_nodes(flags, wa
     env = SimpleNamespace(clock=time, config=Config(prolog_flags=frozenset({flags.lower()})), node_uids={})
     agent.Course(agent.Task(Kind.LAUNCH, "n1", job), 0, world.cluster, env, (told := []).append).go_on()
     assert told[0].error == ("a prolog still runs" if waits else "no folder for the output yet")
+
+
+@pytest.mark.parametrize(
+    ("other", "is_lost"),
+    [({}, False), ({"after_s": 1800}, False), ({"after_s": 1900}, True), ({"daemon_s": 5}, True),
+     ({"daemon_s": 5, "after_s": 6}, False), ({"prolog": ()}, True), ({"flags": reports.OF_FLURM}, True),
+     ({"state": NodeState.UNKNOWN}, True)],
+    ids=str,
+)  # fmt: skip
+def test_a_job_that_slurmd_does_not_list_may_wait_for_its_prolog(other, is_lost):
+    case = {"after_s": 60, "daemon_s": -5, "prolog": ("/p",), "flags": 0, "state": NodeState.IDLE} | other
+    world = World(nodes=1)
+    job_id = world.start()
+    world.cluster = put_node(world.cluster, world.node("n1").with_(state=case["state"]))
+    record = wire.NodeRegistration(
+        node_name="n1", cpus=2, real_memory=1000, flags=case["flags"], slurmd_start_time=world.now_s + case["daemon_s"]
+    )
+    known = context(world.cluster, config=Config(prolog=case["prolog"]))
+    world.do(reports.register(record, dataclasses.replace(known, now_s=world.now_s + case["after_s"])).command)
+    assert world.job(job_id).restarts == is_lost

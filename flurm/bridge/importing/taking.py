@@ -120,7 +120,7 @@ def _with_kept(job: Job, kept: JobRecord, cluster: Cluster) -> Job:
 
 def _with_prolog(build: Building, answers: Answers, job: Job) -> Job:
     """A batch job that waits for the Prolog of a node. Under DeferBatch nobody has sent its script yet."""
-    text = "its Prolog still runs: if that outlasts BatchStartTimeout on its first node, the job is taken for lost"
+    text = "its Prolog still runs: on its first node that has BatchStartTimeout and half an hour"
     if answers.defers_scripts:
         job, text = job.with_(launch="wanted"), f"{text}; its script waits for the Prolog of no other node"
     build.differs.append(Note(f"job {job.id}", text))

@@ -77,6 +77,9 @@ PROLOG_ERROR = "Prolog error"
 _PROLOG_FAULTS = (Errno.ESLURMD_PROLOG_FAILED, Errno.ESLURMD_SETUP_ENVIRONMENT_ERROR)
 """What a registration tells of the last job: a real daemon registers anew when its prolog failed."""
 
+PROLOG_PATIENCE_S = 1800
+"""What the Prolog on a slurmd has beyond BatchStartTimeout: slurmctld asks its nodes for their jobs about so seldom."""
+
 _NO_FAULT_OF_ITS_OWN = frozenset({Errno.ESLURMD_CREDENTIAL_REVOKED, Errno.ESLURMD_INVALID_JOB_CREDENTIAL})
 
 
@@ -90,7 +93,6 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
         facts, address = _facts(name, record, context), context.peer[0] or host
         return for_jobs(TakeFutureNode(host, address, facts, record.dynamic_feature, now_s=context.now_s))
     jobs = tuple(sorted({step.job_id for step in record.step_id if _shows_its_job(step, name, context)}))
-    said_s = min(record.timestamp or context.now_s, context.now_s)
     is_unheard = bool(record.flags & OF_FLURM and record.flags & UNHEARD)
     joins = _joins(name, record, context)
     return for_jobs(
@@ -100,7 +102,7 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             facts=_overridden(_facts(name, record, context), joins or context.cluster.nodes.get(name), context),
             jobs=jobs,
             steps=_steps(record) if context.cluster.machine_version >= 2 else (),
-            since_s=said_s - context.config.batch_start_timeout,
+            since_s=_lists_since_s(name, record, context),
             startup=bool(record.flags & RegistrationFlag.RESP),
             unheard=is_unheard,
             sender=context.peer[0] if is_unheard else "",
@@ -112,6 +114,16 @@ def register(record: wire.NodeRegistration, context: Context) -> Mapped:
             else None,
         )
     )
+
+
+def _lists_since_s(name: str, record: wire.NodeRegistration, context: Context) -> int:
+    """A job that began before this time is lost unless the daemon lists it. slurmd lists none whose Prolog still runs;
+    but one that has begun after a job has forgotten that launch, and a job out of a backup has rather ended."""
+    since_s = min(record.timestamp or context.now_s, context.now_s) - context.config.batch_start_timeout
+    node = context.cluster.nodes.get(name)
+    if record.flags & OF_FLURM or not context.config.prolog or node is None or node.is_restored:
+        return since_s
+    return min(since_s, max(since_s - PROLOG_PATIENCE_S, record.slurmd_start_time))
 
 
 def _can_be(record: wire.NodeRegistration) -> bool:

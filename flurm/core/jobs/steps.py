@@ -12,7 +12,7 @@ from flurm.core.jobs import allocators, step_ends, step_queue, step_tree
 from flurm.core.jobs.step_places import kept, place
 from flurm.core.outcome import Outcome, is_operator, rejected
 from flurm.core.records.cluster import Cluster
-from flurm.core.records.enums import JobState, NodeState, Refusal
+from flurm.core.records.enums import JobState, Refusal
 from flurm.core.records.jobs import Job
 from flurm.core.records.nodes import Node
 from flurm.core.records.steps import (
@@ -210,14 +210,14 @@ def lost_on(cluster: Cluster, node: Node, command: RegisterNode) -> list[StepEnd
     """The ends of steps that a node should have and has not: their srun died before it had launched them, or their end
     was not heard. A step may wait long for its prolog, or for the files that it is sent; but one out of a backup
     has rather ended since (`flurm.core.restoring`)."""
-    before_s = command.since_s if _is_restored(cluster, node) else command.now_s - LOST_AFTER_S
+    before_s = command.since_s if cluster.nodes[node.name].is_restored else command.now_s - LOST_AFTER_S
     return _missing(cluster, node, command, before_s)
 
 
 def died_on(cluster: Cluster, node: Node, command: RegisterNode) -> tuple[int, ...]:
     """The jobs with a step that has died with its node, which was back before it was missed: a step from before the
     node's boot that it does not have. A container has no boot: there flurmd has begun without anything of the job."""
-    if _is_restored(cluster, node):
+    if cluster.nodes[node.name].is_restored:
         return ()
     with_machine = (each.job_id for each in _missing(cluster, node, command, command.facts.boot_s))
     return tuple(dict.fromkeys((*with_machine, *forgotten_on(cluster, node, command, command.since_s))))
@@ -228,11 +228,6 @@ def forgotten_on(cluster: Cluster, node: Node, command: RegisterNode, before_s: 
     Not so of slurmd, which forgets a step once it has told another node of its end."""
     before_s = min(before_s, command.facts.daemon_start_s) if command.facts.is_flurm else 0
     return [each.job_id for each in _missing(cluster, node, command, before_s) if each.job_id not in command.jobs]
-
-
-def _is_restored(cluster: Cluster, node: Node) -> bool:
-    known = cluster.nodes[node.name]
-    return known.state is NodeState.UNKNOWN and known.facts is not None
 
 
 def _missing(cluster: Cluster, node: Node, command: RegisterNode, before_s: int) -> list[StepEnded]:

@@ -180,6 +180,11 @@ class Node(Record, frozen=True):
         return Resources(self.cpus, self.real_memory_mib)
 
     @property
+    def is_restored(self) -> bool:
+        """Whether it is out of a backup, and has not registered since."""
+        return self.state is NodeState.UNKNOWN and self.facts is not None
+
+    @property
     def is_up(self) -> bool:
         """Whether it answers and may run jobs."""
         return self.state is NodeState.IDLE and not (self.flags and self.flags & _AWAY)
