@@ -39,7 +39,7 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
     plan = spool.read_record(directory, spool.PLAN) or {}
     pids: dict[int, int] = {}
     if "srun" in plan and record.io_port and record.resp_port and len(secret or "") < MAX_INIT:
-        host = host_of(exchange, system)
+        host = host_of(exchange)
         io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
         who = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
         with contextlib.suppress(FileNotFoundError):  # the step is over by now

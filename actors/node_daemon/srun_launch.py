@@ -75,7 +75,7 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
             record,
             credential,
             exchange.frame.version,
-            host_of(exchange, system),
+            host_of(exchange),
             node_name=settings.node_name,
             core_cpus=settings.core_cpus,
             kill_wait_s=settings.kill_wait_s,
@@ -183,7 +183,7 @@ def _check_wishes(record: LaunchTasks) -> None:
         raise _MissingError(Errno.ESLURM_NOT_SUPPORTED, "flurmd has no --wait-for-children: let the task wait for them")
 
 
-def host_of(exchange: Exchange, system: NodeSystem) -> str:
-    """Where srun runs: whoever has sent the request, or for whom another node has handed it on."""
-    nodes = {host for host, _ in system.env.settings.node_addresses.values()}
-    return exchange.frame.orig_addr.host if exchange.frame.orig_addr.host and exchange.peer in nodes else exchange.peer
+def host_of(exchange: Exchange) -> str:
+    """Where srun runs: whoever has sent the request, or for whom it was handed on. The address that a node calls from
+    does not show that it is one: it may be known by its name, have several, or be in no configuration."""
+    return exchange.frame.orig_addr.host or exchange.peer
