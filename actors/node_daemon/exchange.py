@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from actors.node_daemon.forward import FanOut
 from protocol.auth import Identity
 from protocol.constants import MessageType
 from protocol.frame import Frame
@@ -31,6 +32,8 @@ class Exchange(msgspec.Struct):
     peer: str = ""
     credential: CredentialBody | None = None
     """What the launch credential says that it carries, once that is proven."""
+    further: FanOut | None = None
+    """The request on its way to further nodes."""
 
 
 class Response(NamedTuple):

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 
 import structlog
@@ -59,6 +59,7 @@ class FanOut:
         self._addresses = addresses
         self._connections = connections
         self._changed = threading.Condition()
+        self._at_failure: Callable[[], None] | None = None
         itself = settings.node_name
         self._connect_s = settings.connect_s
         self._names = [name for name in _named(frame.forward) if name != itself]
@@ -88,6 +89,22 @@ class FanOut:
         """What to answer for all further nodes where none of them is asked, as too many requests are under way."""
         return [forward.unreached(name, Errno.ESLURMD_TOO_MANY_RPCS) for name in self._names]
 
+    def hoped_for(self, at_failure: Callable[[], None]) -> list[RetItem]:
+        """What `collect` gives if all further nodes say yes; `at_failure` is called once one is known not to."""
+        with self._changed:
+            self._at_failure = at_failure
+            self._tell_of_failure()
+            if not self._addresses.keys() >= set(self._names):
+                at_failure()
+        return [RetItem(name, MessageType.RESPONSE_SLURM_RC, 0, ReturnCode()) for name in self._names]
+
+    def _tell_of_failure(self) -> None:
+        if self._at_failure and any(
+            each.error or getattr(each.body, "return_code", 0) for each in self._machine.answers
+        ):
+            self._at_failure()
+            self._at_failure = None
+
     def _carry_out(self, sends: Sequence[forward.Send]) -> None:
         for send in sends:
             helper("asks a further node", partial(self._ask, send)).start()
@@ -113,6 +130,7 @@ class FanOut:
                 sends = self._machine.failed(node, time.monotonic())
             else:
                 sends = self._machine.answered(node, _item(answer), answer.frame.ret_list, time.monotonic())
+            self._tell_of_failure()
             self._carry_out(sends)
             self._changed.notify_all()
 

@@ -152,6 +152,7 @@ def _reply_with_others(client: Client, exchange: Exchange, fan_out: FanOut | Non
     """Have further nodes, if any, work on their answers, make our own meanwhile, and send all of them."""
     if fan_out:
         fan_out.start()
+        exchange.further = fan_out
     response = _answer(exchange, system)
     if isinstance(response, Later):
         response = response.wait()

@@ -25,6 +25,7 @@ from flurm.node.cpu_bind import CpuBindError
 from flurm.node.plan import looked_up
 from flurm.node.programs import prolog_environment
 from flurm.node.spank import wishes
+from flurm.node.zygote import REQUEST_BYTES
 from protocol.auth import CredentialError, MalformedCredential
 from protocol.constants import NO_VAL, LaunchFlag, MessageType
 from protocol.credential import open_launch_credential
@@ -112,22 +113,23 @@ def _launched(exchange: Exchange, system: NodeSystem, waits: bool) -> int:
 
 @contextlib.contextmanager
 def _stand_in(exchange: Exchange, system: NodeSystem) -> Iterator[m.StandIn | None]:
-    """Who tells srun that its step is taken, should this daemon die meanwhile. None where the answer is to hold those
-    of further nodes, or there is no open file to spare."""
-    frame, pair = exchange.frame, None
-    if not (frame.forward and frame.forward.nodes):
-        with contextlib.suppress(OSError):
-            pair = socket.socketpair()
-    if pair is None:
+    """Who tells srun that its step is taken, should this daemon die meanwhile: by further nodes too, unless one is
+    known not to have. None where there is no open file to spare, or the answer is too long."""
+    frame, further = exchange.frame, exchange.further
+    try:
+        pair = socket.socketpair()
+    except OSError:
         yield None
         return
     with pair[0] as ours, pair[1] as theirs:
         taken = make_reply(
             frame, MessageType.RESPONSE_SLURM_RC_MSG, ReturnCodeText(), signer=system.env.authority.signer_for(frame),
             now_s=time.time(), peer_uid=exchange.identity.uid,
+            ret_list=further.hoped_for(lambda: stand_in.dismiss(ours)) if further else [],
         )  # fmt: skip
+        order = stand_in.order_to_say(taken)
         try:
-            yield m.StandIn(stand_in.order_to_say(taken), exchange.connection, theirs)
+            yield m.StandIn(order, exchange.connection, theirs) if len(order) <= REQUEST_BYTES else None
         finally:
             stand_in.dismiss(ours)
 

@@ -4,6 +4,7 @@ import contextlib
 import os
 import signal
 import subprocess
+import time
 from concurrent.futures import ThreadPoolExecutor
 
 import psutil
@@ -13,13 +14,15 @@ from flurm.net import rpc
 from protocol.auth import Signer
 from protocol.constants import JobStateFlag, KillFlag, MessageType
 from protocol.errno import Errno
+from protocol.exchange import make_request
+from protocol.frame import Forward
 from protocol.messages.launch import PrologLaunch, SuspendStep
 from protocol.messages.nodes import RebootRequest
 from protocol.messages.replies import ReturnCode
 from tests.application.controllers import until
 from tests.node_daemon.conftest import USER
-from tests.node_daemon.controller import Node, kill, launch
-from tests.node_daemon.srun import Srun, step_of
+from tests.node_daemon.controller import FakeController, Node, kill, launch
+from tests.node_daemon.srun import VERSION, Srun, step_of
 from tests.thorough import thorough_only
 
 
@@ -169,6 +172,33 @@ def test_an_srun_that_waits_for_a_prolog_outlasts_a_crash_of_the_daemon(site, is
         site.program("prolog", "true")
         site.start()
         until((site.work / "ran").exists)
+
+
+@thorough_only
+@pytest.mark.parametrize("refusal", [0, Errno.ESLURMD_CPU_BIND_ERROR])
+def test_also_where_the_launch_was_handed_on_unless_a_further_node_has_refused_it(site, refusal):
+    srun, further = Srun(site.signer, step_of(7)), FakeController(site.signer)
+    further.answers = lambda _: (MessageType.RESPONSE_SLURM_RC, ReturnCode(return_code=refusal))
+    site.sets(f"NodeName=n2 NodeAddr=127.0.0.1 Port={further.address[1]}")
+    site.says("prolog", "$$", "exec sleep 600")
+    site.start()
+    site.jobs.add(7)
+    request = make_request(
+        MessageType.REQUEST_LAUNCH_TASKS, srun.request("true"), VERSION, Signer(site.signer.key, USER.pw_uid, 0),
+        time.time(), forward=Forward("n2", timeout_ms=5000, count=1),
+    )  # fmt: skip
+    with contextlib.closing(srun), contextlib.closing(further), ThreadPoolExecutor() as beside:
+        answer = beside.submit(rpc.send, site.node.address, request)
+        prolog = int(site.said("prolog"))
+        further.wait_for(MessageType.REQUEST_LAUNCH_TASKS)
+        time.sleep(0.5)  # nothing shows that the daemon has read the answer
+        site.stop(signal.SIGKILL)
+        os.kill(prolog, signal.SIGKILL)
+        site.program("prolog", "true")
+        if refusal:
+            assert isinstance(answer.exception(), rpc.Unreachable)
+        else:
+            assert [(each.node_name, each.body.return_code) for each in answer.result().frame.ret_list] == [("n2", 0)]
 
 
 @thorough_only
