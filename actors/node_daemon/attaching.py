@@ -5,9 +5,11 @@ The step's manager connects to it for input and output. Where it listens for the
 
 from __future__ import annotations
 
-import contextlib
+import errno
 from pathlib import Path
 from typing import Any
+
+import structlog
 
 from actors.node_daemon import messages as m
 from actors.node_daemon.environment import NodeSystem
@@ -27,6 +29,8 @@ __all__ = ["attach", "attached_to", "refuse"]
 
 ATTACHED = "attached"
 
+log = structlog.get_logger(__name__)
+
 
 def attach(exchange: Exchange, system: NodeSystem) -> Response:
     """Say which tasks still run, and have their streams joined."""
@@ -42,8 +46,13 @@ def attach(exchange: Exchange, system: NodeSystem) -> Response:
         host = host_of(exchange)
         io_port, resp_port = (ports[plan["node_id"] % len(ports)] for ports in (record.io_port, record.resp_port))
         who = {"host": host, "resp_port": resp_port, "version": version, "uid": exchange.identity.uid}
-        with contextlib.suppress(FileNotFoundError):  # the step is over by now
+        try:
             spool.write_record(directory, ATTACHED, {"who": [*attached_to(directory), who][-MOST_ATTACHED:]})
+        except FileNotFoundError:  # the step is over by now
+            return refuse(Errno.ESLURM_INVALID_JOB_ID, system)
+        except OSError as error:  # it would never hear that the tasks have ended
+            log.warning("sattach not noted in the spool", step=key.name, reason=str(error))
+            return refuse(error.errno or errno.EIO, system)
         pids = system.call(m.STEPS, m.Attach(key, (host, io_port), opening_for(plan, version, secret)), CALL_TIMEOUT_S)
     if not pids:
         return refuse(Errno.ESLURM_INVALID_JOB_ID, system)

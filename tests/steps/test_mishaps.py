@@ -121,3 +121,10 @@ def test_two_thousand_steps_in_a_row_leave_nothing_behind(site):
 
 def test_input_that_comes_while_tasks_are_being_started_reaches_the_last_of_them(site, srun):
     assert site.does(f"echo in | {srun} -N1 -O -n40 cat", timeout_s=20) == "in\n" * 40
+
+
+def test_an_sattach_that_the_spool_cannot_note_is_told_why(site):
+    site.does("sbatch -w n1 --wrap \"srun sh -c 'echo \\$SLURM_JOB_ID.0 > step; sleep 60'\"")
+    site.until("[ -s step ]")
+    site.does(f"mkdir $(ls -d {CLUSTER_DIR}/spool.n1/job*.0.0 | tail -n 1)/.attached", "root")
+    assert "Node n1: Is a directory" in site.tries("flurm sattach $(cat step)").stderr

@@ -20,6 +20,7 @@ from flurm.client.steps.streams import Broken, End, Streams, Unwritable, feed
 from flurm.client.steps.voice import Voice
 from protocol import messages as wire
 from protocol.constants import NO_VAL, MessageType
+from protocol.errno import Errno
 from protocol.hostlist import expand
 
 __all__ = ["OPTIONS", "run"]
@@ -36,6 +37,8 @@ OPTIONS = (
 )
 ENDS_S = 10.0
 """How often it is asked whether the step is still there."""
+_OF_MISHAPS = range(1, Errno.SLURM_COMMUNICATIONS_CONNECTION_ERROR + 1)
+"""The system's own error numbers, and that of a node which is not reached: its tasks may well run."""
 
 
 def run(argv: list[str], controller: Callable[[], Controller]) -> int:
@@ -84,6 +87,8 @@ class _Attached:
             if isinstance(answer, wire.ReattachTasksResponse):
                 self._nodes.add(place)
                 self._running.update(answer.gtids)
+            elif isinstance(answer, Refused) and answer.number in _OF_MISHAPS:
+                voice.complain(f"Node {name}: {answer}")
             else:
                 voice.tell(f"Node {name}: no tasks running")
         feed([(source, self._streams, self._nodes)])
