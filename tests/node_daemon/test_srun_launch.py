@@ -181,7 +181,8 @@ def test_a_step_whose_srun_was_killed_ends(own):
     cluster, srun = own
     assert ask(cluster, srun.request("sh", "-c", "echo begun; exec sleep 600")) == 0
     srun.connect()
-    srun.event()
+    for _ in srun.tasks:  # with output unread its connection would be reset, as by a firewall
+        srun.event()
     srun.close()
     heard = cluster.controller.wait_for(MessageType.REQUEST_STEP_COMPLETE).record
     assert heard.step_rc == signal.SIGTERM
