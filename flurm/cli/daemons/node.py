@@ -21,6 +21,7 @@ from flurm.cli.daemons import logs
 from flurm.cli.daemons.daemon import (
     DaemonError,
     PidFile,
+    User,
     detach,
     on_signals,
     prepare,
@@ -113,6 +114,7 @@ def _reader(options: SlurmdOptions, served_files: ServedFiles | None) -> Callabl
             slurm_conf = slurm_conf_path(options.slurm_conf)
             wait_for_file(SLURMD, slurm_conf)
         config = load_drop_in(slurm_conf, "SlurmdDebug", louder=options.louder)
+        User(config.slurm_user, "SlurmUser")  # else the node would look well, and refuse all that its controller says
         if served_files is not None:
             served_files.know(config)
         overrides = {"slurmd.node_name": node_name_of(config, _hostname(), options.node_name, joins=options.joins)}
