@@ -9,6 +9,7 @@ import click
 from flurm.cli.common import read_config
 from flurm.cli.main import config_option
 from flurm.config import render_slurm_conf
+from flurm.config.nearby import others_slurm_conf
 
 
 @click.command(name="client-config")
@@ -19,4 +20,9 @@ def command(config_path: Path | None, for_slurmd: bool) -> None:
 
     Example: flurm client-config > slurm.conf; SLURM_CONF=$PWD/slurm.conf sbatch --wrap hostname
     """
-    click.echo(render_slurm_conf(read_config(config_path), for_client=not for_slurmd), nl=False)
+    config = read_config(config_path)
+    if sites := others_slurm_conf(config):
+        click.echo(
+            f"flurm: this is for the cluster that `flurm start` would make here, not for that of {sites}", err=True
+        )
+    click.echo(render_slurm_conf(config, for_client=not for_slurmd), nl=False)
