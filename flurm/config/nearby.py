@@ -20,10 +20,11 @@ import sys
 from operator import attrgetter
 from pathlib import Path
 
-from flurm.config.drop_in import STANDARD_FILE, load_drop_in, slurm_conf_path
+from flurm.config.drop_in import STANDARD_FILE, is_controller_here, load_drop_in, slurm_conf_path
 from flurm.config.errors import ConfigError
 from flurm.config.load import MACHINE_STATE, find_file, load
 from flurm.config.munge_key import OWN_KEY
+from flurm.config.own_names import nodes_here
 from flurm.config.records import Config
 from flurm.threads import helper
 
@@ -36,6 +37,7 @@ __all__ = [
     "is_started",
     "load_controllers",
     "load_nearest",
+    "load_this_hosts",
     "names_its_cluster",
     "of_slurmctld",
     "others_slurm_conf",
@@ -91,6 +93,18 @@ def load_controllers(named: Path | None = None) -> Config:
         return own
     is_meant = is_started(sites.state_dir) or not _has_state(own)
     return sites if sites.state_dir != own.state_dir and _has_state(sites) and is_meant else own
+
+
+def load_this_hosts(named: Path | None = None) -> Config:
+    """As `load_controllers`; but for root, on a host that a site's slurm.conf has as a controller or a node, what the
+    daemon there goes by, also before its first start. Raises ConfigError."""
+    own = load_controllers(named)
+    if named or os.geteuid() != 0 or (path := others_slurm_conf(own)) is None:
+        return own
+    sites = load_drop_in(path, "SlurmctldDebug")
+    if here := nodes_here(sites.nodes, sites.slurmd.node_name):
+        return load_drop_in(path, "SlurmctldDebug", overrides={"slurmd.node_name": here[0]})
+    return sites if is_controller_here(sites) else own
 
 
 def of_slurmctld(own: Config) -> Config | None:
@@ -150,7 +164,20 @@ def _slurm_conf(state_dir: str) -> Path | None:
         found = [own]
     else:
         found = others
-    return next((Path(each).absolute() for each in found if os.access(each, os.R_OK)), None)
+    readable = next((Path(each).absolute() for each in found if os.access(each, os.R_OK)), None)
+    if readable is None and STANDARD_FILE in found:
+        _check_is_absent(STANDARD_FILE)
+    return readable
+
+
+def _check_is_absent(path: str) -> None:
+    """A site's file that is closed to this user is no reason to ask another cluster. Raises ConfigError."""
+    try:
+        Path(path).open("rb").close()
+    except PermissionError as error:
+        raise ConfigError(f"cannot read it: {error.strerror}", file=path) from error
+    except OSError:
+        return
 
 
 def _is_in_use(state_dir: str) -> bool:

@@ -13,12 +13,16 @@ from pathlib import Path
 
 import click
 
+from flurm.bridge.users import uid_of
 from flurm.cli.common import config_error_text
 from flurm.cli.doctor import cgroups, clocks, cluster, keys, machine, names, ports
 from flurm.cli.doctor.findings import Finding, Level, failure, ok, warning
 from flurm.cli.doctor.place import Place
 from flurm.cli.main import config_option
+from flurm.cli.site_scripts import missing_for_scripts
 from flurm.config import ConfigError
+from flurm.config.drop_in import is_controller_here
+from flurm.config.nearby import others_slurm_conf
 from flurm.config.show_cgroup import slips_beside
 from flurm.os_errors import told
 
@@ -65,7 +69,9 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
     except ConfigError as error:
         yield "config", failure(config_error_text(error, config_path), "mend that first: all other checks go by it")
         return
-    yield "config", ok(place.config.source or place.config.slurm_conf or "no file: one machine, with the defaults")
+    file = place.config.source or place.config.slurm_conf or others_slurm_conf(place.config)
+    yield "config", ok(str(file or "no file: one machine, with the defaults"))
+    yield from (("config", each) for each in _missing(place))
     slips = slips_beside(place.config.slurm_conf) if place.config.slurm_conf else []
     for each in place.config.warnings:
         if each in slips:
@@ -77,6 +83,21 @@ def _findings(config_path: Path | None) -> Iterator[tuple[str, Finding]]:
             yield from ((area, finding) for finding in check(place))
         except OSError as error:
             yield area, warning(f"not all could be looked at: {told(error)}", "run this as the user that FLURM runs as")
+
+
+def _missing(place: Place) -> Iterator[Finding]:
+    """What a site's slurm.conf names, and the daemon of this host cannot do without."""
+    config = place.config
+    is_controller = is_controller_here(config)
+    if config.slurm_conf is None or not (is_controller or place.is_node_alone):
+        return
+    if place.status is None and not config.slurm_user.isdecimal() and uid_of(config.slurm_user) is None:
+        yield failure(
+            f"SlurmUser={config.slurm_user}: there is no such user on this host",
+            "create it, with the same number on all hosts",
+        )
+    for each in missing_for_scripts(config) if is_controller else ():
+        yield failure(each, "mend that: no controller starts here without it")
 
 
 def _show(area: str, finding: Finding) -> None:

@@ -42,7 +42,8 @@ def check(place: Place) -> Iterator[Finding]:
     if 0 <= (most := resource.getrlimit(resource.RLIMIT_NOFILE)[1]) < FEW_FILES:
         yield warning(f"a process may have but {most} files open", "raise `ulimit -Hn`, or LimitNOFILE of the service")
     places = {"state_dir": config.state_dir, "log_dir": config.log_dir, "spool_dir": config.spool_dir}
-    is_anothers = place.is_served and place.status is None
+    is_sites_node = place.is_node_alone and config.source is None  # StateSaveLocation is the controller's
+    is_anothers = is_sites_node or (place.is_served and place.status is None)
     for key, path in {} if is_anothers else places.items():
         if key == "state_dir" or not Path(path).is_relative_to(config.state_dir):
             yield _directory(key, Path(path))

@@ -17,6 +17,8 @@ from flurm.net.ports import listening
 from flurm.node import daemon
 
 _HERE = "127.0.0.1"
+_SITES_DAEMONS = {"slurmctld_port": "slurmctld", "slurmd_port": "slurmd"}
+"""Who rightly has a port at a site, be it Slurm's program of that name or FLURM's."""
 
 
 def check(place: Place) -> Iterator[Finding]:
@@ -58,7 +60,10 @@ def _refused(config: Config, key: str, host: str, port: int) -> Finding | None:
         setting = f"in the [flurm] table of {config.source or 'a flurm.toml that FLURM_CONF names'}"
         say = _no_page if key == "http_port" else failure
         if error.errno == errno.EADDRINUSE:
-            return say(f"{key} {port} is taken by {_holder(port)}", f"end that, or set another {key} {setting}")
+            holder = _holder(port)
+            if config.slurm_conf is not None and holder.startswith(f"{_SITES_DAEMONS.get(key)} "):
+                return ok(f"{key} {port} is held by {holder}")
+            return say(f"{key} {port} is taken by {holder}", f"end that, or set another {key} {setting}")
         if error.errno == errno.EACCES:
             return say(f"{key} {port} is for root", f"set a {key} above 1023 {setting}")
         name = "http_host" if key == "http_port" else "slurmctld_host"
